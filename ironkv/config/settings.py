@@ -254,8 +254,8 @@ class ArchiveSection(Struct):
 
 class SnapshotSection(Struct):
     after_journal_bytes: Annotated[Size, Meta(ge=1 << 20, le=1 << 40)] = 128 << 20
-    after_entries: Annotated[int, Meta(ge=1_000, le=1 << 40)] = 1_000_000
-    after_work_ms: Annotated[int, Meta(ge=100, le=1 << 40)] = 30_000
+    after_entries: Annotated[int, Meta(ge=0, le=1 << 40)] = 0
+    after_work_ms: Annotated[int, Meta(ge=100, le=1 << 40)] = 3_000
     interval_s: Natural = 3_600
     retain: Annotated[int, Meta(ge=1, le=16)] = 1
     trailing_log_bytes: Annotated[Size, Meta(ge=0, le=1 << 40)] = 64 << 20

@@ -20,7 +20,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections import Counter
+from collections import Counter, deque
+from collections.abc import Iterable
 from typing import Final
 
 from ironkv import __version__
@@ -42,6 +43,11 @@ RETRY_MS: Final = 1_000.0
 
 It doubles each time, because a new request aborts the hashing of a slow member.
 """
+MISSED_MAX: Final = 5
+"""Checks of other members in a row after which a voter that was not compared counts as left out.
+
+A few are normal: a slower machine checks less often (`storage.snapshots.hasher`), and reports later.
+"""
 VERSION: Final = __version__.encode()
 """Version sent with a digest. Other versions may encode the same state differently, so they are ignored."""
 
@@ -59,7 +65,14 @@ class ReplicaComparison(ReplyReceiver):
         self.differing: tuple[str, ...] = ()
         """Members that differed in the last comparison. Only the leader has them."""
         self.equal_index = 0
-        """Index of the newest entry at which the compared replicas were equal. Only the leader updates it."""
+        """Index of the newest entry at which all voters were compared, and all digests were equal.
+
+        Only the leader updates it.
+        """
+        self._missed: dict[str, deque[int]] = {}
+        """By reachable voter: the last entries that any member has hashed since that voter was compared."""
+        self._newest_index = 0
+        """Highest index that `_missed` has counted."""
         self.differences = 0
         """Number of times that this node has found a difference since it started."""
         self._suspect_index = 0
@@ -83,6 +96,11 @@ class ReplicaComparison(ReplyReceiver):
         if index := self._group.machine.suspect_index:
             return f"an effect of entry {index} has failed: it waits until a majority confirms its state"
         return f"replicas differ: {', '.join(self.differing)}" if self.differing else ""
+
+    @property
+    def left_out(self) -> list[str]:
+        """Reachable voters that the recent comparisons have not included. Only the leader knows them."""
+        return sorted(name for name, missed in self._missed.items() if len(missed) == MISSED_MAX)
 
     # -- events
 
@@ -129,6 +147,7 @@ class ReplicaComparison(ReplyReceiver):
             self._request_comparison()
             return
         self.differing = ()
+        self._missed = {}
         self._requested_at = 0
         now = group.scheduler.steady_ms()
         leader = group.leader()
@@ -266,6 +285,8 @@ class ReplicaComparison(ReplyReceiver):
         is_alone = bool(silent) and members.voters - silent == {self._me}
         index = max((index for index, count in counts.items() if count > 1 or is_alone), default=0)
         digests = {name: digest for name, (at, digest) in reports.items() if at == index}
+        self._note_check(max(counts, default=0))
+        self._note_compared(index, digests)
         if not digests:
             return
         right = self._right_digest(digests, members.voters, silent)
@@ -297,10 +318,27 @@ class ReplicaComparison(ReplyReceiver):
             return b""
         return digests[self._me]
 
+    def _note_check(self, index: int) -> None:
+        """Count a member's check at entry `index` as missed by each voter, until that voter is compared."""
+        if index <= self._newest_index or not self._has_other_voters():
+            return
+        self._newest_index = index
+        voters = self._group.driver.core.configuration.voters & {self._me, *self._group.reachable()}
+        self._missed = {name: deque([*self._missed.get(name, ()), index], MISSED_MAX) for name in voters}
+
+    def _note_compared(self, index: int, names: Iterable[str]) -> None:
+        for name in names:
+            missed = self._missed.get(name)
+            while missed and missed[0] <= index:
+                missed.popleft()
+
     def _note_differences(self, index: int, digests: dict[str, bytes], right: bytes) -> None:
         if len({*digests.values()}) == 1:
-            self.differing = ()
-            self.equal_index = index
+            members = self._group.driver.core.configuration
+            # Equal digests say nothing about a member that has sent none.
+            self.differing = tuple(sorted(members.everybody.intersection(self.differing).difference(digests)))
+            if members.voters <= digests.keys():
+                self.equal_index = index
             return
         differing = tuple(sorted(name for name in digests if digests[name] != right))
         if differing != self.differing:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -41,11 +42,13 @@ from ironkv.storage.journal import Journal
 from ironkv.storage.journal_writer import JournalWriter
 from ironkv.storage.page_cache import drop_cached_pages
 from ironkv.storage.snapshots import transfer
+from ironkv.storage.snapshots.hasher import StateHasher
 from ironkv.storage.snapshots.journal_check import find_mismatch
 from ironkv.storage.snapshots.policy import SnapshotPolicy
 from ironkv.storage.snapshots.store import Damaged, Manifest, SnapshotStore, lost_for_good
 from ironkv.storage.snapshots.transfer import SnapshotReceiver, SnapshotSender
-from ironkv.storage.snapshots.writer import SnapshotWriter, run_steps
+from ironkv.storage.snapshots.writer import SnapshotWriter
+from ironkv.system import pacing
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
@@ -55,20 +58,12 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-BUSY_COMMANDS: Final = 20
-"""Commands between two slices of a snapshot above which the event loop counts as busy."""
-BUSY_MS: Final = 200.0
-"""Time in ms for which the event loop stays marked as busy, because large pipelines may arrive far apart."""
 RECEIVING: Final = "ERR a snapshot is being received from the leader, so none is taken here"
 UNREPAIRED: Final = "ERR the snapshot is damaged, and cannot be replaced now: see the node's log"
-COMPARING: Final = "ERR the snapshot was aborted, because the replicas must compare their states"
 
 
 class PersistenceEnv(Protocol):
     """What persistence needs of its node."""
-
-    def requests_seen(self) -> int:
-        """Return the number of requests of all clients since the start."""
 
     @property
     def scheduler(self) -> Scheduler: ...
@@ -144,13 +139,8 @@ class Persistence:
         self.on_hashed: Callable[[int, bytes], None] = lambda index, digest: None
         """Called with the index and the digest of the state after each check."""
         self._trim_limits: list[Callable[[], int]] = []
-        self._snapshotting = SnapshotWriter(
-            self,
-            machine,
-            self.snapshots,
-            self._finished,
-            lambda index, digest: self.on_hashed(index, digest),
-        )
+        self._hasher = StateHasher(self, machine, self._hashed)
+        self._snapshotting = SnapshotWriter(self, machine, self.snapshots, self._finished)
         self._snapshotting.keep = settings.snapshot.retain
         self.compaction = SnapshotPolicy(settings.snapshot, env.steady_ms())
         self._sending = SnapshotSender(self, self.snapshots)
@@ -165,8 +155,7 @@ class Persistence:
         self._armed = self._again = False
         self._is_awaited = False
         """Whether a member serves nothing until the current check is complete."""
-        self._commands = 0
-        self._request_at = self._busy_until = self._saved_ms = 0.0
+        self._request_at = self._saved_ms = 0.0
         self._started_ms = self._env.wall_ms()
         self._saved_changes = self._begun_changes = 0
         """Values of `counters.changes` when the newest snapshot began, and when the current one did."""
@@ -225,8 +214,7 @@ class Persistence:
         self._snapshotting.pinned = self._sending.pinned
         is_wanted = needs_newer or bool(needs_snapshot and self.snapshots.newest is None)
         self._snapshotting.keep = min(self._settings.snapshot.retain, self.disk.usage.snapshots_max)
-        due = self.compaction.due(now, short_of_room=self.disk.wants_snapshot, wanted=is_wanted)
-        if due and not (self._snapshotting.checking and (self._is_awaited or not self.disk.is_pressed)):
+        if self.compaction.due(now, short_of_room=self.disk.wants_snapshot, wanted=is_wanted):
             self.begin()
         matched = core.lowest_match(now) if self.disk.keeps_for_followers else transfer.LATEST
         goal = self.compaction.trim_to(self._sending.offered, matched, keep_tail=self.lacking is None)
@@ -249,23 +237,21 @@ class Persistence:
     def limit_snapshots(self, has_room: Callable[[int], bool]) -> None:
         """Let snapshots and checks ask a function before they take some bytes beside the state."""
         self._snapshotting.has_room = has_room
+        self._hasher.has_room = has_room
         self._receiving.has_room = has_room
 
     def give_up_snapshot(self) -> None:
         """End a snapshot or a check that holds old values, to free their memory. It is repeated later."""
         self._snapshotting.give_up()
+        self._hasher.give_up()
 
-    def begin(self, *, checked: bool = False) -> bool:
-        """Begin a snapshot now. Return False if one is in progress or there are no new entries.
-
-        `checked` means that the other replicas hash their states at this entry, so the snapshot's digest is
-        compared with theirs.
-        """
+    def begin(self) -> bool:
+        """Begin a snapshot now. Return False if one is in progress or there are no new entries."""
         assert not self._machine.is_within_entry, "a restart would lose the rest of the entry"
         # A snapshot of a suspect state would hide the failed effect from the next start.
         if self._receiving.active or self._machine.suspect_index:
             return False
-        if not self._snapshotting.begin(self._env.driver.applied_term, checked=checked):
+        if not self._snapshotting.begin(self._env.driver.applied_term):
             return False
         self.compaction.begun(self._env.steady_ms())
         self._begun_changes = self._machine.keyspace.counters.changes
@@ -278,29 +264,31 @@ class Persistence:
         return True
 
     def check(self, is_requested: bool) -> None:
-        """Hash the state, as the other replicas do at this entry. If a snapshot is due soon, take it now.
+        """Hash the state, as the other replicas do at this entry.
 
-        A member waits for the result of a requested check, so that check aborts a snapshot in progress.
+        A member waits for the result of a requested check, so that check replaces one in progress.
         """
         if self._receiving.active or self.refetching.active or not (self.other_voters or is_requested):
             return
         if is_requested:
-            self._snapshotting.abandon()
-            self._reply_waiting(CommandError(COMPARING))
-        elif self.compaction.is_near(self._env.steady_ms(), self._machine.check_every_ms):
-            self.begin(checked=True)
-        self._is_awaited = self._is_awaited or is_requested
-        self._snapshotting.check()
+            self._hasher.abandon()
+            self._is_awaited = True
+        self._hasher.begin()
         self._arm()
+
+    def _hashed(self, index: int, digest: bytes) -> None:
+        self._machine.check_every_ms = 1000 * self._settings.cluster.compare_every_s * self._hasher.intervals
+        self.on_hashed(index, digest)
 
     @property
     def is_hashing(self) -> bool:
         """Whether a check is in progress."""
-        return self._snapshotting.checking
+        return self._hasher.active
 
     def reload(self) -> None:
         """Encode and decode the state, as a restart from a snapshot would (DEBUG RELOAD)."""
         self._snapshotting.abandon()
+        self._hasher.abandon()
         keyspace = self._machine.keyspace
         keyspace.adopt(slot_codec.reread(keyspace), Cause.RELOAD)
 
@@ -320,7 +308,7 @@ class Persistence:
         if self.begin():
             self._waiting.append(future)
         else:  # the newest snapshot already has all entries
-            run_steps(self, self.snapshots.check_newest(), lambda error: self._confirm_save(future, error))
+            self._snapshotting.verify_newest(lambda error: self._confirm_save(future, error))
         return future
 
     def _confirm_save(self, future: ReplyFuture, error: BaseException | None) -> None:
@@ -391,29 +379,30 @@ class Persistence:
     def _arm(self) -> None:
         if not self._armed:
             self._armed = True
-            self._env.scheduler.run_later(0.0, self._step)
+            self.run_later(0.0, partial(self._step, pacing.Pacer()))
 
-    def _step(self) -> None:
-        self._armed = False
-        commands = self._env.requests_seen()
-        now = self._env.steady_ms()
-        if commands - self._commands > BUSY_COMMANDS:
-            self._busy_until = now + BUSY_MS
-        self._commands = commands
-        is_busy = now < self._busy_until and not (self._is_awaited or self.disk.is_pressed)
-        wait_ms = self._snapshotting.step(is_busy, hurry=self.compaction.behind)
-        if wait_ms is None:
-            self._is_awaited = False
-        else:
-            self._armed = True
-            self._env.scheduler.run_later(wait_ms, self._step)
+    def _step(self, pacer: pacing.Pacer) -> None:
+        """Do a slice of the snapshot and of the check, and continue later while either is in progress."""
+        slice_ms = pacer.begin_slice()
+        self._snapshotting.step(slice_ms)
+        self._hasher.step(slice_ms)
+        self._is_awaited = self._is_awaited and self._hasher.active
+        self._armed = self._snapshotting.active or self._hasher.active
+        if self._armed:
+            self.run_later(pacer.end_slice(self._longest_pause_ms()), partial(self._step, pacer))
+
+    def _longest_pause_ms(self) -> float:
+        """Return the pause between two slices under full load."""
+        if self._is_awaited or self.disk.is_pressed:
+            return pacing.PAUSE_MS
+        return pacing.HURRIED_PAUSE_MS if self.compaction.behind else pacing.BUSY_PAUSE_MS
 
     def _finished(self, manifest: Manifest | None) -> None:
         if manifest is None and self._snapshotting.has_met_damage:
             self.save_soon()  # clients that have sent SAVE wait for that snapshot
             return
         now = self._env.steady_ms()
-        self.compaction.finished(manifest, self.snapshots.view()["bytes_used"], now)
+        self.compaction.finished(manifest, self.snapshots.room.newest_bytes, now, self._snapshotting.work_ms)
         if manifest is not None:
             self._saved_ms = self._env.wall_ms()
             self._saved_changes = self._begun_changes
@@ -460,6 +449,11 @@ class Persistence:
                 self._receiving.received(peer, index, after, pairs, more)
 
     @property
+    def receiving_steps(self) -> int:
+        """Count that rises as long as this node receives or loads the snapshot of another one."""
+        return self._receiving.steps
+
+    @property
     def _held_index(self) -> int:
         """Entry up to which the snapshot of another node is of no use to this one."""
         return self.refetching.wanted - 1 if self.refetching.wanted else self._machine.applied
@@ -484,13 +478,14 @@ class Persistence:
         return self._env.may_apply()
 
     def _before_replacing(self) -> None:
-        """Abandon the current snapshot, because the state is about to be replaced."""
+        """Abandon the current snapshot and check, because the state is about to be replaced."""
         self._snapshotting.abandon()
+        self._hasher.abandon()
         self._reply_waiting(CommandError(RECEIVING))
 
     def continue_from(self, manifest: Manifest) -> None:
         """Note that the state is now that of this snapshot."""
-        self.compaction.recovered(manifest.index, self.snapshots.view()["bytes_used"])
+        self.compaction.recovered(manifest.index, self.snapshots.room.newest_bytes)
         self._saved_ms = manifest.taken_ms
         self._saved_changes = self._machine.keyspace.counters.changes
 
@@ -502,7 +497,7 @@ class Persistence:
             if self.refetching.active:
                 self.refetching.end()
         elif self.refetching.active:
-            self.compaction.recovered(manifest.index, self.snapshots.view()["bytes_used"])
+            self.compaction.recovered(manifest.index, self.snapshots.room.newest_bytes)
             self.refetching.received(manifest, keyspace)
         else:
             keyspace.close()
@@ -549,6 +544,7 @@ class Persistence:
             last_bytes_written=newest.bytes_written if newest else 0,
             in_progress=snapshotting.active,
             progress=snapshotting.progress,
+            steps=snapshotting.steps,
             longest_slice_ms=round(snapshotting.longest_slice_ms, 3),
             saved_s=int(self._saved_ms / 1000),
             last_save_s=int((self._saved_ms or self._started_ms) / 1000),
@@ -573,6 +569,7 @@ class Persistence:
     def close(self) -> None:
         """Close all files. No other method may be called afterwards."""
         self._snapshotting.abandon()
+        self._hasher.abandon()
         self._worker.close()
         self.writer.close()
         self.snapshots.close()

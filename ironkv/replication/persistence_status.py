@@ -34,6 +34,8 @@ class PersistenceStatus(NamedTuple):
     in_progress: bool
     progress: float
     """Completed share of the snapshot in progress, from 0 to 1."""
+    steps: int
+    """Count that rises as long as a snapshot makes progress."""
     longest_slice_ms: float
     saved_s: int
     """Unix time of the newest snapshot; 0 without one."""

@@ -4,6 +4,7 @@ The modules know nothing of Raft or Redis, and can be read in any order:
 
 - `clock`: the node's steady clock and the cluster's clock. Other code gets its time from here, so that the
   simulation can replace it.
+- `pacing`: the share of the event loop that background work gets beside the clients.
 - `open_files`: the shares of the file descriptors, so that clients cannot take those of Raft and the disk.
 - `tls`: TLS contexts and listening ports.
 - `certificates`, `x509`: reloading of changed certificates, and their expiry.

@@ -131,6 +131,7 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"raft_leader": ""}, Level.TROUBLE, "leader", "not followed by node2"),
         ({"paused_all_milliseconds": "9000"}, Level.TROUBLE, "clients", "for another 9 s"),
         ({"recent_replica_differences": "1"}, Level.TROUBLE, "replicas", "different data"),
+        ({"ironkv_replicas_left_out": "node2"}, Level.WARNING, "replicas", "node2 was left out"),
         ({"recent_refused_writes": "3"}, Level.WARNING, "writes", "OOM"),
         ({"recent_stalls": "12"}, Level.WARNING, "event loop", "stood still 12 times"),
         ({"host_overcommit_memory": "2"}, Level.WARNING, "kernel", "overcommit"),

@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
+from ironkv.replication.comparison import MISSED_MAX
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.slots import slot_of
+from ironkv.storage.snapshots.encoder import CaptureEncoder
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
 EVERY_S = 4
@@ -52,11 +54,8 @@ def assert_equal(cluster: Cluster) -> None:
     assert not any(node.group.is_suspect for node in cluster.nodes.values())
     assert len({digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1
     index = cluster.leader().state_machine.applied
-    for _ in range(3):  # a node that is taking a snapshot misses a comparison
-        begin_check(cluster)
-        cluster.advance(2_000)
-        if cluster.leader().features.comparison.equal_index >= index:
-            break
+    begin_check(cluster)
+    cluster.advance(2_000)
     assert cluster.leader().features.comparison.equal_index >= index
     assert cluster.leader().features.comparison.differing == ()
 
@@ -78,6 +77,68 @@ def test_no_comparison_runs_without_writes(make_cluster: Maker) -> None:
     index = cluster.leader().features.comparison.equal_index
     cluster.advance(3_000 * EVERY_S)
     assert cluster.leader().features.comparison.equal_index == index
+
+
+@pytest.mark.parametrize("name", ["node1", "node3"])
+def test_a_voter_that_is_left_out_is_reported_and_not_called_equal(make_cluster: Maker, name: str) -> None:
+    cluster = founded(make_cluster)
+    comparison = cluster.leader().features.comparison
+    assert_equal(cluster)
+    equal_index = comparison.equal_index
+    node = cluster.nodes[name]
+    node.state_machine.on_check = None
+    for _ in range(MISSED_MAX):
+        assert not comparison.left_out
+        begin_check(cluster)
+        cluster.advance(100)
+    assert comparison.equal_index == equal_index
+    assert f"ironkv_replicas_left_out:{name}\r".encode() in cluster.leader().client().ask("INFO")[0]
+    node.state_machine.on_check = node.persistence.check
+    assert_equal(cluster)
+    assert not comparison.left_out
+
+
+def test_a_node_is_compared_during_its_snapshot(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = founded(make_cluster)
+    persistence = cluster.leader().persistence
+    with monkeypatch.context() as patch:
+        patch.setattr(persistence._snapshotting, "step", lambda slice_ms: None)
+        digest = digest_of_keyspace(cluster.leader().keyspace)
+        assert persistence.begin()
+        assert_equal(cluster)
+        write(cluster, "SET key1 later")
+    cluster.advance(100)
+    assert [each.digest for each in persistence.snapshots.manifests] == [digest]
+
+
+def test_a_due_snapshot_does_not_wait_for_a_check(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = founded(make_cluster)
+    leader = cluster.leader()
+    monkeypatch.setattr(leader.persistence._hasher, "step", lambda slice_ms: None)
+    begin_check(cluster)
+    leader.settings.snapshot.after_entries = 1
+    cluster.advance(500)
+    assert leader.persistence.snapshots.newest is not None
+    assert leader.persistence.is_hashing
+
+
+def test_costly_checks_are_rare_and_replicas_of_different_speed_still_meet(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = founded(make_cluster)
+    leader = cluster.leader()
+    assert_equal(cluster)
+    work_ms = property(lambda encoder: 10_000.0 if encoder._env is leader.persistence else 5_000.0)
+    monkeypatch.setattr(CaptureEncoder, "work_ms", work_ms)
+    equal_at = set()
+    for _ in range(9):
+        begin_check(cluster)
+        cluster.advance(200)
+        equal_at.add(leader.features.comparison.equal_index)
+        assert not leader.features.comparison.left_out
+    assert len(equal_at) == 3
 
 
 def test_a_follower_that_differs_fetches_the_state_again(make_cluster: Maker) -> None:
@@ -150,17 +211,14 @@ def test_two_nodes_that_differ_both_keep_serving(make_cluster: Maker) -> None:
     assert cluster.leader().features.comparison.differing == ("node1", "node2")
 
 
-def test_comparisons_eventually_find_a_change_without_a_write(make_cluster: Maker) -> None:
+def test_a_comparison_finds_a_change_without_a_write(make_cluster: Maker) -> None:
     cluster = founded(make_cluster)
     follower = cluster.nodes["node3"]
     begin_check(cluster)
     cluster.advance(500)
     follower.keyspace.database(0).values[slot_of(b"key7")][b"key7"] = b"flipped"
-    for _ in range(17):
-        begin_check(cluster)
-        cluster.advance(500)
-        if cluster.leader().features.comparison.differing:
-            break
+    begin_check(cluster)
+    until(cluster, lambda: follower.group.is_suspect)
     until(cluster, lambda: not follower.group.is_suspect)
     assert_equal(cluster)
 

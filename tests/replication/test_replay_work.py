@@ -17,7 +17,7 @@ def test_slow_entries_make_a_snapshot_due(
     advance = Keyspace.advance
 
     def slowly(keyspace: Keyspace, stamp_ms: int) -> None:
-        cluster.now += 4_000
+        cluster.now += 400
         advance(keyspace, stamp_ms)
 
     def write(count: int) -> None:

@@ -58,16 +58,17 @@ def test_a_failed_snapshot_is_repeated_soon_if_a_follower_waits() -> None:
 
 def test_work_of_applying_makes_a_snapshot_due_unless_the_snapshot_is_more_work() -> None:
     policy = SnapshotPolicy(SnapshotSection(), 0.0)
-    policy.advanced(1, 40, 29_000.0)
+    policy.advanced(1, 40, 2_900.0)
     assert not policy.due(1.0)
-    policy.advanced(2, 40, 1_000.0)
+    policy.advanced(2, 40, 100.0)
     assert policy.due(1.0)
     policy.begun(1.0)
-    policy.finished(Manifest(2, 1, 0, 5, b""), 1_000_000_000, 2.0)
-    policy.advanced(3, 40, 99_000.0)
-    assert not policy.due(3.0)
-    policy.advanced(4, 40, 2_000.0)
-    assert policy.due(3.0)
+    policy.finished(Manifest(2, 1, 0, 5, b""), 1_000_000_000, 2.0, work_ms=20_000.0)
+    policy.advanced(3_000_000, 40, 79_000.0)
+    assert not policy.due(1_000.0)
+    policy.advanced(3_000_001, 40, 2_000.0)
+    assert policy.due(1_000.0)
+    assert not policy.behind, "clients do not wait for the sake of a restart"
 
 
 def test_a_successful_snapshot_ends_the_pause_after_a_failed_one() -> None:
@@ -77,4 +78,5 @@ def test_a_successful_snapshot_ends_the_pause_after_a_failed_one() -> None:
         policy.begun(0.0)
         policy.finished(manifest, 100, 0.0)
     policy.advanced(2, 100)
-    assert policy.due(1.0)
+    assert not policy.due(200.0), "a backup gets its turn"
+    assert policy.due(300.0)

@@ -10,5 +10,6 @@ Reading order
     access           the address of a node, the password and TLS
     outcomes         what an error says about its command: nothing done, unknown, or final
     cluster_client   finds the leader, and continues after a failover
+    snapshot_wait    waits for a snapshot as long as it makes progress
     shard_status     the shards of a cluster, as one node knows them
 """

@@ -10,8 +10,8 @@ import socket
 import ssl
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Any, ClassVar, Self
 
@@ -174,6 +174,28 @@ class Client(ReplyReader):
         """
         self._keeps_waiting = keeps_waiting
         self.socket.settimeout(interval_s)
+
+    @contextmanager
+    def polling(self, poll: Callable[[], None], interval_s: float) -> Iterator[None]:
+        """Replace the timeout during a block: while the server is silent, call `poll`, which may raise.
+
+        A function of `wait_while` is still asked first.
+        """
+        before = self._keeps_waiting
+        timeout_s = self.socket.gettimeout()
+
+        def keeps_waiting(silent_s: float) -> bool:
+            if before is not None and not before(silent_s):
+                return False
+            poll()
+            return True
+
+        self.wait_while(keeps_waiting, interval_s)
+        try:
+            yield
+        finally:
+            self._keeps_waiting = before
+            self.socket.settimeout(timeout_s)
 
     def call(self, *arguments: Argument) -> Reply:
         """Send one command and return its reply. Raises ErrorReply."""

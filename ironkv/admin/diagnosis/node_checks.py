@@ -93,6 +93,12 @@ def _replicas(node: NodeStatus) -> Iterator[Finding]:
         yield trouble("replicas", f"{node.id}: {difference}. {guide}")
     elif node.number("recent_replica_differences") > 0:
         yield trouble("replicas", f"{node.id} has found replicas with different data {RECENTLY}. {guide}")
+    for name in filter(None, node.info.get("ironkv_replicas_left_out", "").split(",")):
+        yield warning(
+            "replicas",
+            f"{name} was left out of the recent comparisons of replicas, so wrong data on it would go "
+            f"unnoticed. Check its version, its free memory and its processor. {guide}",
+        ).about(name)
 
 
 def _writes(node: NodeStatus) -> Iterator[Finding]:

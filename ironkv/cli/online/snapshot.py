@@ -5,13 +5,13 @@ from __future__ import annotations
 import argparse
 import time
 from dataclasses import replace
+from functools import partial
 
-from ironkv.admin.client.connection import Client, ErrorReply, maps
+from ironkv.admin.client.connection import maps
 from ironkv.admin.client.shard_status import status_of
+from ironkv.admin.client.snapshot_wait import SnapshotWait
 from ironkv.cli import arguments, output
 from ironkv.cli.online.connection_options import access_from, add_options
-
-TIMEOUT_S = 600.0
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -41,25 +41,15 @@ def run(options: argparse.Namespace) -> int:
         }
     taken = []
     for name, node in nodes.items():
-        with node.connect(timeout=TIMEOUT_S) as client, output.progress(options.quiet) as report:
-            report(f"taking a snapshot on {name}", None)
-            seconds = _take(client)
+        with node.connect() as client, output.progress(options.quiet) as report:
+            began = time.monotonic()
+            report_share = partial(report, f"taking a snapshot on {name}")
+            report_share(0.0)
+            SnapshotWait(node, report_share).call(client, "RAFT", "SNAPSHOT")
+            seconds = time.monotonic() - began
         taken.append({"node": name, "seconds": round(seconds, 3)})
         if not options.json:
             output.line(f"{name}: snapshot taken in {seconds:.1f} s")
     if options.json:
         output.as_json(taken)
     return 0
-
-
-def _take(client: Client) -> float:
-    """Take a snapshot, and return the seconds that this took."""
-    began = time.monotonic()
-    while True:
-        try:
-            client.call("RAFT", "SNAPSHOT")
-            return time.monotonic() - began
-        except ErrorReply as error:  # a snapshot in progress lacks the newest writes: take another one
-            if "in progress" not in str(error) or time.monotonic() - began > TIMEOUT_S:
-                raise
-        time.sleep(0.2)

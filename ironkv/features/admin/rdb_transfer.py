@@ -33,14 +33,10 @@ from ironkv.state.rdb import file
 from ironkv.state.rdb.formats.numbers import FORMATS, VERSION_FIELDS
 from ironkv.state.tables.registry import TABLES
 from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore, open_record
+from ironkv.system.pacing import HURRIED_PAUSE_MS, Pacer
 
 log = logging.getLogger(__name__)
 
-SLICE_MS: Final = 1.0
-PAUSE_S: Final = 0.001
-BUSY_PAUSE_S: Final = 0.005
-"""Pause in seconds between two slices while clients send commands."""
-BUSY_COMMANDS: Final = 10
 SLOW_PAUSE_S: Final = 0.02
 """Pause in seconds while the client reads too slowly, or another snapshot is being taken."""
 KEEPALIVE_S: Final = 1.0
@@ -101,7 +97,7 @@ class RdbTransfer:
         self._encoded: list[bytes] = []
         """Data of the file that is not in the client's output yet."""
         self._reader = slot_codec.ItemReader()
-        self._commands = 0
+        self._pacer = Pacer()
         self._ended = False
 
     def begin(self) -> ReplyFuture:
@@ -301,7 +297,7 @@ class RdbTransfer:
         if client.is_slow or client.out:
             scheduler.call_later(SLOW_PAUSE_S, self._step)
             return
-        until = scheduler.steady_ms() + SLICE_MS
+        until = scheduler.steady_ms() + self._pacer.begin_slice()
         try:
             for work in self._work:
                 if work is not None:
@@ -314,10 +310,9 @@ class RdbTransfer:
         except (IronKVError, MemoryError) as error:
             self._abort(error)
             return
-        processed = self._server.statistics.commands_processed
-        commands = processed - self._commands
-        self._commands = processed
-        scheduler.call_later(BUSY_PAUSE_S if commands > BUSY_COMMANDS else PAUSE_S, self._step)
+        finally:
+            pause_ms = self._pacer.end_slice(HURRIED_PAUSE_MS)
+        scheduler.call_later(pause_ms / 1000, self._step)
 
     def _worked(self, error: BaseException | None) -> None:
         """Continue after work in the thread."""

@@ -135,6 +135,7 @@ class Snapshots(Feature):
         advice = self.group.waits_for_operator if self.group.loading else self.group.relocation.advice()
         if advice:
             yield "ironkv_waits_for_operator", advice
+        yield "current_fork_perc", f"{100 * snapshot.progress:.2f}"
         yield "rdb_changes_since_last_save", snapshot.changes_since
         yield "rdb_bgsave_in_progress", int(snapshot.in_progress)
         yield "rdb_last_save_time", snapshot.last_save_s
@@ -161,6 +162,7 @@ class Snapshots(Feature):
         yield "ironkv_snapshot_last_took_ms", snapshot.last_took_ms
         yield "ironkv_snapshot_last_bytes_written", snapshot.last_bytes_written
         yield "ironkv_snapshot_longest_slice_ms", snapshot.longest_slice_ms
+        yield "ironkv_snapshot_steps", snapshot.steps
         yield "ironkv_last_scrub_time", snapshot.scrubbed_s
         yield "ironkv_damage_found", snapshot.damage_count
         yield "ironkv_damage_seconds_ago", persistence.scrubber.damage_age_s
@@ -169,3 +171,5 @@ class Snapshots(Feature):
         yield "ironkv_replica_difference", self._comparison.remark or "no"
         yield "ironkv_failed_effects", self.group.machine.failed_effects
         yield "ironkv_replicas_equal_index", self._comparison.equal_index
+        yield "ironkv_replicas_left_out", ",".join(self._comparison.left_out)
+        yield "ironkv_compare_every_seconds", self.group.machine.check_every_ms // 1000

@@ -22,7 +22,7 @@ from ironkv.system.progress import CATCHING_UP
 log = logging.getLogger(__name__)
 
 LIMIT_S: Final = 600
-"""Maximum seconds of the warm-up, from the moment at which the node knows a leader."""
+"""Seconds of a period without progress that ends the warm-up. The first begins once a leader is known."""
 
 
 class WarmUp(Feature):
@@ -31,19 +31,26 @@ class WarmUp(Feature):
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self._sources: list[Callable[[], str]] = []
+        self._gauges: list[Callable[[], object]] = [self._catch_up_progress]
+        self._progress: list[object] = []
+        """Values of the gauges at the beginning of the current period."""
         self.is_active = False
         self._first_term = 0
         """Term of the node at its start."""
         self._until_ms = inf
-        """Steady time at which the warm-up ends at the latest; infinite until a leader is known."""
+        """Steady time at which the current period ends; infinite until a leader is known."""
         self._is_current = False
         """Whether the node has all writes that were acknowledged before its start."""
         self._is_needed = False
         """Whether the cluster may have no other node that is ready."""
 
-    def wait_for(self, work: Callable[[], str]) -> None:
-        """Continue the warm-up while `work` returns a text, such as `building 2 search indexes`."""
+    def wait_for(self, work: Callable[[], str], progress: Callable[[], object]) -> None:
+        """Continue the warm-up while `work` returns a text, such as `building 2 search indexes`.
+
+        The result of `progress` changes as long as that work advances.
+        """
         self._sources.append(work)
+        self._gauges.append(progress)
 
     def begin(self) -> None:
         """Begin the warm-up. The node must have loaded its state."""
@@ -80,21 +87,35 @@ class WarmUp(Feature):
         if group.leading or (has_voted and not has_met_leader):
             self._is_needed = True
         if core.leader is not None and not has_met_leader:
-            self._until_ms = group.scheduler.steady_ms() + 1000 * LIMIT_S
+            self._begin_period()
             group.events.flush.subscribe(self._check)
-            group.confirm(self._on_caught_up, patience_ms=1000 * LIMIT_S)
+            group.confirm(self._on_caught_up, patience_ms=inf)
+
+    def _begin_period(self) -> bool:
+        """Begin the next period, and return whether the last one has brought progress."""
+        before = self._progress
+        self._progress = [gauge() for gauge in self._gauges]
+        self._until_ms = self.group.scheduler.steady_ms() + 1000 * LIMIT_S
+        return self._progress != before
+
+    def _catch_up_progress(self) -> object:
+        if self._is_current:
+            return None
+        return self.group.machine.applied, self.group.persistence.receiving_steps
 
     def _on_caught_up(self, _: bool) -> None:
-        """Note the end of the round. It fails only after the time limit, or on a node that was removed."""
+        """Note the end of the round. It fails only on a node that was removed."""
         self._is_current = True
 
     def _check(self) -> None:
-        """End the warm-up if its work is done or its time is up. The Raft timer also leads here."""
+        """End the warm-up if its work is done or stands still. The Raft timer also leads here."""
         work = self._unfinished()
-        if work and self.group.scheduler.steady_ms() < self._until_ms:
+        if work and (self.group.scheduler.steady_ms() < self._until_ms or self._begin_period()):
             return
         if work:
-            log.warning("this node counts as ready after %d s, although it is still %s", LIMIT_S, work)
+            log.warning(
+                "this node counts as ready, because it has made no progress for %d s in %s", LIMIT_S, work
+            )
         self.is_active = False
         self.group.events.flush.unsubscribe(self._check)
         self.group.events.role_changed.unsubscribe(self._on_role)

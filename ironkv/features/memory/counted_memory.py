@@ -78,7 +78,7 @@ class CountedMemory:
         self.uncertain = whole - used
         if garbage.flushed:
             used = int(used * (1 - keyspace.cleared_share()))
-            if keyspace.before_write is None:  # nothing can free what a snapshot in progress holds
+            if not keyspace.captures:  # nothing can free what a snapshot in progress holds
                 self.uncertain = whole - used
         return used
 

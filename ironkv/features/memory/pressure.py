@@ -66,7 +66,7 @@ class MemoryPressure:
 
 def holds_extra(keyspace: Keyspace) -> bool:
     """Return whether memory is held beside the state: by the garbage, or by a snapshot in progress."""
-    return keyspace.before_write is not None or keyspace.garbage.is_pending
+    return bool(keyspace.captures) or keyspace.garbage.is_pending
 
 
 def _has_room_for_snapshot(size: int) -> bool:

@@ -326,7 +326,9 @@ def _snapshots(stats: Stats) -> Iterator[Metric]:
     yield gauge("replicas_differing", "Replicas whose state differs (leader only).", snapshot["differing"])
     yield counter("replica_differences_total", "Differences found between replicas.", snapshot["differences"])
     yield gauge(
-        "replicas_equal_index", "Index of the newest entry with equal replicas.", snapshot["equal_index"]
+        "replicas_equal_index",
+        "Index of the newest entry at which all voters were equal.",
+        snapshot["equal_index"],
     )
     yield counter("failed_effects_total", "Effects of scripts that failed here.", snapshot["failed_effects"])
     yield gauge("state_suspect", "1 while the state may differ and is not served.", snapshot["suspect"])

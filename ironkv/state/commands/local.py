@@ -326,7 +326,9 @@ declare("CONFIG|GET", -3, "admin noscript loading stale")
 declare("CONFIG|SET", -4, "admin noscript loading stale +after_pending +audited +on_every_shard")
 declare("CONFIG|RESETSTAT", 2, "admin noscript loading stale +audited")
 declare("CONFIG|REWRITE", 2, "admin noscript loading stale +audited")
-declare("INFO", -1, "loading stale @dangerous +describes_node +harmless +text_reply +shows_role")
+declare(
+    "INFO", -1, "loading stale @dangerous +describes_node +harmless +text_reply +shows_role +for_uploader"
+)
 declare("ROLE", 1, "noscript loading stale fast @admin @dangerous +harmless +shows_role")
 declare("TIME", 1, "loading stale fast +any_node +harmless")
 declare("LOLWUT", -1, "readonly fast +text_reply +describes_node")

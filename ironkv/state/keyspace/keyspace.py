@@ -62,7 +62,7 @@ class Keyspace:
     """The replicated state, and what this node needs in order to run commands on it."""
 
     __slots__ = (
-        "_make_accesses", "_seeded_rng", "applied_index", "applying", "before_write", "check_deadline",
+        "_make_accesses", "_seeded_rng", "applied_index", "applying", "captures", "check_deadline",
         "counters", "databases", "for_others", "garbage", "limits", "logged_form", "now_ms", "observers",
         "outdated_members", "packing_due", "read_rng", "scripted", "stamp_ms", "tables",
         "unpacked",
@@ -105,8 +105,8 @@ class Keyspace:
         # -- the parts of this node that follow the state
         self.observers = Observers()
         self.counters = KeyspaceCounters()
-        self.before_write: Callable[[dict[bytes, Value]], None] | None = None
-        """Callback of the snapshot in progress. It gets the values of a slot before their first change."""
+        self.captures: tuple[Callable[[dict[bytes, Value]], None], ...] = ()
+        """Callbacks of the snapshot and the check in progress. They get a slot's values before a change."""
 
         # -- the memory of this node
         self.unpacked: OrderedDict[tuple[int, bytes], None] = OrderedDict()
@@ -294,15 +294,22 @@ class Keyspace:
     # -- snapshots
 
     def mark_images(self) -> list[tuple[Database, bytearray]]:
-        """Begin a snapshot. Return each database and, by slot, whether it has changed since the last one.
-
-        From now on, `before_write` runs again before the first change of each slot.
-        """
+        """Begin a snapshot. Return each database and, by slot, whether it has changed since the last one."""
         found = [(database, database.changed) for database in self.used()]
         for database, _ in found:
             database.changed = bytearray(SLOTS)
             database.write_seen[:] = bytes(SLOTS)
         return found
+
+    def add_capture(self, before_write: Callable[[dict[bytes, Value]], None]) -> None:
+        """Call a function before the next change of each slot. It may be called before later ones, too."""
+        self.captures += (before_write,)
+        for database in self.used():
+            database.write_seen = bytearray(SLOTS)
+
+    def remove_capture(self, before_write: Callable[[dict[bytes, Value]], None]) -> None:
+        """Undo `add_capture`, unless that is done."""
+        self.captures = tuple(each for each in self.captures if each != before_write)
 
     # -- memory
 
@@ -347,7 +354,7 @@ class Keyspace:
         Without an allowance, nobody may be calling `sweep`, as in a replay or a tool. The keys are then freed
         at once. Otherwise a log that fills and flushes a database ten times would need ten times its memory.
         """
-        is_held_by_snapshot = self.before_write is not None and len(self.garbage.flushed) < DATABASES
+        is_held_by_snapshot = bool(self.captures) and len(self.garbage.flushed) < DATABASES
         if is_held_by_snapshot or (self.garbage.allowance and len(database) > SWEEP_WORTH):
             self.garbage.flushed.append((database.values, database.deadlines))
             # These have an item for each key, too. Their bytes count as a part of `cleared_share`.
@@ -364,7 +371,7 @@ class Keyspace:
         Freeing a million keys takes a quarter of a second, which is too long for one iteration of the event
         loop. A snapshot in progress needs the flushed databases, so they stay until it ends.
         """
-        if self.garbage.flushed and self.before_write is None:
+        if self.garbage.flushed and not self.captures:
             self.counters.clears += 1
             values, deadlines = self.garbage.flushed[0]
             self.counters.swept += sum(map(len, values[-slots:]))
@@ -379,7 +386,7 @@ class Keyspace:
 
     def free_at_once(self) -> None:
         """Free all that `sweep` could free now, however long that takes."""
-        while self.garbage.flushed and self.before_write is None:
+        while self.garbage.flushed and not self.captures:
             self.sweep(SLOTS)
         self.garbage.free_all()
 

@@ -63,9 +63,9 @@ class StateMachine:
         self.on_suspicion: Callable[[], None] = lambda: None
         self.handlers: Mapping[bytes, Handler] = WRITE_HANDLERS
         self.check_every_ms = 0
-        """Interval in ms at which replicas compare their states; 0: never. All nodes have the same value."""
+        """Interval in ms at which this replica hashes its state (`storage.snapshots.hasher`); 0: never."""
         self.on_check: Callable[[bool], None] | None = None
-        """Callback between two entries. Every replica calls it at the same entries.
+        """Callback between two entries. Replicas with the same interval call it at the same entries.
 
         Its argument tells whether the leader has requested this comparison (`effects.CHECK`).
         """
@@ -124,7 +124,7 @@ class StateMachine:
             # With an upstream the time of the state stands still, so every entry would be due.
             if is_requested or (is_due and keyspace.upstream is None):
                 self.on_check(is_requested)
-        if keyspace.before_write is not None or keyspace.garbage.flushed:
+        if keyspace.captures or keyspace.garbage.flushed:
             self._on_holding()
         self.skip(index)
         keyspace.advance(stamp_ms)

@@ -9,7 +9,9 @@ Reading order
     capture, chunks  a consistent view of a changing keyspace, in images (`state.keyspace.slot_codec`)
     store            snapshots on disk
     room             how much of the disk they take
+    encoder          encoding a capture in slices, beside the clients
     writer           the steps of taking one
+    hasher           the digest alone, for the comparison of replicas
     policy           when one is taken, and how much of the log stays
     transfer         how a follower gets one
     salvage          what the offline tools can still load from a damaged one

@@ -37,13 +37,22 @@ UNCHECKED_BYTES: Final = 1 << 20
 class Capture:
     """Snapshot in progress.
 
-    It is created between two commands, and the keyspace then reports slot changes.
+    It is created between two commands, and the keyspace then reports slot changes. Captures may overlap.
     """
 
-    def __init__(self, keyspace: Keyspace, has_room: Callable[[int], bool] = lambda size: True) -> None:
-        """`has_room(size)` tells whether the machine can spare that many bytes for a copy."""
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        has_room: Callable[[int], bool] = lambda size: True,
+        *,
+        for_check: bool = False,
+    ) -> None:
+        """`has_room(size)` tells whether the machine can spare that many bytes for a copy.
+
+        A capture `for_check` has all groups with keys, and leaves the changed ones due for the next snapshot.
+        """
         self._keyspace = keyspace
-        self._has_room = has_room
+        self.has_room = has_room
         self._unchecked = 0
         """Bytes that were copied since the last call of `has_room`."""
         self._in_place: Place | None = None
@@ -62,7 +71,11 @@ class Capture:
 
         Slots outside `groups` are missing.
         """
-        for database, changed in keyspace.mark_images():
+        if for_check:
+            wanted = [(database, bytearray(map(bool, database.values))) for database in keyspace.used()]
+        else:
+            wanted = keyspace.mark_images()
+        for database, slots in wanted:
             # Copy the lists, because clearing a database empties its lists slot by slot.
             index = database.index
             values = database.values[:]
@@ -70,7 +83,7 @@ class Capture:
             todo = self._todo[index] = bytearray(SLOTS)
             for group in range(GROUPS):
                 first = group * GROUP_SLOTS
-                if changed.find(1, first, first + GROUP_SLOTS) >= 0:
+                if slots.find(1, first, first + GROUP_SLOTS) >= 0:
                     self.groups.append((index, group))
                     todo[first : first + GROUP_SLOTS] = b"\1" * GROUP_SLOTS
             numbers = range(index * SLOTS, (index + 1) * SLOTS)
@@ -78,7 +91,7 @@ class Capture:
         self._early: dict[Place, Iterator[bytes]] = {}
         """Images of the slots that have changed before `walk` has reached them."""
         self._walked = 0
-        keyspace.before_write = self.before_write
+        keyspace.add_capture(self.before_write)
 
     def before_write(self, values: dict[bytes, Value]) -> None:
         """Keep the image of the slot with these values before it changes, unless that is done."""
@@ -111,7 +124,7 @@ class Capture:
         self._unchecked += size
         if self._unchecked >= UNCHECKED_BYTES:
             self._unchecked = 0
-            if not self._has_room(size):
+            if not self.has_room(size):
                 raise MemoryError
 
     def walk(self) -> Iterator[tuple[tuple[int, int], list[Any] | None]]:
@@ -146,8 +159,7 @@ class Capture:
 
     def end(self) -> None:
         """Stop tracking changes and release the state, which may have been cleared meanwhile."""
-        if self._keyspace.before_write == self.before_write:
-            self._keyspace.before_write = None
+        self._keyspace.remove_capture(self.before_write)
         self._values = {}
         self._deadlines = {}
         self._where = {}

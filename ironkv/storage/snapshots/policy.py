@@ -1,11 +1,13 @@
 """Snapshot policy: decides when to take a snapshot, and how much of the journal to keep.
 
-A snapshot is due once the journal has grown by a number of bytes or entries since the last one, or once
-applying them has taken long, because a restart repeats that work. It is also due if the last one is old and
-anything has changed. The journal is then trimmed up to the newest snapshot, except for a tail. From this
-tail, a follower that was briefly disconnected catches up, which is cheaper than a transfer of the whole
-state. The journal also keeps entries that a follower will need soon. Otherwise a follower that receives a
-snapshot while clients write would need the next one immediately, and so on.
+A restart repeats the work of applying the entries since the last snapshot. So the next one is due once that
+work is a few times that of a snapshot. It is also due once the journal has grown by a number of bytes or
+entries, or if the last one is old and anything has changed.
+
+The journal is then trimmed up to the newest snapshot, except for a tail. From this tail, a follower that was
+briefly disconnected catches up, which is cheaper than a transfer of the whole state. The journal also keeps
+entries that a follower will need soon. Otherwise a follower that receives a snapshot while clients write
+would need the next one immediately, and so on.
 
 A small or nearly full disk lowers the limits of the settings (`fit`).
 """
@@ -26,8 +28,16 @@ if TYPE_CHECKING:
 
 MARK_BYTES: Final = 1 << 20
 """Approximate bytes between two recorded log positions."""
-SNAPSHOT_MS_PER_BYTE: Final = 1e-4
-"""Approximate processor time in ms for each compressed byte of a snapshot."""
+WORK_FACTOR: Final = 4
+"""Work of applying entries that makes a snapshot due, as a multiple of the work of the last snapshot.
+
+Loading a snapshot takes a little longer than writing it. So the slowest restart takes about five times as
+long as one without entries. A lower factor would cost a node more of its time while it runs.
+"""
+SIZE_FACTOR: Final = 2
+"""Minimum growth of the journal that makes a snapshot due, as a multiple of the size of the last one."""
+GAP_MS: Final = 300.0
+"""Minimum ms between two snapshots that are not urgent. A backup that waits for its turn begins in it."""
 RETRY_MS: Final = 60_000.0
 """Delay in ms before the next snapshot after a failed one."""
 SHORT_RETRY_MS: Final = 2_000.0
@@ -64,6 +74,9 @@ class SnapshotPolicy:
         self._begun = self._last
         self._last_at = now
         self._failed_at = -inf
+        self._finished_at = -inf
+        self._work_ms = 0.0
+        """Processor time in ms of the last snapshot; 0 until this process has taken one."""
         self._size = 0
         """Compressed bytes of the newest snapshot."""
         self.snapshot_index = 0
@@ -95,26 +108,18 @@ class SnapshotPolicy:
     def _enough(self) -> int:
         """Bytes of journal growth that make a snapshot due.
 
-        The value is at least the size of the last snapshot. Otherwise rewriting a large state would cost more
-        than the writes themselves.
+        The value grows with the data. Otherwise rewriting a large state would cost more than the writes
+        themselves.
         """
-        return max(self._settings.after_journal_bytes, self._size)
-
-    def _share_since(self, position: LogPosition) -> float:
-        """Return the bytes or the work since a position, as a share of what makes a snapshot due.
-
-        As with the bytes, the work must at least equal that of a snapshot.
-        """
-        enough_ms = max(self._settings.after_work_ms, self._size * SNAPSHOT_MS_PER_BYTE)
-        applied = self.applied
-        return max(
-            (applied.bytes - position.bytes) / self._enough, (applied.work_ms - position.work_ms) / enough_ms
-        )
+        return max(self._settings.after_journal_bytes, SIZE_FACTOR * self._size)
 
     @property
     def behind(self) -> bool:
-        """Whether the next snapshot is already due while one is being taken."""
-        return self._share_since(self._begun) >= 1
+        """Whether the journal has grown enough for the next snapshot while one is being taken.
+
+        The work of the entries does not count: a shorter restart is no reason to slow down a saturated node.
+        """
+        return self.applied.bytes - self._begun.bytes >= self._enough
 
     @property
     def entries_since(self) -> int:
@@ -141,27 +146,32 @@ class SnapshotPolicy:
             return True
         if short_of_room:
             return now - self._last_at >= SHORT_RETRY_MS
-        old = settings.interval_s and now - self._last_at >= settings.interval_s * 1000.0
-        return self._share_since(self._last) >= 1 or entries >= settings.after_entries or bool(old)
-
-    def is_near(self, now: float, within_ms: float) -> bool:
-        """Return whether a snapshot will soon be due: at half of the growth, or within `within_ms`."""
-        settings = self._settings
-        share = self._share_since(self._last)
-        old = settings.interval_s and now + within_ms - self._last_at >= settings.interval_s * 1000.0
-        return 2 * share >= 1 or 2 * self.entries_since >= settings.after_entries or bool(old)
+        if now < self._finished_at + GAP_MS:
+            return False
+        work_ms = self.applied.work_ms - self._last.work_ms
+        return (
+            work_ms >= max(settings.after_work_ms, WORK_FACTOR * self._work_ms)
+            or self.bytes_since >= self._enough
+            or 0 < settings.after_entries <= entries
+            or 0 < 1000 * settings.interval_s <= now - self._last_at
+        )
 
     def begun(self, now: float) -> None:
         """Record that a snapshot of the applied state has begun."""
         self._begun = self.applied
         self._last_at = now
 
-    def finished(self, manifest: Manifest | None, size: int, now: float) -> None:
-        """Record the end of a snapshot: `size` is that of all its images. `manifest` is None if it failed."""
+    def finished(self, manifest: Manifest | None, size: int, now: float, work_ms: float = 0.0) -> None:
+        """Record the end of a snapshot. `manifest` is None if it failed.
+
+        `size` has the bytes of all its images, and `work_ms` the processor time that it took.
+        """
         if manifest is None:
             self._failed_at = now
             return
         self._failed_at = -inf
+        self._finished_at = now
+        self._work_ms = work_ms
         self._last = self._begun
         self.snapshot_index = manifest.index
         self._size = size

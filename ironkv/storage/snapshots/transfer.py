@@ -268,6 +268,8 @@ class SnapshotReceiver:
         self._asked_at = 0.0
         self._loading = False
         self.bytes = 0
+        self.steps = 0
+        """Number of answers that were received, and of slices in which they were loaded."""
         self.has_room: Callable[[int], bool] = lambda size: True
         """Returns whether so many bytes of memory are free."""
 
@@ -347,6 +349,7 @@ class SnapshotReceiver:
         self._arrived = []
         self._after = last
         self.bytes += sum(len(record) for _, record in records)
+        self.steps += 1
         self._loading = not more
         self._env.in_thread(
             lambda: self._snapshots.put_records(records),
@@ -426,6 +429,7 @@ class SnapshotReceiver:
 
         Then call `done`, or `failed` if the snapshot is damaged.
         """
+        self.steps += 1
         until = self._env.steady_ms() + LOAD_SLICE_MS
         try:
             for _ in steps:

@@ -5,130 +5,48 @@
 
 A snapshot writes the groups that have changed. If the newest one is damaged, it is *whole*: it writes all.
 
-The thread also computes the digests and compresses the images. A check walks the state in the same way but
-only hashes it: replicas compare the digests (`replication.comparison`). A group that a check has hashed is
-not hashed again until it changes, but still counts as changed for the next snapshot.
-
-No method waits: `step` does one slice and returns when to call it again.
+No method waits: the owner calls `step` for each slice, as long as the writer is `active`.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
-from dataclasses import replace
-from typing import Any, Final, Protocol
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Protocol
 
 from ironkv.raft.configuration import Configuration
 from ironkv.state.keyspace import slot_codec
-from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.storage.io_thread import Done
-from ironkv.storage.snapshots.capture import Capture, mark_changed
-from ironkv.storage.snapshots.chunks import Chunker, Digests, extras
-from ironkv.storage.snapshots.store import EXTRAS, Chunk, Group, Manifest, SnapshotStore
+from ironkv.storage.snapshots.capture import Capture
+from ironkv.storage.snapshots.encoder import AppliedState, CaptureEncoder, EncoderEnv, reason_of
+from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
 
 log = logging.getLogger(__name__)
 
-SLICE_MS: Final = 1.0
-PAUSE_MS: Final = 2.0
-BUSY_PAUSE_MS: Final = 20.0
-"""Pause in ms between two slices while clients keep the event loop busy.
 
-A snapshot costs clients more than its slices: copies before writes, and the thread's share of the
-interpreter. So it runs slowly: 16 s for a million keys.
-"""
-BEHIND_PAUSE_MS: Final = 6.0
-"""Pause in ms if the journal grows faster than snapshots are taken: only a complete one lets it be
-trimmed."""
-ORDER_BYTES: Final = 2 << 20
-"""Image bytes handed to the disk thread at once."""
-QUEUED_MAX: Final = 16 << 20
-"""Maximum image bytes waiting for the disk. Beyond that, the walk waits too."""
-REHASHED_SHARE: Final = 16
-"""One in this many groups is hashed again by each check even if unchanged, which reveals damaged memory."""
-WRITE_COPIES: Final = 3
-"""Copies that the disk thread makes of a part. They matter for a huge element, which no part divides."""
-NO_MEMORY: Final = "too little memory is free for copies of the data"
-
-
-class AppliedState(Protocol):
-    """The state to capture: what `state.machine.state_machine` has made of the log."""
-
-    keyspace: Keyspace
-    applied: int
-    membership: tuple[int, Configuration]
-
-
-class WriterEnv(Protocol):
+class WriterEnv(EncoderEnv, Protocol):
     """Everything that the writer needs from outside."""
 
-    def steady_ms(self) -> float: ...
-
     def wall_ms(self) -> float: ...
-
-    def in_thread(self, work: Callable[[], object], done: Done) -> None:
-        """Run `work` outside the event loop, in order. `done` is then called on the loop."""
 
     def durable_index(self) -> int:
         """Return the highest journal entry on disk."""
 
 
-def run_steps(env: WriterEnv, steps: Iterator[None], done: Done) -> None:
-    """Run each step as a task of the disk thread, so that other tasks need not wait for all of them."""
-    has_ended = False
-
-    def step() -> None:
-        nonlocal has_ended
-        try:
-            next(steps)
-        except StopIteration:
-            has_ended = True
-
-    def stepped(error: BaseException | None) -> None:
-        if has_ended or error is not None:
-            done(error)
-        else:
-            run_steps(env, steps, done)
-
-    env.in_thread(step, stepped)
-
-
+@dataclass(slots=True)
 class _Job:
-    """Snapshot or check in progress."""
+    """Snapshot in progress."""
 
-    def __init__(
-        self,
-        imaging: Capture,
-        machine: AppliedState,
-        term: int,
-        started: float,
-        *,
-        stored: bool,
-        checked: bool,
-    ) -> None:
-        self.imaging = imaging
-        self.stored, self.checked = stored, checked
-        """Whether this is a snapshot, and whether other replicas hash the same state."""
-        self.index = machine.applied
-        self.membership = machine.membership
-        self.term = term
-        self.started = started
-        self.walk: Iterator[tuple[Group, list[Any] | None]] | None = imaging.walk()
-        self.cutter = Chunker()
-        self.chunks: list[Chunk] = []
-        """Complete chunks not yet handed to the disk thread."""
-        self.chunks_bytes = 0
-        self.orders = 0
-        """Number of tasks that the disk thread has not finished."""
-        self.queued = 0
-        """Image bytes waiting for the disk."""
-        self.digests = Digests()
-        self.digest = b""
-        """Digest of the whole state, once a check has computed it."""
-        self.bytes_written = 0
-        self.finishing = False
-        self.is_whole = False
-        """Whether the snapshot shares no image with earlier ones."""
+    encoder: CaptureEncoder
+    index: int
+    term: int
+    membership: tuple[int, Configuration]
+    started_ms: float
+    is_whole: bool
+    """Whether the snapshot shares no image with earlier ones."""
+    finishing: bool = False
 
 
 class SnapshotWriter:
@@ -140,18 +58,12 @@ class SnapshotWriter:
         machine: AppliedState,
         snapshots: SnapshotStore,
         finished: Callable[[Manifest | None], None],
-        hashed: Callable[[int, bytes], None],
     ) -> None:
-        """`hashed(index, digest)` is called on the loop, with a digest that other replicas compute too."""
         self._env = env
         self._machine = machine
         self._snapshots = snapshots
         self._finished = finished
-        self._hashed = hashed
         self._job: _Job | None = None
-        self._digests: dict[Group, bytes] = {}
-        """Digests of groups that, according to checks, differ from their newest images."""
-        self._checks = 0
         self.keep = 1
         self.has_room: Callable[[int], bool] = lambda size: True
         """Function that tells whether the machine can spare some bytes for a copy."""
@@ -162,164 +74,124 @@ class SnapshotWriter:
         self.has_met_damage = False
         """Whether that attempt failed because it relied on a damaged snapshot. The next one will not."""
         self.longest_slice_ms = 0.0
+        self.work_ms = 0.0
+        """Processor time in ms of the last complete snapshot."""
+        self.steps = 0
+        """Number of slices and of steps of verification so far. It stands still if a snapshot is stuck."""
 
     @property
     def active(self) -> bool:
         """Whether a snapshot is being taken."""
-        return self._job is not None and self._job.stored
-
-    @property
-    def checking(self) -> bool:
-        """Whether the state is being hashed for a check only."""
-        return self._job is not None and not self._job.stored
+        return self._job is not None
 
     @property
     def progress(self) -> float:
         """Fraction of the current snapshot that is encoded, from 0 to 1."""
-        return self._job.imaging.progress if self._job is not None and self._job.stored else 0.0
+        return self._job.encoder.capture.progress if self._job is not None else 0.0
 
-    def begin(self, term: int, *, checked: bool = False) -> bool:
+    def begin(self, term: int) -> bool:
         """Begin a snapshot of the current state. Return False if one is in progress or nothing is new.
 
-        `term` is that of the last applied entry. `checked`: other replicas hash the same state.
+        `term` is that of the last applied entry.
         """
         newest = self._snapshots.newest
         if self.active or self._machine.applied <= (newest.index if newest is not None else 0):
             return False
-        self.abandon()
         now = self._env.steady_ms()
         is_whole = self._snapshots.is_damaged
         if is_whole:
             for database in self._machine.keyspace.used():
                 database.mark_all()
-        imaging = Capture(self._machine.keyspace, self.has_room)
-        job = self._job = _Job(imaging, self._machine, term, now, stored=True, checked=checked)
-        job.is_whole = is_whole
-        job.orders += 1
-        self._env.in_thread(self._snapshots.clear_leftovers, lambda error: self._written(job, 0, error))
+        index = self._machine.applied
+        capture = Capture(self._machine.keyspace, self.has_room)
+        encoder = CaptureEncoder(self._env, capture, partial(self._snapshots.put, index))
+        self._job = _Job(encoder, index, term, self._machine.membership, now, is_whole)
+        encoder.add_task(self._snapshots.clear_leftovers)
         self._prune()  # a transfer or a crash may have left old snapshots, whose space this one needs
         return True
 
-    def check(self) -> None:
-        """Begin to hash the current state, unless a snapshot or a check is in progress."""
-        if self._job is not None:
-            return
-        keyspace = self._machine.keyspace
-        self._checks += 1
-        again = range(self._checks % REHASHED_SHARE, slot_codec.GROUPS, REHASHED_SHARE)
-        mark_changed(keyspace, [(database.index, group) for database in keyspace.used() for group in again])
-        now = self._env.steady_ms()
-        imaging = Capture(keyspace, self.has_room)
-        self._job = _Job(imaging, self._machine, 0, now, stored=False, checked=True)
-
     def abandon(self) -> None:
-        """Abort the current job and forget the results of checks: the state will be replaced or captured."""
+        """Abort the snapshot in progress, if there is one."""
         if self._job is not None:
-            self._job.imaging.abandon()
-            self._job.walk = None  # it holds a slot, and tasks of the disk thread may still hold the job
+            self._job.encoder.stop()
+            self._job.encoder.capture.abandon()
             self._job = None
-        mark_changed(self._machine.keyspace, self._digests)
-        self._digests = {}
 
     def give_up(self) -> None:
-        """Let the current job fail for lack of memory, unless it has encoded everything."""
-        if self._job is not None and self._job.walk is not None:
-            self._fail(self._job, MemoryError())
+        """Let the snapshot fail for lack of memory, unless it has encoded everything."""
+        if self._job is not None:
+            self._job.encoder.give_up()
 
-    def step(self, busy: bool, *, hurry: bool = False) -> float | None:
-        """Do one slice. Return the ms until the next call, or None if nothing is in progress."""
+    def step(self, slice_ms: float) -> None:
+        """Do one slice of the snapshot in progress, if there is one."""
         job = self._job
         if job is None:
-            return None
-        if job.walk is None:
-            self._try_to_finish(job)
-        elif job.imaging.has_given_up:
-            self.give_up()
-        elif job.queued < QUEUED_MAX:
-            started = self._env.steady_ms()
-            try:
-                self._walk(job, job.walk, started + SLICE_MS)
-            except MemoryError as error:  # the walk only reads, so the state is not in doubt
-                self._fail(job, error)
+            return
+        started = self._env.steady_ms()
+        if job.encoder.step(slice_ms):
+            self.steps += 1
             self.longest_slice_ms = max(self.longest_slice_ms, self._env.steady_ms() - started)
-        if not busy:
-            return PAUSE_MS
-        return BEHIND_PAUSE_MS if hurry else BUSY_PAUSE_MS
+        if job.encoder.error is not None:
+            self._fail(job, job.encoder.error)
+        elif job.encoder.is_complete:
+            self._try_to_finish(job)
+
+    def verify_newest(self, done: Done) -> None:
+        """Read the newest snapshot again, and pass any damage to `done`."""
+        self._run_steps(self._env, self._snapshots.check_newest(), done)
 
     # -- on the event loop
 
-    def _walk(self, job: _Job, walk: Iterator[tuple[Group, list[Any] | None]], until: float) -> None:
-        take = job.cutter.take
-        chunks = job.chunks
-        for group, piece in walk:
-            if piece is not None:
-                size = len(piece[1])
-                if size > ORDER_BYTES and not self.has_room(WRITE_COPIES * size):
-                    raise MemoryError
-                job.chunks_bytes += size
-            if (chunk := take(group, piece)) is not None:
-                chunks.append(chunk)
-                if job.chunks_bytes >= ORDER_BYTES:
-                    chunks = self._order(job)
-            if self._env.steady_ms() >= until:
-                return
-        job.walk = None
-        job.chunks.append(extras(job.imaging.extras))
-        self._order(job)
+    def _run_steps(self, runner: EncoderEnv | CaptureEncoder, steps: Iterator[None], done: Done) -> None:
+        """Run each step as a task of the disk thread, so that other tasks need not wait for all of them."""
+        has_ended = False
 
-    def _order(self, job: _Job) -> list[Chunk]:
-        """Hand the complete chunks to the disk thread. Return the list for the next ones."""
-        chunks = job.chunks
-        size = job.chunks_bytes
-        job.chunks = []
-        job.chunks_bytes = 0
-        job.queued += size
-        job.orders += 1
-        self._env.in_thread(lambda: self._write(job, chunks), lambda error: self._written(job, size, error))
-        return job.chunks
+        def step() -> None:
+            nonlocal has_ended
+            try:
+                next(steps)
+            except StopIteration:
+                has_ended = True
 
-    def _written(self, job: _Job, size: int, error: BaseException | None) -> None:
-        job.queued -= size
-        job.orders -= 1
-        if error is not None and job is self._job:
-            self._fail(job, error)
+        def stepped(error: BaseException | None) -> None:
+            self.steps += 1
+            if has_ended or error is not None:
+                done(error)
+            else:
+                self._run_steps(runner, steps, done)
+
+        runner.in_thread(step, stepped)
 
     def _try_to_finish(self, job: _Job) -> None:
-        """Make the snapshot current once it is written and the journal has all its entries on disk."""
-        # Wait for every task, however small: if one failed, the manifest would refer to missing images.
-        if job.orders or job.finishing or self._env.durable_index() < job.index:
+        """Make a written snapshot current once the journal has all its entries on disk."""
+        if job.finishing or self._env.durable_index() < job.index:
             return
         job.finishing = True
-        if not job.stored:
-            self._env.in_thread(lambda: self._digest(job), lambda error: self._checked(job, error))
-            return
         newest = self._snapshots.newest
         manifest = Manifest(
             index=job.index,
             term=job.term,
             base=job.index if newest is None or job.is_whole else newest.base,
-            stamp_ms=job.imaging.stamp_ms,
+            stamp_ms=job.encoder.capture.stamp_ms,
             digest=b"",
             membership=job.membership,
             taken_ms=int(self._env.wall_ms()),
-            took_ms=int(self._env.steady_ms() - job.started),
-            keys=job.imaging.keys,
-            bytes_written=job.bytes_written,
+            took_ms=int(self._env.steady_ms() - job.started_ms),
+            keys=job.encoder.capture.keys,
+            bytes_written=job.encoder.bytes_written,
         )
-        run_steps(self._env, self._finish(job, manifest), lambda error: self._ended(job, error))
+        self._run_steps(job.encoder, self._finish(job, manifest), lambda error: self._ended(job, error))
 
     def _ended(self, job: _Job, error: BaseException | None) -> None:
         if job is not self._job:
             return
         if error is not None:
-            self._fail(job, error)
+            self._fail(job, reason_of(error))
             return
         self._job = None
         self.error = None
-        newest = self._snapshots.newest
-        self._finished(newest)
-        if job.checked and newest is not None:
-            self._hashed(newest.index, newest.digest)
+        self.work_ms = job.encoder.work_ms
+        self._finished(self._snapshots.newest)
         # Prune in a separate task: the snapshot is current and the journal may be trimmed, even if pruning
         # fails.
         self._prune()
@@ -327,30 +199,11 @@ class SnapshotWriter:
     def _prune(self) -> None:
         self._env.in_thread(lambda: self._snapshots.prune(self.keep, self.pinned), self._pruned)
 
-    def _checked(self, job: _Job, error: BaseException | None) -> None:
-        if job is not self._job:
-            return
-        if error is not None:
-            self._fail(job, error)
-            return
-        self._job = None
-        stored = self._snapshots.digests
-        changed = {**self._digests, **job.digests.by_group}
-        self._digests = {
-            group: digest for group, digest in changed.items() if digest != stored.get(group, b"")
-        }
-        self._hashed(job.index, job.digest)
-
     def _pruned(self, error: BaseException | None) -> None:
         if error is not None:
             log.error("old snapshots could not be removed; the next snapshot will retry: %s", error)
 
-    def _fail(self, job: _Job, error: BaseException) -> None:
-        reason = NO_MEMORY if isinstance(error, MemoryError) else str(error)
-        if not job.stored:
-            log.error("the state at entry %d could not be hashed: %s", job.index, reason)
-            self.abandon()
-            return
+    def _fail(self, job: _Job, reason: str) -> None:
         if reason != self.error:
             log.error("the snapshot at entry %d failed: %s", job.index, reason)
         self.error = reason
@@ -360,22 +213,11 @@ class SnapshotWriter:
 
     # -- in the thread
 
-    def _write(self, job: _Job, chunks: list[Chunk]) -> None:
-        for chunk in chunks:
-            job.digests.add(chunk)
-        if job.stored:
-            job.bytes_written += self._snapshots.put(job.index, chunks)
-
-    def _digest(self, job: _Job) -> None:
-        changed = {**self._snapshots.digests, **self._digests, **job.digests.by_group}
-        digests = {group: digest for group, digest in changed.items() if digest}
-        job.digest = slot_codec.digest_of_state(digests, job.imaging.extras, job.imaging.stamp_ms)
-
     def _finish(self, job: _Job, manifest: Manifest) -> Iterator[None]:
         """Check all images of the snapshot in steps, and then make it current (S5). Raises Fault."""
         snapshots = self._snapshots
-        expected = dict.fromkeys([*job.digests.by_group, EXTRAS], job.index)
-        changed = job.digests.by_group
+        expected = dict.fromkeys([*job.encoder.digests.by_group, EXTRAS], job.index)
+        changed = job.encoder.digests.by_group
         if not job.is_whole:
             expected = snapshots.expected | expected
             changed = snapshots.digests | changed
@@ -384,7 +226,7 @@ class SnapshotWriter:
             if job is not self._job:
                 return  # it was abandoned, so the next job may have removed its images
         digests = {group: digest for group, digest in changed.items() if digest}
-        digest = slot_codec.digest_of_state(digests, job.imaging.extras, manifest.stamp_ms)
+        digest = slot_codec.digest_of_state(digests, job.encoder.capture.extras, manifest.stamp_ms)
         snapshots.finish(replace(manifest, digest=digest))
         snapshots.digests = digests
         snapshots.expected = expected

@@ -14,7 +14,7 @@ from ironkv.message_pack import ReusablePacker, pack
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.storage.snapshots import capture, writer
+from ironkv.storage.snapshots import capture, encoder
 from ironkv.storage.snapshots.capture import Capture
 from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.replication.test_recovery import TAIL
@@ -58,7 +58,7 @@ def test_a_flushed_database_is_freed_before_the_next_entry(
 def test_a_follower_gives_up_its_snapshot_for_an_entry(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(writer, "QUEUED_MAX", 0)  # the snapshot stays in progress
+    monkeypatch.setattr(encoder, "QUEUED_MAX", 0)  # the snapshot stays in progress
     client = leader.client()
     follower = cluster.followers()[0]
     assert client.ask("SET k v", "SET other v") == [b"OK"] * 2
@@ -67,7 +67,7 @@ def test_a_follower_gives_up_its_snapshot_for_an_entry(
     leave(monkeypatch, -machine_memory.RESERVE)
     assert client.ask("DEL k") == [1]
     cluster.advance(100)
-    assert follower.persistence.status().error == writer.NO_MEMORY
+    assert follower.persistence.status().error == encoder.NO_MEMORY
     assert not pressure.holds_extra(follower.keyspace)
     monkeypatch.undo()
     assert_next_snapshot_is_complete(cluster, follower)
@@ -85,7 +85,7 @@ def test_a_cache_gives_up_a_growing_snapshot_before_it_refuses_writes(
     grows: bool,
     ends: bool,
 ) -> None:
-    monkeypatch.setattr(writer, "QUEUED_MAX", 0)  # the snapshot stays in progress
+    monkeypatch.setattr(encoder, "QUEUED_MAX", 0)  # the snapshot stays in progress
     assert leader.client().ask(f"CONFIG SET maxmemory-policy {policy}", "SET k v") == [b"OK"] * 2
     assert leader.persistence.begin()
     leave(monkeypatch, 10 << 20)
@@ -104,24 +104,24 @@ def test_a_slot_that_cannot_be_copied_fails_a_snapshot_only_if_it_is_written(
     assert client.ask("RPUSH l" + " x" * 200) == [200]
     if is_written:
         with monkeypatch.context() as patch:
-            patch.setattr(writer, "QUEUED_MAX", 0)  # the write comes first
+            patch.setattr(encoder, "QUEUED_MAX", 0)  # the write comes first
             assert leader.persistence.begin()
             assert client.ask("RPUSH l y") == [201]
         cluster.advance(100)
-        assert leader.persistence.status().error == writer.NO_MEMORY
+        assert leader.persistence.status().error == encoder.NO_MEMORY
     assert_next_snapshot_is_complete(cluster, leader)
 
 
 def test_a_huge_element_fails_a_snapshot_that_has_no_room_for_its_copies(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(writer, "ORDER_BYTES", 1_000)
-    monkeypatch.setattr(writer, "WRITE_COPIES", PLENTY)
+    monkeypatch.setattr(encoder, "ORDER_BYTES", 1_000)
+    monkeypatch.setattr(encoder, "WRITE_COPIES", PLENTY)
     client = leader.client()
     assert client.ask("RPUSH l " + "x" * 2_000, "SET k v") == [1, b"OK"]
     assert leader.persistence.begin()
     cluster.advance(500)
-    assert leader.persistence.status().error == writer.NO_MEMORY
+    assert leader.persistence.status().error == encoder.NO_MEMORY
     assert client.ask("DEL l") == [1]
     assert_next_snapshot_is_complete(cluster, leader)
 

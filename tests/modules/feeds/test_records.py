@@ -393,9 +393,7 @@ def test_trap_5_a_snapshot_in_progress_keeps_the_old_stream(replica: Replica) ->
     stream = replica.keyspace.database(0).values[slot_of(b"feed")]
     lengths = []
     replica.keyspace.mark_images()
-    replica.keyspace.before_write = lambda slot: (
-        lengths.append(len(slot[b"feed"])) if slot is stream else None
-    )
+    replica.keyspace.add_capture(lambda slot: lengths.append(len(slot[b"feed"])) if slot is stream else None)
     replica.entry("SET k2 b")
     assert lengths == [1]
 

@@ -193,8 +193,12 @@ CONSTANTS: Final[Table] = {
     "modules.search.commands.views.APART_MAX": (0, 4),
     # snapshots
     "storage.snapshots.chunks.CHUNK_BYTES": (1, 200),
-    "storage.snapshots.writer.ORDER_BYTES": (1, 300),
-    "storage.snapshots.writer.QUEUED_MAX": (600,),
+    "storage.snapshots.encoder.ORDER_BYTES": (1, 300),
+    "storage.snapshots.encoder.QUEUED_MAX": (600,),
+    "storage.snapshots.hasher.WORK_PER_INTERVAL_MS": (30.0,),
+    "storage.snapshots.policy.GAP_MS": (0.0,),
+    "system.pacing.LIGHT_LOAD": (-10.0,),
+    "replication.comparison.MISSED_MAX": (1,),
     "storage.snapshots.store.PRUNE_KEYS": (2, 10),
     "storage.disk_space.GROWTH_MIN": (2_000,),
     "replication.full_disks.VALID_S": (0.05, 0.3),
@@ -413,6 +417,7 @@ FIRST_NAMES: Final = {
     "state.commands.": "commands.",
     "state.lua.": "scripting.",
     "replication.peers.": "peers.",
+    "storage.snapshots.encoder.": "snapshots.writer.",
     "storage.snapshots.": "snapshots.",
 }
 """Start of a threshold's name -> what it was before the threshold moved or was renamed."""

@@ -212,7 +212,7 @@ def test_plain_set_calls_the_hook_of_snapshots() -> None:
     local.do("SET a 1")
     local.keyspace.mark_images()
     before: list[Any] = []
-    local.keyspace.before_write = lambda values: before.append(dict(values))
+    local.keyspace.add_capture(lambda values: before.append(dict(values)))
     local.do("SET a 2")
     local.do("SET a 3")
     assert before == [{b"a": b"1"}]

@@ -13,6 +13,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from ironkv.message_pack import pack, pack_fast
 from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.commands.scripting.redis_call import Context, carry_out_write
 from ironkv.state.commands.table import find
@@ -176,7 +177,7 @@ def test_one_entry_does_not_leave_many_keys_unpacked(way: str) -> None:
         words(f"HSET k{key} f{field} v") for key in range(9) for field in range(4 if way == "in bulk" else 1)
     ]
     wrapped = {"in a transaction": [[b"EXEC", 0, writes]], "as effects": [[EFFECTS, writes]]}
-    machine.keyspace.before_write = lambda values: peaks.append(len(machine.keyspace.unpacked))
+    machine.keyspace.add_capture(lambda values: peaks.append(len(machine.keyspace.unpacked)))
     applied(*wrapped.get(way, writes), machine=machine)
     assert (len(peaks), max(peaks), structures(machine.keyspace)) == (9, 0, 0)
 
@@ -241,3 +242,17 @@ def test_long_names_of_deleted_keys_are_not_kept() -> None:
     others = [f"SADD s{number} 1" for number in range(200)]
     keyspace = applied(*others, f"RPUSH {name} 1", f"DEL {name}").keyspace
     assert (0, name.encode()) not in keyspace.unpacked
+
+
+@pytest.mark.parametrize("count", [1, 7, 8, 15, 16, 128])
+@pytest.mark.parametrize("length", [0, 12, 251, 252, 256])
+def test_both_forms_fill_the_parts_of_an_image_alike(count: int, length: int) -> None:
+    """The weights decide where a slot's parts end, and so they are part of its digest."""
+    strings = [b"%d" % number + b"x" * length for number in range(count)]
+    for command in ([b"RPUSH", b"k", *strings], [b"SADD", b"k", *strings], [b"HSET", b"k", *strings * 2]):
+        machine = StateMachine()
+        machine.run(1, NOW_MS, [command])
+        structure = machine.keyspace.database(0).find(b"k")
+        plain, weight = slot_codec._plain(structure)
+        taken_over, same_weight = slot_codec._plain(packing.packed(structure))
+        assert (pack_fast(taken_over), same_weight) == (pack(plain), weight)

@@ -128,7 +128,7 @@ def test_original_and_restored_replica_behave_alike(
         log.append((written_out(words, place), chance.choice((0, 0, 1)), chance.choice((1, 1, 700))))
         answers.append((one.write(*log[-1]), one.digest()))
     taken(walk, image)
-    assert one.keyspace.before_write is None
+    assert not one.keyspace.captures
     other = restored(image, imaging.extras, imaging, index)
     other.stamp_ms = stamp_ms
     assert other.digest() == digest
@@ -208,7 +208,7 @@ def test_next_capture_includes_the_slots_of_an_abandoned_one() -> None:
     imaging = Capture(replica.keyspace)
     next(imaging.walk())
     imaging.abandon()
-    assert replica.keyspace.before_write is None
+    assert not replica.keyspace.captures
     assert Capture(replica.keyspace).groups == [(0, slot_of(b"a") // slot_codec.GROUP_SLOTS)]
 
 

@@ -20,6 +20,7 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.io_thread import Done
+from ironkv.storage.snapshots.hasher import StateHasher
 from ironkv.storage.snapshots.store import Chunk, Damaged, Manifest, SnapshotStore, open_record
 from ironkv.storage.snapshots.writer import SnapshotWriter
 
@@ -69,12 +70,9 @@ class Disk:
         self.world = World()
         self.machine = StateMachine()
         self.hashed: list[tuple[int, bytes]] = []
-        self.snapshotting = SnapshotWriter(
-            self.world,
-            self.machine,
-            self.snapshots,
-            self.world.ended.append,
-            lambda index, digest: self.hashed.append((index, digest)),
+        self.snapshotting = SnapshotWriter(self.world, self.machine, self.snapshots, self.world.ended.append)
+        self.hasher = StateHasher(
+            self.world, self.machine, lambda index, digest: self.hashed.append((index, digest))
         )
 
     def write(self, *commands: str, stamp_ms: int = 0) -> None:
@@ -89,18 +87,18 @@ class Disk:
         while self.snapshotting.active and steps > 0:
             steps -= 1
             self.world.work(1)
-            self.snapshotting.step(busy=False)
+            self.snapshotting.step(1.0)
         if steps > 0:
             self.world.work()  # removes old snapshots
         return not self.snapshotting.active
 
     def check(self, steps: int = 1 << 60) -> None:
         """Hash the state for a comparison in at most `steps` steps."""
-        self.snapshotting.check()
-        while self.snapshotting.checking and steps > 0:
+        self.hasher.begin()
+        while self.hasher.active and steps > 0:
             steps -= 1
             self.world.work(1)
-            self.snapshotting.step(busy=False)
+            self.hasher.step(1.0)
 
     def digest(self) -> bytes:
         return slot_codec.digest_of_keyspace(self.machine.keyspace)
@@ -169,12 +167,14 @@ def test_checks_and_snapshots_do_not_disturb_each_other(disk: Disk) -> None:
         if chance.random() < 0.6:
             disk.check(steps=chance.randrange(4))
             disk.write(f"SET key{turn} later", f"HSET h{turn % 3} a {turn}")
+            states[disk.machine.applied] = disk.digest()
             if chance.random() < 0.7:
                 disk.check()  # continues the running one
         else:
-            assert disk.snapshot()
-            assert disk.snapshots.newest is not None
-            assert disk.snapshots.newest.digest == disk.digest()
+            disk.snapshot(steps=chance.choice((1, 3, 10_000)))
+    assert disk.snapshot()
+    assert len(disk.world.ended) > 3
+    assert all(each is not None and states[each.index] == each.digest for each in disk.world.ended[:-1])
     assert len(disk.hashed) > 10
     assert all(states[index] == digest for index, digest in disk.hashed)
     disk.write("SET last one")
@@ -275,9 +275,9 @@ def test_leftovers_of_an_unfinished_snapshot_are_not_reused(disk: Disk) -> None:
     disk.write("SET big " + "x" * 600_000)
     disk.snapshotting.begin(1)
     for _ in range(10):
-        disk.snapshotting.step(busy=False)
+        disk.snapshotting.step(1.0)
         disk.world.work()
-        if disk.snapshotting._job is not None and disk.snapshotting._job.walk is None:
+        if disk.snapshotting._job is not None and disk.snapshotting._job.encoder._walk is None:
             break
     again = disk.recovered()
     again.write("SET big small")
@@ -395,7 +395,7 @@ def test_a_snapshot_whose_last_image_failed_does_not_become_current(
     monkeypatch.setattr(disk.snapshots, "put_records", fail_once)
     while disk.snapshotting.active:
         for _ in range(3):  # requests all possible writes before the disk does any
-            disk.snapshotting.step(False)
+            disk.snapshotting.step(1.0)
         disk.world.work()
     assert disk.snapshots.put_records == put_records
     assert disk.world.ended == [None]

@@ -24,6 +24,7 @@ from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import Client, ErrorReply, mapped
 from ironkv.admin.client.shard_status import ONLY_SHARD, ShardInfo, status_of
+from ironkv.admin.client.snapshot_wait import STALLED_S
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import Destination, must_exist
@@ -203,16 +204,24 @@ def _fetch_all(
 ) -> list[BackupFile]:
     """Write the backup of each shard to its destination. No snapshot begins before all are connected."""
     connected = threading.Barrier(len(shards))
-
-    def report_if_alone(doing: str, done: float | None) -> None:
-        if len(shards) == 1:  # several shards would overwrite each other's progress
-            report(doing, done)
+    showing = threading.Lock()
 
     def fetch(shard: ShardInfo, destination: Destination) -> BackupFile:
+        is_shown = False
+
+        def report_progress(doing: str, done: float | None) -> None:
+            """Show one shard until it is complete, and then another. All would overwrite each other."""
+            nonlocal is_shown
+            if not is_shown and showing.acquire(blocking=False):
+                is_shown = True
+                stack.callback(showing.release)
+            if is_shown:
+                report(f"{doing} of {shard.name}" if len(shards) > 1 else doing, done)
+
         with contextlib.ExitStack() as stack:
             try:
                 node = _choose_node(access, shard, only_leader=only_leaders)
-                client = stack.enter_context(node.connect(timeout=backup_file.TIMEOUT_S))
+                client = stack.enter_context(node.connect(timeout=STALLED_S))
                 out = stack.enter_context(encrypting(stack.enter_context(destination.open()), keys))
                 connected.wait()
             except BaseException:
@@ -222,7 +231,8 @@ def _fetch_all(
                 if only_leaders and not backup_file.is_current(client):
                     why = f"no majority confirms that {node.host}:{node.port} has every acknowledged write"
                     raise Refused(f"{why}: retry, or omit --leader", exit_status.UNAVAILABLE)
-                manifest, sharding = backup_file.fetch(client, out, report_if_alone)
+                begun = backup_file.take_snapshot(node, client, report_progress)
+                manifest, sharding = backup_file.fetch(client, begun, out, report_progress)
                 if not only_leaders:
                     _check_in_contact(client, node)
             except ErrorReply as error:

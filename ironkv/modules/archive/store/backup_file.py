@@ -12,6 +12,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from hashlib import sha256
 from itertools import chain, groupby
 from pathlib import Path
@@ -21,7 +22,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 import msgspec
 from isal.isal_zlib import crc32
 
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import Client, ProtocolFault, Reply
+from ironkv.admin.client.snapshot_wait import SnapshotWait
 from ironkv.errors import Fault
 from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.modules.shards.state.sharding import SHARDING, Sharding
@@ -44,8 +47,6 @@ if TYPE_CHECKING:
 
 Report: TypeAlias = Callable[[str, float | None], None]
 """Receiver of progress, as in `cli.output`."""
-TIMEOUT_S: Final = 600.0
-"""Maximum seconds that a node may take for a snapshot."""
 MAGIC: Final = b"IRONKV BACKUP 1\n"
 _HEAD: Final = Struct(">II")
 FRAME_MAX: Final = 1 << 30
@@ -164,10 +165,17 @@ def is_current(client: Client) -> bool:
     raise ProtocolFault("not a reply to IRONKV ENTRIES")
 
 
-def fetch(client: Client, out: SupportsWrite[bytes], report: Report) -> tuple[Manifest, Sharding | None]:
-    """Let a node take a snapshot, and write it as a backup. Raises ErrorReply, ProtocolFault, OSError."""
-    report("waiting for the snapshot", None)
-    begun = _begin(client)
+def take_snapshot(node: Access, client: Client, report: Report) -> Reply:
+    """Let the node of a client take a snapshot, and return its reply for `fetch`. Raises as `fetch` does."""
+    report_share = partial(report, "waiting for the snapshot")
+    report_share(0.0)
+    return SnapshotWait(node, report_share).call(client, "IRONKV", "BACKUP", "WITHANCESTRY")
+
+
+def fetch(
+    client: Client, begun: Any, out: SupportsWrite[bytes], report: Report
+) -> tuple[Manifest, Sharding | None]:
+    """Write the snapshot of `take_snapshot` as a backup. Raises ErrorReply, ProtocolFault, OSError."""
     if not isinstance(begun, list) or len(begun) != 4:
         raise ProtocolFault(f"not a reply to IRONKV BACKUP: {begun!r:.80}")
     packed, cluster, version, packed_ancestry = begun
@@ -204,17 +212,6 @@ def read_sharding(reader: Reader) -> Sharding | None:
     """Return the place in its cluster that a backup has, without loading its keys. Raises Fault."""
     records = chain.from_iterable(reader.records())
     return sharding_of(Path(reader.name), [*filter(_is_extra, records)])
-
-
-def _begin(client: Client) -> Any:
-    deadline = time.monotonic() + TIMEOUT_S
-    while True:
-        try:
-            return client.call("IRONKV", "BACKUP", "WITHANCESTRY")
-        except ErrorReply as error:
-            if "in progress" not in str(error) or time.monotonic() > deadline:
-                raise
-        time.sleep(0.2)
 
 
 def load(reader: Reader, keyspace: Keyspace, report: Report) -> None:

@@ -8,14 +8,17 @@ one is silent, and uses whichever answers first, as in "Happy Eyeballs" (RFC 830
 from __future__ import annotations
 
 import errno
+import logging
 import socket
 import ssl
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from math import inf
 from tempfile import TemporaryFile, gettempdir
 from typing import IO, Final, NamedTuple
 
@@ -24,6 +27,7 @@ import msgspec
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, Reply, maps
 from ironkv.admin.client.shard_status import ShardingStatus
+from ironkv.admin.client.snapshot_wait import STALLED_S
 from ironkv.message_pack import Mismatch
 from ironkv.modules.archive.store import backup_file
 from ironkv.modules.archive.store.bucket import BucketError
@@ -35,6 +39,8 @@ from ironkv.storage.archive_evidence import Evidence
 from ironkv.storage.origins import Ancestry, Origin
 from ironkv.storage.skips import Skip, skips_in
 
+log = logging.getLogger(__name__)
+
 ANSWER_S: Final = 5.0
 """Seconds after which a request fails, even if no other node answers."""
 SILENT_S: Final = 0.3
@@ -43,6 +49,8 @@ HEAD_START_S: Final = 0.2
 """Seconds that a node has for a greeting before the next one is greeted, too."""
 SNAPSHOT_HEAD_START_S: Final = 2.0
 """The same during a snapshot, which another node would have to begin again."""
+LOG_EVERY_S: Final = 30.0
+"""Seconds between two lines about the progress of a snapshot."""
 
 
 class NodeError(Unreachable):
@@ -362,11 +370,21 @@ class Source:
             raise
 
     def _write_snapshot(self, file: IO[bytes]) -> Point:
+        logged_s = time.monotonic()
+
+        def report(doing: str, done: float | None) -> None:
+            nonlocal logged_s
+            if time.monotonic() - logged_s >= LOG_EVERY_S:
+                logged_s = time.monotonic()
+                log.info("%s of %s, %.0f %%", doing, self.address, 100 * (done or 0.0))
+
         self.read(UNLIMITED)  # this finds the first shard
         try:
             client = self._connected()
-            self._watch(client, SNAPSHOT_HEAD_START_S, SNAPSHOT_HEAD_START_S, backup_file.TIMEOUT_S)
-            manifest, _ = backup_file.fetch(client, file, lambda doing, done: None)
+            self._watch(client, SNAPSHOT_HEAD_START_S, SNAPSHOT_HEAD_START_S, inf)
+            begun = backup_file.take_snapshot(replace(self.nodes[0], context=self._tls()), client, report)
+            self._watch(client, SNAPSHOT_HEAD_START_S, SNAPSHOT_HEAD_START_S, STALLED_S)
+            manifest, _ = backup_file.fetch(client, begun, file, report)
             self._watch(client, SILENT_S, HEAD_START_S, ANSWER_S)
             file.flush()
         except (OSError, ErrorReply, ProtocolFault) as error:

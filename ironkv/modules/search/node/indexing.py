@@ -334,6 +334,10 @@ class Indexing(Feature, Observer):
             return ""
         return "building 1 search index" if count == 1 else f"building {count:,} search indexes"
 
+    def build_progress(self) -> list[tuple[int, int]]:
+        """Return how far each build in progress has come."""
+        return [each.scan_position for each in self.indexer.indexes.values() if each.is_building]
+
     def status(self) -> SearchStatus:
         """Return the figures for INFO, the metrics and the console."""
         indexes = [_status_of(index) for index in self.indexer.indexes.values()]

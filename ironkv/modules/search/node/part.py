@@ -24,7 +24,7 @@ class SearchPart(ModulePart):
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
         self.indexing = Indexing(server)
         self.cursors = Cursors(server, features.authorizer)
-        features.warm_up.wait_for(self.indexing.builds)
+        features.warm_up.wait_for(self.indexing.builds, self.indexing.build_progress)
         self.config = SearchConfig(server)
 
     def stats(self) -> dict[str, Any]:

@@ -151,6 +151,11 @@ class LocalIndex:
         return len(self.dirty)
 
     @property
+    def scan_position(self) -> tuple[int, int]:
+        """Next slot of the build, and the keys before it that are left. One slot may hold all keys."""
+        return self._next_slot, len(self._unscanned)
+
+    @property
     def scanned_share(self) -> float:
         """Share of the slots that the scan has finished, from 0 to 1."""
         if self.is_built:

@@ -117,7 +117,7 @@ class Importer:
         """Return the number of bytes that this shard may still import."""
         keyspace = self._group.keyspace
         transient = 0
-        if keyspace.before_write is not None:
+        if keyspace.captures:
             # A snapshot is running, and may hold an older copy of the fragments that this part continues.
             transient = _waiting_bytes(part, keyspace.database(0))
         return self._admission.memory.current.room_for_import(
@@ -224,7 +224,7 @@ class Importer:
         """Discard a stuck attempt if it takes memory that this shard's own clients need."""
         if imported.is_complete or not imported.parts:
             return
-        if self._group.keyspace.before_write is not None:
+        if self._group.keyspace.captures:
             # A snapshot is running. It would keep the deleted keys in memory, so discarding gains nothing
             # now. Its end may also free enough memory for the import to continue.
             return

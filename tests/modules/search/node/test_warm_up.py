@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ironkv.features.health import warm_up
+from ironkv.modules.search.node import indexing
 from ironkv.node.http import health
 from ironkv.node.http.node_stats import collect_stats
 from ironkv.replication import priority
@@ -97,11 +98,16 @@ def test_a_preferred_node_takes_over_after_its_build_and_any_leader_is_ready(
     assert unready(node) == {}
 
 
-def test_the_wait_has_a_limit(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_wait_lasts_as_long_as_there_is_progress(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(warm_up, "LIMIT_S", 1)
     cluster.leader().client().ask(CREATE)
     node = restart(cluster, "node3")
     cluster.advance(1_300)
+    assert unready(node) == BUILDING
+    monkeypatch.setattr(indexing, "PAUSE_S", 60.0)
+    cluster.advance(2_200)
     assert info(node.client())["search_indexes_building"] == "1"
     assert unready(node) == {}
 

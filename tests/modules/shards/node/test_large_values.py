@@ -396,7 +396,7 @@ def test_snapshot_that_holds_older_fragments_does_not_stop_the_move(
     counted = second.leader().features.memory.counted
     of_keys = counted.bytes
     monkeypatch.setattr(counted, "bytes", lambda share=0.0: EMPTY + 2 * (of_keys() - EMPTY))
-    second.leader().keyspace.before_write = lambda values: None  # as during a long snapshot
+    second.leader().keyspace.add_capture(lambda values: None)  # as during a long snapshot
     shards.move(str(A), second)
     assert second.ask("STRLEN a") == [2 * VALUE + 1]
 

@@ -1,0 +1,54 @@
+"""Pacing: shares the event loop between clients and background work, such as a snapshot.
+
+Background work runs in slices, with a pause after each. The *load* is the share of the recent pauses in which
+the event loop has used the processor. With a low load, the work gets half of the time. With a high one, it
+gets a twentieth, so it still ends. The number of requests would not tell the load, because their costs differ
+a thousandfold.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.system import clock
+
+SLICE_MS: Final = 1.0
+SLICE_MAX_MS: Final = 10.0
+"""Maximum ms of a slice that makes up for a long turn of the event loop."""
+PAUSE_MS: Final = 1.0
+LIGHT_LOAD: Final = 0.4
+"""Load up to which the pause is `PAUSE_MS`."""
+BUSY_PAUSE_MS: Final = 20.0
+FULL_LOAD: Final = 0.8
+"""Load from which the pause is the longest. It is below 1, because even a saturated node waits for disks."""
+HURRIED_PAUSE_MS: Final = 6.0
+"""Longest pause in ms of work that must keep up with the clients."""
+WINDOW_MS: Final = 100.0
+"""Approximate time in ms over which the load is averaged."""
+
+
+class Pacer:
+    """Pace of one piece of background work. The caller reports the beginning and the end of each slice."""
+
+    def __init__(self) -> None:
+        self._load = 0.0
+        self._pause_ms = PAUSE_MS
+        self._ended_ms = clock.boot_ms()
+        self._ended_cpu_s = clock.cpu_s()
+
+    def begin_slice(self) -> float:
+        """Return the ms for which the slice may run."""
+        paused_ms = clock.boot_ms() - self._ended_ms
+        used_ms = min(1000 * (clock.cpu_s() - self._ended_cpu_s), paused_ms)
+        self._load = (self._load * WINDOW_MS + used_ms) / (WINDOW_MS + paused_ms)
+        # Long pipelines make a pause much longer than it was meant to be. The work keeps its share anyway.
+        overrun = used_ms / max(self._pause_ms, HURRIED_PAUSE_MS)
+        return min(SLICE_MS * max(overrun, 1.0), SLICE_MAX_MS)
+
+    def end_slice(self, longest_ms: float) -> float:
+        """Return the ms of the pause that follows, which is `longest_ms` under full load."""
+        self._ended_ms = clock.boot_ms()
+        self._ended_cpu_s = clock.cpu_s()
+        pressure = (self._load - LIGHT_LOAD) / (FULL_LOAD - LIGHT_LOAD)
+        self._pause_ms = PAUSE_MS + (longest_ms - PAUSE_MS) * min(max(pressure, 0.0), 1.0)
+        return self._pause_ms
