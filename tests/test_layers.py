@@ -41,6 +41,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "histogram": set(),
     "interruption": set(),
     "message_pack": set(),
+    "planned_close": set(),
     "refusals": {"errors", "state.commands"},
     "retry_limit": {"errors"},
     "version": {"__version__"},
@@ -85,7 +86,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "system.clock", "system.flush", "system.progress", "version",
     },
     "server": {
-        "config.settings", "errors", "histogram", "interruption", "replication", "resp",
+        "config.settings", "errors", "histogram", "interruption", "planned_close", "replication", "resp",
         "state", "system.clock", "system.hangup", "system.keepalive", "system.open_files", "system.tls",
     },
     "features": {
@@ -101,7 +102,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "admin.diagnosis": {"config.parameters", "storage.disk_space", "system"},
     "admin.local": {"admin.client", "system"},
     "proxy": {
-        "errors", "message_pack", "refusals", "retry_limit", "resp", "state.commands",
+        "errors", "message_pack", "planned_close", "refusals", "retry_limit", "resp", "state.commands",
         "state.slot_ranges", "state.slots", "state.tables", "system", "version",
     },
     "cli": {

@@ -10,6 +10,7 @@ from ironkv.errors import CommandError, NotInteger
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.replication.feature_level import FeatureLevel
 from ironkv.replication.group import Group
+from ironkv.replication.transfer import DRAIN_MS
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
@@ -159,7 +160,7 @@ class Pause(Feature):
 
     def _on_transfer(self, has_begun: bool) -> None:
         if has_begun:
-            self._close(self._transferring, 2 * self.settings.raft.election_timeout_ms)
+            self._close(self._transferring, DRAIN_MS + 2 * self.settings.raft.election_timeout_ms)
         else:
             self._open(self._transferring)
 

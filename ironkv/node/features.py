@@ -172,7 +172,7 @@ class Features:
             self.forwarding = Forwarding(server, authorizer, transactions, self.config)
         if server.settings.redirects:
             ReplicaForwarding(server, self.config)
-        self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions, self.forwarding)
+        self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions)
         self.audit = Audit(server, authorizer, scripts.runner)
         self.connection_restore = ConnectionRestore(
             server, authorizer, transactions, self.rate_limits, self.audit

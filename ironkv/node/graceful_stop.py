@@ -1,4 +1,9 @@
-"""Graceful stop: a stopping node transfers leadership, and replies to what is in flight."""
+"""Graceful stop: a stopping node transfers leadership, and then closes each client between two pipelines.
+
+No step ends a single request. An error for a running script would let the requests behind it run without its
+work. Instead, all that is not logged is refused together: by the end of the term, after which it continues
+at the next leader, or by `_cancel_rest`, when its clients are gone.
+"""
 
 from __future__ import annotations
 
@@ -9,53 +14,102 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from ironkv.errors import NotAvailable
-from ironkv.raft.messages import Role
+from ironkv.server.connection import Connection
 
 if TYPE_CHECKING:
     from ironkv.node.features import Features
     from ironkv.replication.group import Group
+    from ironkv.server.server import Server
 
 log = logging.getLogger(__name__)
 
 DRAIN_S: Final = 2.0
 """Maximum seconds that a stop waits for each kind of work in progress."""
+SETTLE_S: Final = 0.25
+"""Maximum seconds before a transfer for answering forwarded requests. The others are resumed afterwards."""
+FINISH_S: Final = 5.0
+"""Maximum seconds in which the last pipelines of clients arrive and run."""
+FAREWELL_S: Final = 0.5
+"""Maximum seconds for clients to take their last replies and to close their side."""
 REDIRECT_S: Final = 0.1
 """Seconds in which a node redirects its clients before it closes their connections."""
 
 
-async def hand_over(group: Group, features: Features) -> None:
-    """Transfer leadership and answer the requests in flight. The client ports must already be closed."""
+async def hand_over(server: Server, features: Features) -> None:
+    """Transfer leadership, answer the clients and close them. The client ports must already be closed."""
+    group = server.group
     features.recent.note_stop()
     features.priority.leave()
-    group.end_hold(group.redirects.write_lost())
+    if group.leading and group.links.peers:
+        await _transfer(group, features)
+    if features.announcements.send_away():
+        await asyncio.sleep(REDIRECT_S)
+    await _close_clients(server, features)
+    _cancel_rest(server)
+    features.forwarded.leave()  # not earlier: if all nodes stop at once, one of them must serve the others
+    await wait_until(group, lambda: group.proposals.idle and features.forwarded.idle)
+
+
+async def _transfer(group: Group, features: Features) -> None:
+    """Let another node lead, if one can."""
     driver = group.driver
     forwarded = features.forwarded
-    pause = features.pause
     forwarded.leave()
-    await wait_until(group, lambda: forwarded.settled)
+    await wait_until(group, lambda: forwarded.settled, SETTLE_S)
     await wait_until(group, lambda: not driver.transferring)  # an operator's transfer, which may fail
-    if driver.core.role is Role.LEADER and group.links.peers:
+    if driver.leading:
         try:
             driver.transfer()
         except NotAvailable as error:
             log.info("%s", str(error).removeprefix("ERR "))
-        else:
-            await wait_until(group, lambda: not driver.leading)
-            await wait_until(group, lambda: driver.core.leader is not None)
-            # A client that was just answered may send again. It needs the new leader's address.
-            await asyncio.sleep(REDIRECT_S)
-    if features.announcements.send_away():
-        await asyncio.sleep(REDIRECT_S)
-    # Clients with paused writes get the new leader's address. Without a reply, the outcome would be unknown.
-    await wait_until(group, lambda: not pause.is_transferring and group.proposals.idle and forwarded.idle)
+            return
+    await wait_until(group, lambda: not features.pause.is_transferring)
+    # A client that was just answered may send again. It needs the new leader's address.
+    await asyncio.sleep(REDIRECT_S)
 
 
-async def wait_until(group: Group, reached: Callable[[], bool]) -> None:
-    """Wait until `reached` returns True, at most `DRAIN_S`."""
+async def _close_clients(server: Server, features: Features) -> None:
+    """Close the connections of applications by the rule of `ironkv.planned_close`."""
+    group = server.group
+    connections = [each for each in server.clients.by_id.values() if isinstance(each, Connection)]
+    # A proxy resumes its requests itself, and could take the early end of one link for a CLIENT KILL.
+    links = [each for each in connections if each.is_proxied]
+    applications = [each for each in connections if not each.is_proxied]
+    for link in links:
+        link.pause_reading("stopping")
+    for application in applications:
+        application.wind_down()
+
+    def is_over() -> bool:
+        if features.shutdown.abandons_script:
+            return True
+        is_link_busy = any(link.busy and not (link.blocked or link.lost) for link in links)
+        return not is_link_busy and all(each.has_sent_all for each in applications)
+
+    await wait_until(group, is_over, FINISH_S)
+    if late := [each for each in applications if not each.has_sent_all]:
+        log.warning("closing %d clients with unfinished requests, such as %s", len(late), late[0].address)
+    for application in late:
+        application.close_after_replies()
+    await wait_until(group, lambda: not any(each.is_listed for each in applications), FAREWELL_S)
+
+
+def _cancel_rest(server: Server) -> None:
+    """Close the remaining clients, and then discard all that is not logged, including a running script."""
+    group = server.group
+    for client in [*server.clients.by_id.values()]:
+        client.close_instead()
+        client.forget()
+    group.proposals.refuse(group.redirects.write_lost())
+    group.end_hold(group.redirects.write_lost())
+
+
+async def wait_until(group: Group, reached: Callable[[], bool], limit_s: float = DRAIN_S) -> None:
+    """Wait until `reached` returns True, but at most for `limit_s`."""
     worked = asyncio.Event()
     group.events.flush.subscribe(worked.set)
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(DRAIN_S):
+        async with asyncio.timeout(limit_s):
             while not reached():
                 worked.clear()
                 await worked.wait()

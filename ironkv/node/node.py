@@ -148,7 +148,7 @@ class Node:
         if not self.group.loading:
             for part in reversed(self.modules.all):
                 part.begin_stop()
-            await hand_over(self.group, self.features)
+            await hand_over(self.server, self.features)
             self._listener.close_clients()  # so that no write follows the last work of the modules
             for part in reversed(self.modules.all):
                 await part.finish()

@@ -88,7 +88,13 @@ class ProxyClient(ClientPart):
             self._client.reject(TOO_MANY_CLIENTS)
 
     def finish(self) -> None:
-        self._socket.finish()
+        self._socket.wind_down()
+
+    def on_gathered(self) -> None:
+        if self._queue.is_blocked and self._queue.is_amid_pipeline and self._socket.partial is None:
+            # The next link asks for the outcome, and sends the command again with the time that is left.
+            self._backends.current.drop_link()
+        self.advance()
 
     def close(self, last: bytes = b"") -> None:
         self._socket.close(last)
@@ -143,6 +149,12 @@ class ProxyClient(ClientPart):
         self._socket.check_progress()
         self.advance()
 
+    def _has_only_blocked(self) -> bool:
+        """Return whether the first request of a pipeline waits, so that the client can repeat all of it."""
+        wave = self._client.wave
+        is_blocked = self._queue.is_blocked or (wave is not None and wave.is_blocked)
+        return is_blocked and not self._queue.is_amid_pipeline
+
     def advance(self) -> None:
         """Do whatever can be done next, until the client has to wait.
 
@@ -155,6 +167,9 @@ class ProxyClient(ClientPart):
         while not socket.closing:
             if self._backends.followed != shards.generation and not self._keeper.follow_shards():
                 return
+
+            if socket.blocks_until is not None and self._has_only_blocked():
+                socket.ending = True
 
             # 1. Wait for the application to read its replies. That wait is not the leader's fault.
             if socket.is_slow:
@@ -185,6 +200,8 @@ class ProxyClient(ClientPart):
 
             # 3. Refill the queue, but not before a leader has accepted the client. Until then the parser
             # would refuse large requests, because nobody knows whether the client needs a password.
+            if socket.is_gathering and not self._requests:
+                return
             parser = socket.parser
             if not self._requests and (socket.has_input or not parser.idle) and self._client.id:
                 self._queue.refill()
@@ -197,7 +214,7 @@ class ProxyClient(ClientPart):
                     return
             elif parser.error:
                 socket.close(parser.error.wire)
-            elif socket.ending and not socket.has_input:
+            elif (socket.ending or socket.blocks_until is not None) and not socket.has_input:
                 socket.close()
             elif not backend.is_ready:
                 if not self._dispatcher.connect_idle():

@@ -21,6 +21,7 @@ from collections import deque
 from ipaddress import ip_address
 from typing import Final, Protocol, cast
 
+from ironkv import planned_close
 from ironkv.proxy.core import ProxyCore
 from ironkv.resp.parser import Parser
 from ironkv.state.commands.table import Args
@@ -136,6 +137,9 @@ class SocketOwner(Protocol):
     def wait_for_tick(self) -> None:
         """Have `ClientSocket.check_progress` called at the next tick."""
 
+    def on_gathered(self) -> None:
+        """Continue, because the last pipeline before a planned close is complete."""
+
     def on_leave(self) -> None:
         """Learn that the application has closed the connection, or its own side of it."""
 
@@ -147,9 +151,9 @@ class ClientSocket(asyncio.Protocol):
     """Connection from an application to the proxy."""
 
     __slots__ = (
-        "_buffered", "_input", "_input_bytes", "_input_max", "_is_reading", "_out", "_progress_at", "_pushes",
-        "_transport", "address", "closing", "ending", "is_half_closed", "is_local", "is_slow",
-        "owner", "parser", "partial", "proxy", "slow_since",
+        "_buffered", "_input", "_input_max", "_is_reading", "_out", "_progress_at", "_pushes", "_transport",
+        "address", "blocks_until", "closing", "ending", "input_bytes", "is_gathering", "is_half_closed",
+        "is_local", "is_slow", "owner", "parser", "partial", "proxy", "slow_since",
     )  # fmt: skip
 
     _transport: asyncio.Transport
@@ -166,9 +170,9 @@ class ClientSocket(asyncio.Protocol):
         self.set_trusted(False)
         self._input: deque[bytes] = deque()
         """Chunks that are not parsed yet."""
-        self._input_bytes = 0
+        self.input_bytes = 0
         self._input_max = INPUT_MAX
-        """Value of `_input_bytes` at which reading stops. `check_progress` may raise it."""
+        """Value of `input_bytes` at which reading stops. `check_progress` may raise it."""
         self._is_reading = True
         self._buffered = (0, 0)
         """(Unparsed bytes, unsent bytes) at the last `check_progress`."""
@@ -187,6 +191,13 @@ class ClientSocket(asyncio.Protocol):
         """Time at which `is_slow` last became true."""
 
         # The end of the connection.
+        self.is_gathering = False
+        """Whether the input must stay unparsed, because the last pipeline before a planned close arrives."""
+        self.blocks_until: float | None = None
+        """Time of `ProxyNetwork.now` at which the blocking commands in that pipeline time out.
+
+        It is None until the pipeline is complete. Later input is dropped.
+        """
         self.ending = False
         """Whether no more requests are accepted. The connection closes after the last reply."""
         self.is_half_closed = False
@@ -203,16 +214,16 @@ class ClientSocket(asyncio.Protocol):
         self.owner.on_open()
 
     def data_received(self, data: bytes) -> None:
-        if self.owner.take_input(data) or self.closing or self.ending:
+        if self.owner.take_input(data) or self.closing or self.ending or self.blocks_until is not None:
             return
         chunks = self._input
         if chunks and len(chunks[-1]) + len(data) <= CHUNK_MAX:
             chunks[-1] += data
         else:
             chunks.append(data)
-        self._input_bytes += len(data)
+        self.input_bytes += len(data)
         self.owner.advance()
-        if self._input_bytes >= self._input_max and self._is_reading and not self.closing:
+        if self.input_bytes >= self._input_max and self._is_reading and not self.closing:
             self._stop_reading()
         self.proxy.grew(len(data))
 
@@ -252,7 +263,7 @@ class ClientSocket(asyncio.Protocol):
     @property
     def unparsed_bytes(self) -> int:
         """Received bytes that are not part of a request from `parse` yet."""
-        return self._input_bytes + self.parser.held
+        return self.input_bytes + self.parser.held
 
     def has_input_ended(self) -> bool:
         """Return whether the end of the input has arrived. Unlike `ending`, it need not be read yet."""
@@ -273,9 +284,9 @@ class ClientSocket(asyncio.Protocol):
         requests = parser.more()
         while self._input and not requests and parser.error is None:
             chunk = self._input.popleft()
-            self._input_bytes -= len(chunk)
+            self.input_bytes -= len(chunk)
             requests = parser.feed(chunk)
-        if self._input_bytes < INPUT_MAX:
+        if self.input_bytes < INPUT_MAX:
             self._input_max = INPUT_MAX
             self._read_on()
         self.proxy.statistics.requests += len(requests)
@@ -303,7 +314,7 @@ class ClientSocket(asyncio.Protocol):
         now = self.proxy.now
         self.owner.wait_for_tick()
         before = self._buffered
-        self._buffered = (self._input_bytes, self._transport.get_write_buffer_size())
+        self._buffered = (self.input_bytes, self._transport.get_write_buffer_size())
         if self._buffered != before or not (self.is_slow or self.owner.is_blocked):
             self._progress_at = now
             return
@@ -313,7 +324,7 @@ class ClientSocket(asyncio.Protocol):
         # Leave a quarter of the memory to other clients, and give none to a client that is not logged in.
         allowed = self.proxy.options.maxmemory_clients * 3 // 4
         if self.parser.trusted and self.proxy.memory + STEP_BYTES <= allowed:
-            self._input_max = self._input_bytes + STEP_BYTES
+            self._input_max = self.input_bytes + STEP_BYTES
             self._read_on()
         elif stalled_s > LINGER_S:
             self.evict()
@@ -373,6 +384,29 @@ class ClientSocket(asyncio.Protocol):
         """Accept no more requests, and close the connection after the replies to those so far."""
         self.ending = True
         self.owner.advance()
+
+    def wind_down(self) -> None:
+        """Close the connection after the pipeline that the client may be sending (`ironkv.planned_close`)."""
+        if self.closing or self.ending or self.is_gathering or self.blocks_until is not None:
+            return
+        self.is_gathering = True
+        self._input_max = self.input_bytes + planned_close.GATHERED_BYTES
+        self._read_on()
+        planned_close.PipelineEnd(self.proxy.network.call_later, lambda: self.input_bytes, self._on_gathered)
+        self.owner.advance()
+
+    def _on_gathered(self) -> None:
+        self.is_gathering = False
+        self.blocks_until = self.proxy.network.now() + planned_close.BLOCKED_MAX_S
+        if not self.closing:
+            self._read_on()  # a client that is stuck in sending would read no reply
+            self.owner.on_gathered()
+
+    def cut_short(self) -> None:
+        """Drop the unparsed input, and close the connection after the replies to the other requests."""
+        self._input.clear()
+        self.input_bytes = 0
+        self.finish()
 
     def close(self, last: bytes = b"") -> None:
         """Send the waiting output and `last`, then close the connection."""

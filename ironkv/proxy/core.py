@@ -100,7 +100,7 @@ class ServedClient(Protocol):
         """Tell the application to drop all that it has cached."""
 
     def finish(self) -> None:
-        """Accept no more requests, and close the connection after the replies to those so far."""
+        """Close the connection once the client's present pipeline has all its replies."""
 
     def close(self, last: bytes = b"") -> None:
         """Send the waiting output and `last`, then close the connection."""
@@ -151,7 +151,7 @@ class ProxyCore:
         self._tick()
 
     def drain(self) -> None:
-        """Close each client once it has the replies to the requests that it has sent so far."""
+        """Close each client between two pipelines (`ironkv.planned_close`)."""
         self.is_draining = True
         for client in [*self.clients]:
             self.guard(client, client.finish)

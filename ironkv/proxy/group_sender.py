@@ -183,6 +183,9 @@ class GroupSender(ClientPart):
         if self._queue.blocked_at is None:
             self._queue.blocked_at = now
         waited_ms = int(1000 * (now - self._queue.blocked_at))
+        until = self._socket.blocks_until
+        if until is not None and self._queue.is_amid_pipeline:
+            return with_less_time(command, args, waited_ms, limit_ms=1000 * (until - now))
         if not waited_ms:
             return args
         return with_less_time(command, args, waited_ms)

@@ -25,6 +25,7 @@ from ironkv.proxy.link import NodeAddress
 from ironkv.proxy.sockets import ListeningSockets
 from ironkv.system import clock, systemd, tls
 from ironkv.system.certificates import Certificates
+from ironkv.system.hangup import end_output
 from ironkv.system.open_files import CLIENT_PORT_LEAVES
 
 log = logging.getLogger(__name__)
@@ -151,7 +152,7 @@ class _CertificateCheck(asyncio.Protocol):
 class _ClientConnections:
     """Connections of clients, including those that are closed, but whose output is still draining."""
 
-    transports: set[asyncio.Transport] = field(default_factory=set)
+    transports: dict[asyncio.Transport, ClientSocket] = field(default_factory=dict)
     accepted_at: float = -GRACE_S
     """Time of the event loop at which the last one was accepted."""
     departed: DepartedClients = field(default_factory=DepartedClients)
@@ -168,28 +169,22 @@ class _TunedClientSocket(ClientSocket):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         tune(transport)
-        self._connections.transports.add(cast(asyncio.Transport, transport))
+        self._connections.transports[cast(asyncio.Transport, transport)] = self
         super().connection_made(transport)
         if self.proxy.is_draining:  # after a slow TLS handshake
-            self.proxy.network.call_later(GRACE_S, self.finish)
+            self.proxy.network.call_later(GRACE_S, self.wind_down)
 
     def eof_received(self) -> bool:
         return not self.closing and super().eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._connections.transports.discard(self._transport)
+        self._connections.transports.pop(self._transport, None)
         super().connection_lost(exc)
         self._connections.departed.add(connected=len(self._connections.transports))
 
     def _close_transport(self) -> None:
-        if not self.proxy.is_draining or self.is_half_closed or not self._transport.can_write_eof():
+        if not self.proxy.is_draining or self.is_half_closed or not end_output(self._transport):
             super()._close_transport()
-            return
-        # The client does not expect this end, and may be sending further requests. The kernel would answer
-        # these with a reset, which discards the replies that are still on their way. So end only the output,
-        # and drop the input until the client closes, too.
-        self._read_on()
-        self._transport.write_eof()
 
 
 async def serve(options: ProxyOptions, ports: ProxyPorts, frontend: MakeFrontend | None = None) -> None:
@@ -375,6 +370,10 @@ class _ProxyProcess:
         await self._wait(
             lambda: not (proxy.clients or any(each.get_write_buffer_size() for each in transports)), limit_s
         )
+        if late := [each for each in transports.values() if not each.closing]:
+            log.warning("closing %d clients with unfinished requests, such as %s", len(late), late[0].address)
+        for client in late:
+            client.cut_short()
 
         def is_done() -> bool:
             return not transports and all(each.confirmed_poll >= poll for each, poll in last_polls.items())

@@ -30,8 +30,8 @@ class RequestQueue:
     """Open requests of one client, and what the first of them is waiting for."""
 
     __slots__ = (
-        "_bytes", "_socket", "blocked_at", "has_unparsed_subscribe", "held_at", "own_reply", "requests",
-        "stuck_at", "stuck_move", "waiting_choice",
+        "_bytes", "_socket", "blocked_at", "has_unparsed_subscribe", "held_at", "is_amid_pipeline",
+        "own_reply", "requests", "stuck_at", "stuck_move", "waiting_choice",
     )  # fmt: skip
 
     def __init__(self, socket: ClientSocket) -> None:
@@ -46,6 +46,8 @@ class RequestQueue:
         """Whether a SUBSCRIBE may be among the input that has not joined the queue yet."""
 
         # The first request.
+        self.is_amid_pipeline = False
+        """Whether the request has arrived before the reply to the previous one."""
         self.own_reply: bytes | None = None
         """The proxy's error for this request, if it has sent `INVALID` to the leader in its place."""
         self.blocked_at: float | None = None
@@ -85,7 +87,9 @@ class RequestQueue:
         requests = self.requests
         if count == len(requests):
             requests.clear()
+            self.is_amid_pipeline = self._socket.input_bytes > 0
         else:
+            self.is_amid_pipeline = True
             for _ in range(count):
                 requests.popleft()
         self.blocked_at = None

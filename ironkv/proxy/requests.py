@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from enum import Flag, auto
 from itertools import islice
+from math import inf
 from typing import Any, Final
 
 import ironkv.state.commands.registry  # noqa: F401
@@ -147,16 +148,14 @@ def plan_group(
 # -- blocking requests
 
 
-def with_less_time(command: Command, args: Args, waited_ms: int) -> Args:
-    """Return a blocking request or a WAIT with its timeout reduced by `waited_ms`, but never to 0."""
+def with_less_time(command: Command, args: Args, waited_ms: int, limit_ms: float = inf) -> Args:
+    """Return a blocking request or a WAIT with the timeout of `blocking.time_left_ms`."""
     if command.blocks:
-        return blocking.with_less_time(command, args, waited_ms)
+        return blocking.with_less_time(command, args, waited_ms, limit_ms)
     timeout = args[-1]
     if not timeout.isdigit() or len(timeout) >= 19:  # leave an odd timeout to the node
         return args
-    if int(timeout) == 0:  # which means for ever
-        return args
-    return [*args[:-1], b"%d" % max(int(timeout) - waited_ms, 1)]
+    return [*args[:-1], b"%d" % blocking.time_left_ms(int(timeout), waited_ms, limit_ms)]
 
 
 def last_entries_request(command: Command, args: Args) -> Args | None:

@@ -230,14 +230,14 @@ class Driver:
         self.core.change(wanted(self.core.configuration), now)
         self._env.guard(self._process_ready, now)
 
-    def transfer(self, target: str | None = None) -> None:
+    def transfer(self, target: str | None = None, *, drains: bool = True) -> None:
         """Transfer leadership to `target`, or to the best follower if it is None.
 
-        Writes wait until the next leader is known, as with Redis's FAILOVER. Raises NotAvailable if no
-        follower can take over.
+        Writes wait until the next leader is known, as with Redis's FAILOVER. Without `drains`, earlier
+        writes get no time to reach the log. Raises NotAvailable if no follower can take over.
         """
         now = self._env.steady_ms()
-        self._transfer.request(target, now)
+        self._transfer.request(target, now, drains=drains)
         if self.machine.is_within_entry:  # no script, read or further entry may see this state
             self._env.wake()
             return
@@ -382,7 +382,7 @@ class Driver:
         """Propose what clients have sent. While the journal is busy, batches keep growing instead."""
         proposals = self.proposals
         if not proposals.waiting or (self._writing and self._needs_disk()):
-            if self._transfer.target is not None:
+            if self._transfer.drains_until is not None:
                 self._begin_transfer()
             return
         if not self.leading:
@@ -396,13 +396,11 @@ class Driver:
             proposals.append_expiry_entries()
         self._expected = self._proposed = len(proposals.open_batch.items)
         proposals.propose(stamp_ms, self)
-        if self._transfer.target is not None:
+        if self._transfer.drains_until is not None:
             self._begin_transfer()
 
     def _begin_transfer(self) -> None:
-        """Begin the requested transfer, unless earlier writes still wait to be proposed."""
-        if not self.proposals.waiting:
-            self._transfer.begin(self._env.steady_ms())
+        self._transfer.begin_if_due(self._env.steady_ms(), is_drained=not self.proposals.waiting)
 
     def _needs_disk(self) -> bool:
         """Return whether the open batch waits for this node's own journal write.
@@ -430,7 +428,7 @@ class Driver:
             core.commit < core.last_index
             and len(proposals.open_batch.items) < self._expected
             and not proposals.closed
-            and self._transfer.target is None
+            and self._transfer.drains_until is None
             and proposals.stats.last_commit_ms < SLOW_COMMIT_MS
         )
 

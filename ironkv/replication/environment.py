@@ -68,9 +68,6 @@ class Environment:
     def may_apply(self) -> bool:
         return self._group.abort_hold is None
 
-    def end_hold(self) -> None:
-        self._group.end_hold(self._group.redirects.write_lost())
-
     def applied(self, index: int, size: int, took_ms: float) -> None:
         self._group.persistence.compaction.advanced(index, size, took_ms)
         for callback in self._events.applied.callbacks:
@@ -157,7 +154,7 @@ class Environment:
         if self._led_term != before:
             # End a script in the thread, even a follower's read-only one. A new leader could apply nothing
             # until the script ends.
-            self.end_hold()
+            group.end_hold(group.redirects.write_lost())
             if before:
                 self._events.stepped_down()
         self._events.role_changed()

@@ -51,12 +51,6 @@ class MembershipEnv(Protocol):
 
     def not_leader(self) -> NotAvailable: ...
 
-    def may_apply(self) -> bool:
-        """Return False while a script holds the state in its thread."""
-
-    def end_hold(self) -> None:
-        """Ask that script to end."""
-
     def transfer_ordered(self, target: str | None) -> None:
         """Report that this leader has accepted an operator's transfer."""
 
@@ -203,14 +197,9 @@ class Membership:
             self._env.transfer_ordered(words[0].decode())
             respond("")
             return
-        if force:
-            self._env.end_hold()
-        elif not self._env.may_apply():
-            respond("BUSY a script is running. RAFT TRANSFER [id] FORCE ends it and discards its effects")
-            return
         try:
             target = words[0].decode() if words else None
-            self._driver.transfer(target)
+            self._driver.transfer(target, drains=not force)
         except (NotAvailable, UnicodeDecodeError) as error:
             respond(str(error))
         else:

@@ -1,14 +1,23 @@
-"""Leadership transfer (Raft thesis, section 3.10): writes wait from the request until a leader is known."""
+"""Leadership transfer (Raft thesis, section 3.10): writes wait from the request until a leader is known.
+
+The writes that were admitted before the request get `DRAIN_MS` to reach the log. Then the transfer begins
+without them, even while a script runs. The end of the term refuses them all at once, as after a lost
+election, so they continue at the next leader in their order. If the transfer fails, they continue here.
+"""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from typing import Final
 
 from ironkv.errors import NotAvailable
 from ironkv.raft.core import RaftCore
 
 log = logging.getLogger(__name__)
+
+DRAIN_MS: Final = 1_000.0
+"""Maximum time for which a transfer waits for earlier writes that are not logged, such as a long script."""
 
 
 class RequestedTransfer:
@@ -17,28 +26,36 @@ class RequestedTransfer:
     def __init__(self, core: RaftCore, hold_writes: Callable[[bool], None]) -> None:
         self._core = core
         self._hold_writes = hold_writes
-        self.target: str | None = None
-        """Target of a requested transfer. It begins once the log has all earlier writes of clients."""
+        self._target: str | None = None
+        """Target of the requested transfer; None for the follower that is best when it begins."""
+        self.drains_until: float | None = None
+        """Steady time in ms at which the requested transfer begins at the latest; None if none waits."""
         self.holds_writes = False
         self._logged_target: str | None = None
 
     @property
     def is_active(self) -> bool:
         """Whether a transfer is requested or in progress."""
-        return self.target is not None or self._core.transferring_to is not None
+        return self.drains_until is not None or self._core.transferring_to is not None
 
-    def request(self, target: str | None, now: float) -> None:
-        """Choose the successor, and hold the writes. Raises NotAvailable if no follower can take over."""
-        self.target = self._core.successor(target, now)
+    def request(self, target: str | None, now: float, *, drains: bool) -> None:
+        """Hold new writes. Raises NotAvailable if no follower can take over."""
+        self._core.successor(target, now)
+        self._target = target
+        if not drains:
+            self.drains_until = now
+        elif self.drains_until is None:  # a repeated request must not postpone the transfer
+            self.drains_until = now + DRAIN_MS
         self.holds_writes = True
         self._hold_writes(True)
 
-    def begin(self, now: float) -> None:
-        """Begin the requested transfer."""
-        target = self.target
-        self.target = None
+    def begin_if_due(self, now: float, *, is_drained: bool) -> None:
+        """Begin the requested transfer once all earlier writes are logged, or their time is up."""
+        if self.drains_until is None or (now < self.drains_until and not is_drained):
+            return
+        self.drains_until = None
         try:
-            self._core.transfer(target, now)
+            self._core.transfer(self._target, now)
         except NotAvailable as error:  # it was possible when it was requested
             log.warning("leadership is not handed over: %s", error)
 

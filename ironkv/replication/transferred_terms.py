@@ -6,10 +6,6 @@ A request that was in flight at two lost leaders is not sent to a third, because
 The successor tells the other nodes when it becomes a candidate. That is a round trip before it can lead, so
 they know of the transfer by the time they know the new leader. Raft's request for a vote says the same, but
 does not reach the members without a vote. A node that misses the message counts the leader as lost.
-
-The successor tells the other nodes when it becomes a candidate. That is a round trip before it can lead, so
-they know of the transfer by the time they know the new leader. Raft's request for a vote says the same, but
-does not reach the members without a vote. A node that misses the message takes the leader for lost.
 """
 
 from __future__ import annotations

@@ -94,8 +94,8 @@ class Client(RequestSender):
         "follows_redirects", "gates", "gathers_replies", "id", "in_exec", "is_amid_reply", "is_confirmed",
         "is_current", "is_intercepted", "is_running", "is_tls", "largest_write", "last_active",
         "last_command", "later", "lib_name", "lib_version", "listens", "local_address", "lost", "no_evict",
-        "out", "output_bytes", "parser", "proto", "queue_bytes", "readonly", "reply_mode", "state", "user",
-        "waits_for",
+        "out", "output_bytes", "parser", "pipelined", "proto", "queue_bytes", "readonly", "reply_mode",
+        "state", "user", "waits_for",
     )  # fmt: skip
 
     counts_bytes = True  # `Backpressure.add`
@@ -139,6 +139,8 @@ class Client(RequestSender):
         self._queue: deque[Args] = deque()
         self.queue_bytes = 0
         """Approximate wire size of the queued requests."""
+        self.pipelined = 0
+        """Number of requests that have arrived since the client was last owed no reply, at least."""
         self.waits_for: object = None
         """Reason why the client is suspended, or None."""
         self.is_running = False

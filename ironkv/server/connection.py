@@ -10,13 +10,15 @@ import asyncio
 import socket
 from typing import Final, cast
 
+from ironkv import planned_close
 from ironkv.errors import ReplyError
 from ironkv.resp.parser import GETS, SINGLE
+from ironkv.resp.replies import NULL_ARRAY
 from ironkv.server.backpressure import CHUNK_MAX
 from ironkv.server.client import HELD, OUT_SLICE, PENDING_MAX, Client
 from ironkv.server.read_ahead import ReadAhead
 from ironkv.server.server import Server
-from ironkv.system.hangup import ClosedTransport, has_hung_up, has_peer_left, read_end_last
+from ironkv.system.hangup import ClosedTransport, end_output, has_hung_up, has_peer_left, read_end_last
 from ironkv.system.keepalive import keep_alive
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
@@ -34,6 +36,8 @@ GATHERED_BYTES: Final = 64 << 10
 """Maximum bytes of large replies that wait in this way. Beyond either limit, one write more costs little."""
 READ_AHEAD: Final = "read ahead"
 """Reason of a pause while bytes that were read ahead wait, because new ones must not overtake them."""
+WINDING_DOWN: Final = "winding down"
+"""Reason of a pause while the last pipeline before a planned close arrives."""
 
 
 class _BrokenTransport(ClosedTransport):
@@ -55,8 +59,8 @@ class Connection(Client, asyncio.Protocol):
     """Client connection."""
 
     __slots__ = (
-        "_counted_output", "_has_closed", "_loop", "_protocol_error", "_unfinished", "_unsent", "read_ahead",
-        "server", "transport",
+        "_counted_output", "_has_closed", "_is_finishing", "_loop", "_protocol_error", "_unfinished",
+        "_unsent", "read_ahead", "server", "transport",
     )  # fmt: skip
 
     transport: asyncio.Transport
@@ -69,6 +73,8 @@ class Connection(Client, asyncio.Protocol):
         """Error to send before closing, if the client did not send valid RESP."""
         self._has_closed = False
         """Whether `close` has run. The event loop reports the end of the connection only in a later turn."""
+        self._is_finishing = False
+        """Whether the last pipeline before a planned close has arrived. The client still reads."""
         self._unfinished = 0
         """Bytes received since the last chunk that completed a request."""
         self._unsent = 0
@@ -115,7 +121,7 @@ class Connection(Client, asyncio.Protocol):
             keep_alive(sock, settings.server.tcp_keepalive)
 
     def data_received(self, data: bytes) -> None:
-        if self.closing or self.ending:
+        if self.closing or self.ending or self._is_finishing:
             return
         if self._pauses:
             self._keep(data)
@@ -291,6 +297,53 @@ class Connection(Client, asyncio.Protocol):
             if self._pauses and not self.lost:
                 self._ahead().stop_reading()
 
+    # -- a planned close
+
+    def wind_down(self) -> None:
+        """Close the connection after the pipeline that the client may be sending (`ironkv.planned_close`)."""
+        if self.closing or self.ending or self.fd < 0:  # it closes after its last reply anyway
+            return
+        self.pause_reading(WINDING_DOWN)
+        ahead = self._ahead()
+        ahead.read_on(planned_close.GATHERED_BYTES)
+        planned_close.PipelineEnd(self.server.group.scheduler.call_later, lambda: ahead.size, self._finish)
+
+    def _finish(self) -> None:
+        """Run the gathered requests, and drop later ones."""
+        group = self.server.group
+        group.wake()
+        if self.closing:
+            return
+        if not (self._has_work_left or self.transport.get_write_buffer_size()):
+            self.close()  # the stop must not wait for an idle client to notice
+            return
+        self._is_finishing = True
+        self.resume_reading(WINDING_DOWN)
+        self._limit_blocking(group.scheduler.steady_ms() + 1000 * planned_close.BLOCKED_MAX_S)
+        self.schedule_flush()
+
+    def _limit_blocking(self, until_ms: float) -> None:
+        """Keep blocking commands and CLIENT PAUSE from holding up the close. This repeats itself."""
+        if self.closing or self.ending:
+            return
+        scheduler = self.server.group.scheduler
+        scheduler.call_later(planned_close.LOOK_EVERY_S, lambda: self._limit_blocking(until_ms))
+        if not self.blocked:
+            return
+        begun = self.pipelined - self.queued
+        if self.future is None:  # the first queued request waits at a gate
+            if not begun:
+                self.close_while_blocked()
+        elif begun == 1 and self.future.interrupt is not None:
+            self.eof_received()
+        elif scheduler.steady_ms() >= until_ms:
+            self.unblock(NULL_ARRAY)
+
+    @property
+    def has_sent_all(self) -> bool:
+        """Whether the connection is closed, and the kernel has taken its last reply."""
+        return not self.is_listed or (self._has_closed and not self.transport.get_write_buffer_size())
+
     # -- output
 
     def flush(self) -> None:
@@ -326,7 +379,8 @@ class Connection(Client, asyncio.Protocol):
                 self._count_output()
         if self.pending or self.waits_for is not None or self.lost or self.out or self.is_running:
             return
-        if self.closing or (self.ending and not self._queue and READ_AHEAD not in self._pauses):
+        is_input_over = self.ending or self._is_finishing
+        if self.closing or (is_input_over and not self._queue and READ_AHEAD not in self._pauses):
             self._close()
         elif self._queue:
             self._loop.run(self)
@@ -394,7 +448,10 @@ class Connection(Client, asyncio.Protocol):
             self.answer(self._protocol_error)
             self.transport.write(b"".join(self.out))
             self.out.clear()
-        self.close()
+        if self._is_finishing and not (self.ending or self._has_closed) and end_output(self.transport):
+            self.lost = self.closing = self._has_closed = True
+        else:
+            self.close()
 
     def close(self, last: bytes = b"") -> None:
         if last and not self._has_closed:

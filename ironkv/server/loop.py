@@ -84,7 +84,8 @@ class RequestLoop:
     def receive(self, client: Client, requests: list[Args], size: int) -> None:
         """Handle a chunk of requests of `size` bytes from a client's socket."""
         statistics = self._statistics
-        statistics.commands_processed += len(requests)
+        count = len(requests)
+        statistics.commands_processed += count
         statistics.bytes_in += size
         client.last_active = self._cron.now_s
         if size >= self._command_stats.large_request:
@@ -95,10 +96,14 @@ class RequestLoop:
                     requests = each(client, requests, size)
                 except Exception as error:
                     self._scheduler.report(each, error)
-        if len(requests) >= RUN_MIN and self.shortcut.run_writes(client, requests, size):
+            count = len(requests)
+        if count >= RUN_MIN and self.shortcut.run_writes(client, requests, size):
             return
         if client.enqueue(requests, size):
+            client.pipelined = client.pending + count
             self.run(client)
+        else:
+            client.pipelined += count
 
     def run(self, client: Client, confirmed: int = 0) -> None:
         """Run the client's queued requests in order, until one has to wait.

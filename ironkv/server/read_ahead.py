@@ -72,6 +72,11 @@ class ReadAhead:
         self._chunks.clear()
         self.size = 0
 
+    def read_on(self, size: int) -> None:
+        """Read about `size` further bytes, although the connection is paused."""
+        self._allowance = size
+        self._connection.transport.resume_reading()
+
     def stop_reading(self) -> None:
         """Stop reading the socket, until the connection resumes or the client stalls."""
         self._allowance = 0
@@ -107,8 +112,7 @@ class ReadAhead:
         elif not (connection.is_slow or connection.blocked):
             self._watch(STALL_S)
         elif room >= 0:
-            self._allowance = min(STEP_BYTES, room + 1)
-            connection.transport.resume_reading()
+            self.read_on(min(STEP_BYTES, room + 1))
         else:
             log.warning(
                 "Closing client that reached max query buffer length: %s has sent %d bytes that cannot run "

@@ -51,6 +51,20 @@ def read_end_last(transport: asyncio.BaseTransport) -> None:
         transport.set_read_buffer_limits(high=1, low=0)  # type: ignore[attr-defined]
 
 
+def end_output(transport: asyncio.Transport) -> bool:
+    """Close only the sending side, and read on. Return False if that is impossible, as it is with TLS.
+
+    A client that does not expect the end may be sending further requests. After a full close, the kernel
+    would answer these with a reset, which discards the replies that are still on their way. The caller must
+    drop the input until the client closes, too.
+    """
+    if not transport.can_write_eof() or transport.is_closing():
+        return False
+    transport.resume_reading()
+    transport.write_eof()
+    return True
+
+
 class ClosedTransport(asyncio.Transport):
     """Transport that ignores everything, as a closed socket does.
 

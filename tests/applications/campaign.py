@@ -14,6 +14,7 @@ from random import Random
 from typing import Final
 
 from ironkv.testing import Cluster, NeverHappened, wait_for
+from tests import leader_loss
 from tests.applications.catalog import Application
 from tests.applications.running import Running
 from tests.proxy_process import running_proxy
@@ -27,16 +28,14 @@ class Verdict:
 
     jobs: int
     pauses_s: list[float]
-    """Its pause after each kill of a leader."""
+    """Its pause after each change of leader."""
     problems: list[str]
 
     def __str__(self) -> str:
         pauses = self.pauses_s or [float("nan")]
         median = statistics.median(pauses)
         longest = max(pauses)
-        head = (
-            f"{self.jobs:5} jobs; pause after a leader kill: median {median:.2f} s, longest {longest:.2f} s"
-        )
+        head = f"{self.jobs:5} jobs; pause at a new leader: median {median:.2f} s, longest {longest:.2f} s"
         return "\n    ".join([head, *(f"✗ {each}" for each in self.problems)])
 
 
@@ -49,7 +48,7 @@ def run(
     interval_s: float = 0.1,
     say: Callable[[str], None] = print,
 ) -> dict[str, Verdict]:
-    """Kill the leader twice, then a follower, and so on. The logs go to the cluster's directory."""
+    """Depose the leader twice, then kill a follower, and so on. The logs go to the cluster's directory."""
     chance = Random(seed)
     directory = Path(cluster.directory)
     leader_kills: list[float] = []
@@ -70,10 +69,11 @@ def run(
             time.sleep(chance.uniform(0, 0.5))
             leader = cluster.wait_for_leader()
             victim = chance.choice(cluster.followers(leader)) if number % 3 == 2 else leader
-            say(f"kill -9 {victim.id}{', which leads' * (victim is leader)}")
+            way = leader_loss.way_of(len(leader_kills)) if victim is leader else leader_loss.KILL
+            say(f"{way} {victim.id}{', which leads' * (victim is leader)}")
             if victim is leader:
                 leader_kills.append(time.monotonic())
-            victim.kill()
+            leader_loss.depose(victim, way)
             cluster.wait_for_leader()
             working = wait_for_jobs(working)
             cluster.start()

@@ -23,7 +23,7 @@ from ironkv.modules.shards import client as shards
 from ironkv.state.slot_ranges import format_slots, slots_in
 from ironkv.state.slots import SLOTS
 from ironkv.testing import Cluster, Node, Sections, wait_for
-from tests import fork_server
+from tests import fork_server, leader_loss
 from tests.applications import campaign, catalog
 from tests.applications.plain_clients import PlainClients, RoundTrip
 from tests.applications.running import Running
@@ -179,13 +179,15 @@ class Growth:
         wait_for(lambda: self._status().is_settled, "the slots have moved")
 
     def _kill(self, name: str, leader: Node, occasion: str) -> None:
-        """Kill the leader of a shard, or every fifth time a follower, and start that node again."""
+        """Depose the leader of a shard, or every fifth time kill a follower, and start that node again."""
         cluster = self.clusters[name]
         victim = leader
+        way = leader_loss.way_of(len(self._kills))
         if len(self._kills) % 5 == 4:
             victim = self._chance.choice(cluster.followers(leader))
+            way = leader_loss.KILL
         killed_at = time.monotonic()
-        victim.kill()
+        leader_loss.depose(victim, way)
         with next(node for node in self._first.nodes if node is not victim).connect() as witness:
             status = shard_status.status_of(witness)
         # Three shards have one move at a time. The witness may not know yet that the first one has ended.
@@ -195,7 +197,7 @@ class Growth:
         self._kills.append(Kill(killed_at, time.monotonic(), victim is leader, moving))
         role = "leader" if victim is leader else "follower"
         during = f", move {moves[0].id} is open" if moves else ""
-        self._say(f"kill {len(self._kills)}: {victim.id}, {role} of {name} ({occasion}{during})")
+        self._say(f"fault {len(self._kills)}: {way} {victim.id}, {role} of {name} ({occasion}{during})")
         self._working = campaign.wait_for_jobs(self._working)
         cluster.start()
 

@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Final
 
 from ironkv.testing import Cluster, surroundings, wait_for
+from tests import leader_loss
 from tests.applications.catalog import OWN, PROGRAMS, ROOT
 from tests.programs import Program
 
 PAGE: Final = ROOT / "docs" / "guides" / "applications.md"
 MICROMAMBA: Final = Program("micromamba", "https://mamba.readthedocs.io")
-KILLS: Final = 3
 PATIENCE_S: Final = 180.0
 
 Job = Callable[[int], None]
@@ -126,8 +126,8 @@ class Product:
         worker = threads.submit(work)
         try:
             wait_for_a_whole_job()
-            for _ in range(KILLS):
-                self._cluster.kill_leader()
+            for way in leader_loss.WAYS:
+                leader_loss.depose(self._cluster.wait_for_leader(), way)
                 wait_for_a_whole_job()
                 self._cluster.start()
         finally:

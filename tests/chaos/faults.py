@@ -11,6 +11,7 @@ from typing import Final
 
 from ironkv.admin.client.connection import ErrorReply, ProtocolFault, maps
 from ironkv.testing import NeverHappened, wait_for
+from tests import leader_loss
 from tests.chaos.hosts import FIRST, TIMEOUT_MS, Host, Hosts
 
 Undo = Callable[[], None]
@@ -34,7 +35,7 @@ class Faults:
         self._kinds: list[Callable[[], Undo]] = [
             self.kill_leader, self.kill_leader, self.kill_follower, self.kill_all, self.stop_process,
             self.slow_disk, self.failing_disk, self.clock_jumps, self.cut_off, self.one_way, self.bridge,
-            self.halves, self.transfer, self.grow, self.shrink,
+            self.halves, self.terminate, self.transfer, self.grow, self.shrink,
         ]  # fmt: skip
 
     def run(self, until: float) -> None:
@@ -87,6 +88,13 @@ class Faults:
             self.leader_kills.append(time.monotonic())
         leader.kill()
         return leader.ensure_up
+
+    def terminate(self) -> Undo:
+        host = self._leader_or_any()
+        self._say(f"SIGTERM {host.id}")
+        host.resume()  # another fault may have paused it
+        leader_loss.depose(host, leader_loss.SIGTERM)
+        return host.ensure_up
 
     def kill_follower(self) -> Undo:
         host = self._any()

@@ -34,6 +34,7 @@ from ironkv.admin.client.connection import ErrorReply, encode
 from ironkv.retry_limit import NOT_REPEATED
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.testing import wait_for
+from tests import leader_loss
 from tests.chaos import clients
 from tests.chaos.hosts import FIRST, Host, Hosts, build_weather
 from tests.chaos.network import Network, NotAllowed
@@ -204,7 +205,8 @@ class Faults:
             leader = hosts.wait_for_leader()
             victim = victim if leader is spared else leader
         leads = victim is hosts.leader()
-        kind = chance.choice(("kill -9", "SIGSTOP", "partition", "partition from clients, too", "restart"))
+        kinds = ["kill -9", "SIGSTOP", "partition", "partition from clients, too", "restart"]
+        kind = chance.choice([*kinds, "transfer"] if leads else kinds)
         self.counts[kind] += 1
         self.of_leaders += leads
         seconds = time.monotonic() - self._began
@@ -212,7 +214,7 @@ class Faults:
             f"{seconds:8.2f}  {self.counts.total():3}  {kind}: {victim.id}{', which leads' * leads}",
             flush=True,
         )
-        costs_leader = leads and kind != "restart"
+        costs_leader = leads and kind not in ("restart", "transfer")
         self.costing_leaders.begun += costs_leader
         self._begin(kind, victim)
         time.sleep(chance.uniform(0.1, 2.0))
@@ -232,7 +234,9 @@ class Faults:
         elif kind == "SIGSTOP":
             victim.pause()
         elif kind == "restart":
-            victim.stop()
+            leader_loss.depose(victim, leader_loss.SIGTERM)
+        elif kind == "transfer":
+            leader_loss.depose(victim, leader_loss.TRANSFER)
         else:
             for other in self._hosts.members:
                 if other is not victim:

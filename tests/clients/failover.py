@@ -1,4 +1,4 @@
-"""Client libraries that write while the leader is killed: how long they pause, and which errors they report.
+"""Client libraries that write while the leader changes: how long they pause, and which errors they report.
 
 `python -m tests.clients.failover [MODE …]` measures what docs/reference/clients.md says about them.
 """
@@ -13,6 +13,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from itertools import product
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,6 +24,7 @@ from redis.retry import Retry
 from redis.sentinel import Sentinel
 
 from ironkv.testing import Cluster, wait_for
+from tests import leader_loss
 from tests.clients.conftest import programs
 
 ENOUGH: Final = 20
@@ -133,7 +135,7 @@ def writers(way: str, ports: list[int], directory: Path) -> Iterator[Writer]:
 
 def main() -> None:
     ways = {"forward": "alone", "redirect": "cluster", "readonly": "sentinel"}
-    for mode in sys.argv[1:] or ways:
+    for mode, loss in product(sys.argv[1:] or ways, dict.fromkeys(leader_loss.WAYS)):
         way = ways[mode]
         pauses: dict[str, list[float]] = {}
         errors: dict[str, Counter[str]] = {}
@@ -149,7 +151,7 @@ def main() -> None:
                     for each in writing:
                         each.wait_for_more()
                         each.pause_s = 0.0
-                    leader.kill()
+                    leader_loss.depose(leader, loss)
                     for each in writing:
                         each.wait_for_more()
                 finally:
@@ -158,11 +160,11 @@ def main() -> None:
                 for each in writing:
                     pauses.setdefault(each.name, []).append(each.pause_s)
                     errors.setdefault(each.name, Counter()).update(each.errors)
-                leader.start()
+                leader_loss.bring_back(leader)
         for name, seconds in pauses.items():
             median = statistics.median(seconds)
             worst = max(seconds)
-            print(f"{mode:9} {name:20} median {median:.2f} s, longest {worst:.2f} s", flush=True)
+            print(f"{mode:9} {loss:9} {name:20} median {median:.2f} s, longest {worst:.2f} s", flush=True)
             for error, count in errors[name].items():
                 print(f"          {count} × {error}")
 

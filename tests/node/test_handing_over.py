@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
-from ironkv.node import graceful_stop
+from ironkv.admin.client.connection import encode
+from tests.node.stopping import VirtualStop
 from tests.node.virtual import Maker
 
 
@@ -101,20 +100,16 @@ def test_cluster_clients_get_cluster_errors_at_a_step_down(
     assert told <= {"-UNKNOWN", "-TRYAGAIN", "-CLUSTERDOWN"}
 
 
-def test_stopping_node_waits_for_the_writes_that_a_transfer_has_paused(
-    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(graceful_stop, "DRAIN_S", 3_600)
-    node = make_cluster(1).boot().elect()
-    events = node.group.events
-
-    async def stop() -> None:
-        events.transfer_changed(True)
-        stopping = asyncio.create_task(graceful_stop.hand_over(node.group, node.features))
-        await asyncio.sleep(0)
-        assert not stopping.done()
-        events.transfer_changed(False)
-        events.flush()
-        await stopping
-
-    asyncio.run(stop())
+def test_stopping_node_waits_for_the_writes_that_a_transfer_has_paused(make_cluster: Maker) -> None:
+    cluster = make_cluster(on_follower_write="forward").boot()
+    old = cluster.elect()
+    old.script_ms = 900
+    old.client().raw(encode(["EVAL", "for i = 1, 3e6 do end", "0"]))
+    client = old.client()
+    cluster.settle()
+    stop = VirtualStop(old)
+    cluster.advance(500)
+    client.send("INCR n")
+    cluster.advance(2_000)
+    assert stop.is_over
+    assert client.take() == [1]

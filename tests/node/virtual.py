@@ -614,6 +614,9 @@ class Transport:
     def close(self) -> None:
         self.closed = True
 
+    def can_write_eof(self) -> bool:
+        return False
+
     def abort(self) -> None:
         self.aborted = True
 

@@ -38,11 +38,24 @@ class PartitionFaults(Faults):
     def _deck(self) -> list[Fault]:
         return [
             self._kill_leader, self._kill_majority, self._kill_follower_for_long, self._kill_all_nodes,
-            self._freeze_leader, self._freeze_follower,
+            self._freeze_leader, self._freeze_follower, self._terminate_leader, self._transfer_lead,
             self._kill_proxy, self._freeze_proxy, self._restart_proxy,
             self._cut_leader_from_peers, self._cut_leader_from_all, self._cut_leader_from_proxies,
             self._cut_one_direction, self._cut_one_link, self._cut_at_random,
         ]  # fmt: skip
+
+    def _terminate_leader(self, shard: NodeSet, leader: Node) -> None:
+        spared, *others = shard.nodes
+        if leader is spared:
+            leader = self._hand_over(shard, leader, self._chance.choice(others))
+        victim = others[0] if leader is spared else leader
+        self._begin("restart", [victim], leader)
+        self._deployment.stop(victim, signal.SIGTERM)
+        self._deployment.start(victim)
+
+    def _transfer_lead(self, shard: NodeSet, leader: Node) -> None:
+        self._begin("transfer", [leader], leader)
+        self._hand_over(shard, leader, self._chance.choice(shard.followers(leader)))
 
     def _restart_proxy(self, shard: NodeSet, leader: Node) -> None:
         proxy = self._deployment.proxies[-1]

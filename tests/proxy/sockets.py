@@ -66,6 +66,9 @@ class End:
     def can_write_eof(self) -> bool:
         return True
 
+    def is_closing(self) -> bool:
+        return not self.is_open
+
     def write_eof(self) -> None:
         self._has_ended = True
         self.peer._take(b"")

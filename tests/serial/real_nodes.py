@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import signal
 import socket
 import threading
 import time
@@ -18,6 +17,7 @@ from ironkv.admin.client.connection import encode
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.testing import Cluster, Node, free_ports, wait_for
+from tests import leader_loss
 from tests.serial import replay
 from tests.serial.grammar import Args
 from tests.serial.operations import Operation, Outcome, Session
@@ -118,7 +118,7 @@ class Round:
             return f"feature_level:{LEVEL}\\r" in repr(client.call("INFO", "everything"))
 
     def _harm(self, until_s: float) -> int:
-        """Kill or stop one node after the other, most often the leader. Return the number of faults."""
+        """Depose or pause one node after the other, most often the leader. Return the number of faults."""
         chance = Random(f"{self._seed} faults")
         cluster = self._cluster
         faults = 0
@@ -132,7 +132,7 @@ class Round:
                 time.sleep(chance.uniform(0.1, 1.5))
                 victim.resume()
             else:
-                victim.stop(signal.SIGKILL)
+                leader_loss.depose(victim, leader_loss.way_of(faults))
                 time.sleep(chance.uniform(0, 0.5))
                 cluster.start()
             faults += 1

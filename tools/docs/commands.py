@@ -90,7 +90,7 @@ DIFFERING: Final = {
     "FCALL": "like EVAL. `no-cluster` has an effect only with shards or for direct clients in `redirect` mode, "
     "`allow-cross-slot-keys` only with shards, and `allow-stale` never",
     "FUNCTION DUMP": "in RDB version 10, which Redis 7.0 also restores; FUNCTION RESTORE accepts what RESTORE does",
-    "FAILOVER": "transfers the leadership; it ends within an election timeout, so ABORT is always too late",
+    "FAILOVER": "transfers the leadership; it gives up by itself, and ABORT is refused",
     "FLUSHALL, FLUSHDB": "ASYNC and SYNC are the same: memory is freed gradually",
     "INFO": "fields without a meaning in IronKV are missing",
     "LATENCY": "events are command, fast-command, aof-fsync-always (the journal), expire-cycle and event-loop",

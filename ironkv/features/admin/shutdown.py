@@ -26,13 +26,20 @@ class Shutdown(Feature):
         super().__init__(server)
         self._scripts = scripts
         self._stop = stop
+        self._has_met_script = False
+
+    @property
+    def abandons_script(self) -> bool:
+        """Whether SHUTDOWN NOSAVE was sent to end a script that still runs. The stop must not wait for it."""
+        running = self._scripts.running
+        return self._has_met_script and running is not None and running.end is None
 
     @serves("SHUTDOWN")
     def shutdown(self, client: Client, args: Args) -> Reply:
         """Stop the node: SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT].
 
-        Every acknowledged write is already on disk. A leader transfers its leadership first. Connections are
-        closed without a reply.
+        Every acknowledged write is already on disk. A leader transfers its leadership first. The caller's
+        connection is closed without a reply.
         """
         options = [word.upper() for word in args[1:]]
         if not SHUTDOWN_OPTIONS.issuperset(options) or {b"NOSAVE", b"SAVE"} <= set(options):
@@ -43,6 +50,7 @@ class Shutdown(Feature):
             raise CommandError("ERR No shutdown in progress.")
         if self._scripts.running is not None and b"NOSAVE" not in options:
             raise CommandError(self._scripts.running.busy_error)
+        self._has_met_script = self._scripts.running is not None
         client.closing = True
         client.set_reply_mode(ReplyMode.OFF)
         self._stop()
@@ -53,7 +61,7 @@ class Shutdown(Feature):
         """Transfer the leadership: FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds].
 
         Replies OK once the transfer has begun. Without TO, the target is the follower with the most complete
-        log. The transfer gives up after an election timeout. FORCE has no effect, because a follower
+        log. The transfer waits and gives up as RAFT TRANSFER does. FORCE has no effect, because a follower
         without the last writes cannot be elected.
         """
         host, port, abort = _parse_failover(args)
@@ -62,7 +70,7 @@ class Shutdown(Feature):
         if abort:
             if not is_transferring(self.group):
                 raise CommandError("ERR No failover in progress.")
-            raise CommandError("ERR a failover cannot be aborted; it ends within an election timeout")
+            raise CommandError("ERR a failover cannot be aborted; it soon ends by itself")
         if not is_master(self.group):
             raise CommandError("ERR FAILOVER is not valid when server is a replica.")
         if is_transferring(self.group):

@@ -45,7 +45,8 @@ class RaftCommands(Feature):
     def transfer(self, client: Client, args: Args) -> Reply:
         """RAFT TRANSFER [id] [FORCE]: reply OK once the transfer has begun, or if that node already leads.
 
-        The leader abandons a transfer after an election timeout. FORCE ends a running script.
+        A running script gets a second to finish, or with FORCE no time (`replication.transfer`). The leader
+        abandons the transfer an election timeout after that.
         """
         if len(args) > 4 or (len(args) == 4 and args[3].upper() != b"FORCE"):
             raise CommandError("ERR wrong number of arguments for 'raft|transfer' command")

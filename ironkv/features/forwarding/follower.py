@@ -262,17 +262,6 @@ class Forwarding(_SendsToLeader):
                 found[position] = LocalCommand(self.server, client, command, args)
         return found
 
-    def leave(self) -> None:
-        """Stop reading requests of this node's clients, because the node is about to stop."""
-        for client in self.server.clients.by_id.values():
-            client.pause_reading("stopping")
-
-    @property
-    def idle(self) -> bool:
-        """Whether all requests are answered after `leave`, except for blocked ones."""
-        clients = self.server.clients.by_id.values()
-        return not any(client.busy and not client.blocked for client in clients)
-
 
 def _unwatch(client: Client) -> None:
     if (forwarded := client.state(ForwardedClient)) is not None:

@@ -28,7 +28,6 @@ from typing import TYPE_CHECKING, cast
 
 from ironkv.errors import CommandError, NoRoom, NotAvailable
 from ironkv.features.acl.authorization import Authorizer
-from ironkv.features.forwarding.follower import Forwarding
 from ironkv.features.sessions.request_groups import DividedGroup
 from ironkv.features.sessions.sessions import NO_SESSION, SessionManager
 from ironkv.features.tracking.tracked_client import ScriptReads
@@ -338,14 +337,11 @@ class RemoteConnections(Feature):
         authorizer: Authorizer,
         transactions: Transactions,
         sessions: SessionManager,
-        forwarding: Forwarding | None,
     ) -> None:
-        """Create an empty set. `forwarding` is None if this node does not forward its own clients."""
         super().__init__(server)
         self._authorizer = authorizer
         self.transactions = transactions
         self._sessions = sessions
-        self._forwarding = forwarding
         self.group.channel.on(TO_LEADER, self._on_message)
         self.group.events.peer_lost.subscribe(self._on_peer_lost)
         server.clients.blocked.subscribe(self._on_blocked)
@@ -488,9 +484,8 @@ class RemoteConnections(Feature):
 
     def leave(self) -> None:
         """Ask the peers to send their requests to another node, because this one is about to stop."""
-        if self._forwarding is None:
+        if not self.settings.forwards:
             return  # the peers do not forward either
-        self._forwarding.leave()
         self._notified = set(self.group.reachable())
         for peer in sorted(self._notified):
             self.group.channel.send(peer, [LEAVING, 0])
@@ -498,19 +493,13 @@ class RemoteConnections(Feature):
     @property
     def settled(self) -> bool:
         """Whether all requests are answered after `leave`, except for blocked ones."""
-        forwarding = self._forwarding
-        if forwarding is None:
-            return True
         running = any(remote.serial and not remote.blocked for remote in self._remotes.values())
-        return not (self._notified or running) and forwarding.idle
+        return not (self._notified or running)
 
     @property
     def idle(self) -> bool:
         """Whether all requests are answered after `leave` and no more can arrive."""
-        if self._notified or any(remote.serial for remote in self._remotes.values()):
-            return False
-        forwarding = self._forwarding
-        return forwarding is None or forwarding.idle
+        return not (self._notified or any(remote.serial for remote in self._remotes.values()))
 
 
 def _on_user_replaced(client: Client) -> None:

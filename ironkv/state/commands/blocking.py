@@ -6,6 +6,7 @@ A handler does what the command does where it must not wait: in the log, in a tr
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from ironkv.errors import CommandError
@@ -53,18 +54,23 @@ def wait_ms(command: Command, args: Args) -> int | None:
     return timeout_ms(args[1] if TIMEOUT_FIRST in command.own_traits else args[-1])
 
 
-def with_less_time(command: Command, args: Args, waited_ms: float) -> Args:
-    """Return a blocking request with the timeout that is left after `waited_ms`, at least 1 ms.
+def time_left_ms(max_ms: int, waited_ms: float, limit_ms: float) -> int:
+    """Return what is left of a timeout after `waited_ms`: at least 1, at most `limit_ms`. 0 is for ever."""
+    left_ms = min(max_ms - int(waited_ms), limit_ms) if max_ms else limit_ms
+    return 0 if left_ms == inf else max(1, int(left_ms))
 
-    A request without a timeout, and an invalid one, stay as they are.
-    """
+
+def with_less_time(command: Command, args: Args, waited_ms: float, limit_ms: float = inf) -> Args:
+    """Return a blocking request with the timeout of `time_left_ms`. An invalid one stays as it is."""
     try:
         max_ms = wait_ms(command, args)
     except CommandError:
         return args
-    if not max_ms or waited_ms < 1:
+    if max_ms is None:
         return args
-    left_ms = max(1, max_ms - int(waited_ms))
+    left_ms = time_left_ms(max_ms, waited_ms, limit_ms)
+    if left_ms == max_ms:
+        return args
     args = [*args]
     if "stream" in command.acl_categories:  # the last BLOCK counts
         streams = len(args) - 2 * len(parse_read(args).keys) - 1

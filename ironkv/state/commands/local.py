@@ -470,7 +470,7 @@ STATUS
     Return this node's role, term and indices, and its view of the members.
 TRANSFER [<id>] [FORCE]
     Transfer the leadership to node <id>, or to the follower with the most log entries.
-    FORCE ends a running script and discards its changes.
+    A running script gets a second to finish, or with FORCE no time.
 """,
 )
 declare("RAFT|STATUS", 2, "admin noscript loading stale allow_busy +reports_roles +harmless")

@@ -414,7 +414,6 @@ def test_a_forced_transfer_ends_a_long_script(cluster: Cluster, leader: VirtualN
     client = leader.client()
     operator = leader.client()
     assert run(client, "redis.call('set', KEYS[1], 1) while true do end", "a") is None
-    assert operator.ask("RAFT TRANSFER")[0].startswith("-BUSY")
     assert operator.ask("RAFT TRANSFER FORCE") == [b"OK"]
     cluster.advance(3000)
     assert client.take()[0].startswith("-")

@@ -26,6 +26,7 @@ from bench.loads import SteadyLoad
 from ironkv.admin.client.connection import info
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.testing import Cluster, Server, wait_for
+from tests import leader_loss
 from tests.modules.archive.helpers import ironkv, mark_of, restore, start_uploader, state_of
 from tests.modules.archive.s3 import S3Server
 
@@ -126,7 +127,9 @@ def endurance(path: Path, s3: S3Server, scale: float) -> Result:
         kills = {"leader": 0, "uploader": 0}
 
         def kill_leader() -> None:
-            cluster.kill_leader().start()
+            leader = cluster.wait_for_leader()
+            leader_loss.depose(leader, leader_loss.way_of(kills["leader"]))
+            leader_loss.bring_back(leader)
             cluster.wait_for_leader()
             kills["leader"] += 1
 

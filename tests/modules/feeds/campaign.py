@@ -30,6 +30,7 @@ from ironkv.modules.feeds.client import FeedInfo, FeedRecord
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.testing import Cluster, wait_for
+from tests import leader_loss
 from tests.modules.archive.helpers import ironkv, restore, state_of
 from tests.modules.feeds.copies import Args, CopyingReader, EntryByEntry
 from tests.modules.feeds.trials import DATABASE, REFUSED, TRIALS, TrialWriter
@@ -223,9 +224,10 @@ class FeedCampaign:
             self._killed += 1
             time.sleep(random.uniform(0.1, 0.5))
             began = time.monotonic()
-            cluster.kill_leader()
+            way = leader_loss.way_of(number)
+            leader_loss.depose(cluster.wait_for_leader(), way)
             cluster.start()
-            self._tell(f"kill {self._killed}: all nodes are back after {time.monotonic() - began:.1f} s")
+            self._tell(f"{self._killed}. {way}: all nodes are back after {time.monotonic() - began:.1f} s")
             for future in running:
                 if future.done():
                     future.result()  # a failed client ends the campaign at once

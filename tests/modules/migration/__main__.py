@@ -20,6 +20,7 @@ from ironkv.admin.client.connection import info
 from ironkv.cli.__main__ import main as ctl
 from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.testing import Cluster, Sections, wait_for
+from tests import leader_loss
 from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
 from tests.modules.migration.workload import VOLATILE_S, Load, differences, fill, wait_until_replaceable
 
@@ -80,13 +81,13 @@ class Run:
         with Load(source, self._cluster, options.keys, options.rate) as load:
             tool = threading.Thread(target=self._migrate, args=[f"redis://127.0.0.1:{source.port}"])
             tool.start()
-            for keys in (options.keys // 20, options.keys // 5):
-                self._wait_for_keys(keys)
-                self._lose_leader()
+            for divisor, way in zip((20, 10, 5, 4), leader_loss.WAYS, strict=True):
+                self._wait_for_keys(options.keys // divisor)
+                self._lose_leader(way)
             tool.join()
             self._cut()
-            for _ in range(2):
-                self._lose_leader()
+            for way in leader_loss.WAYS:
+                self._lose_leader(way)
                 self._wait(self._follows, "the next leader follows")
             self._say(f"the source has accepted {load.rate:,.0f} writes/s")
             with source.connect() as client:
@@ -119,12 +120,12 @@ class Run:
         status = self._status()
         return status["migration_state"] == "following" and status.get("migration_link") == "up"
 
-    def _lose_leader(self) -> None:
+    def _lose_leader(self, way: str) -> None:
         leader = wait_until_replaceable(self._cluster, LIMIT_S)
-        leader.kill()
-        self._say(f"killed {leader.id}, which was the leader")
+        leader_loss.depose(leader, way)
+        self._say(f"{way}: {leader.id}, which was the leader")
         self._cluster.wait_for_leader()
-        leader.start()
+        leader_loss.bring_back(leader)
 
     def _cut(self) -> None:
         """Break the connection of the cluster, and let the source accept none for a while."""

@@ -220,7 +220,7 @@ class Cluster:
         self._by_directory = {machine.name: machine for machine in self.by_port.values()}
         self.clients = Clients(self)
         self.checks = Checks(self)
-        self.faults = Faults(self)
+        self.faults = Faults(self, seed)
         self.access = Access(self)
         self.disabling = Disabling(self, seed)
         self.operator = Operator(self)

@@ -43,10 +43,12 @@ FAULTS: Final = (
 )  # fmt: skip
 OF_THREE: Final = ("isolate", "lost disk", "transfer", "members")
 """Faults that need a shard of several nodes."""
+NEVER_TERMINATED: Final = (8, 25, 61, 1000255, 1000485, 4500145, 4600547, 4601382, 4600673, 310)
+"""Seeds of failed_seeds.txt from before a transfer could be a SIGTERM. It would change their runs."""
 
 
 class Faults:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, seed: int) -> None:
         self._cluster = cluster
         self._chance = cluster.chance
         self._world = cluster.world
@@ -57,6 +59,8 @@ class Faults:
         """Exceptions that a source meets when it takes its next parts."""
         self._move: Move | None = None
         """Move that has taken the last step."""
+        may_terminate = seed not in NEVER_TERMINATED
+        self._terminates = may_terminate and cluster.knobs.chance("SIGTERM").random() < 0.5
         # A drawn limit is smaller than the lead from which a clock slows down.
         has_real_limit = "modules.shards.node.export.SKEW_MAX_MS" not in cluster.knobs.constants
         self._runs_ahead = has_real_limit and cluster.knobs.chance("clock ahead").random() < 0.3
@@ -245,6 +249,8 @@ class Faults:
                 yield chance.choice((1.0, 15.0, 15.0))
                 if cluster.clients.is_active:
                     self._crash(victim)
+            case "transfer" if self._terminates:
+                leader.terminate()
             case "transfer":
                 yield from leader.ask([b"RAFT", b"TRANSFER"])
             case "members":

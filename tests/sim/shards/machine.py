@@ -19,6 +19,7 @@ from ironkv.server.connection import Connection
 from ironkv.state.tables import feature_level
 from ironkv.storage import codec
 from ironkv.storage.io_thread import Done
+from tests.node.stopping import VirtualStop
 from tests.node.virtual import Error, OpenNode, Transport
 from tests.sim.checks import Violation
 from tests.sim.whole import threads
@@ -156,6 +157,21 @@ class Machine:
             if self.cluster.proxies is not None:
                 self.cluster.proxies.lose(self)
             self._tell_peers(up=False)
+
+    def terminate(self) -> None:
+        """Stop the process as SIGTERM does, and start it again."""
+        if self.process is None or self.process.stopping:
+            return
+        self.process.stop()
+        self.do(self._hand_over)
+
+    def _hand_over(self) -> None:
+        def restart() -> None:
+            self.crash()
+            self.world.after(20, self.start)
+
+        assert self.process is not None
+        VirtualStop(self.process, restart)
 
     def _tell_peers(self, *, up: bool) -> None:
         def notice(peer: Machine) -> None:

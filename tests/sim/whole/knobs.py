@@ -117,6 +117,11 @@ CONSTANTS: Final[Table] = {
     "resp.replies.MANY": (2, 3),
     "resp.replies.LONG": (1, 4),
     "resp.replies._PIECE": (1, 3),
+    # planned stops
+    "replication.transfer.DRAIN_MS": (0.0, 20.0),
+    "node.graceful_stop.FINISH_S": (0.0, 0.25),
+    "planned_close.LOOKS_MAX": (1, 2),
+    "planned_close.GATHERED_BYTES": (1, 100),
     # sessions
     "features.proxied_clients.SEARCHED_BYTES": (1, 300),
     "features.proxied_clients.WATCHED_MAX": (0,),

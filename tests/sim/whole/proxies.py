@@ -261,6 +261,9 @@ class Application(asyncio.Protocol):
         """Result of `Proxies.note_term` when each operation was sent, by its value."""
         self._is_turned_away = False
         """Whether its greeting was refused, after which the proxy closes the connection."""
+        self._closes = proxies.cluster.knobs.chance(f"planned closes of {self.name}")
+        self._is_close_planned = False
+        """Whether the proxy closes the connection as if it stopped. No unanswered write may happen then."""
         self._done: list[bytes] = []
         self._unknown: set[bytes] = set()
 
@@ -276,6 +279,10 @@ class Application(asyncio.Protocol):
             pass  # it has hung up
         elif not self._waiting or (chance.random() < 0.1 and self._waiting[0][0] != "greet"):
             self._send([each for _ in range(chance.choice((1, 1, 2, 5))) for each in self._operation()])
+            may_close = proxies.cluster.stormy and proxies.cluster.seed not in seeds.NEVER_CLOSED
+            if may_close and self._closes.random() < 0.02:
+                self._is_close_planned = True
+                self._end.peer.protocol.wind_down()
 
     def _connect(self) -> None:
         proxies = self._proxies
@@ -370,9 +377,12 @@ class Application(asyncio.Protocol):
             self._unknown.add(value)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        must(self._proxies.may_be_unknown or self._is_turned_away, f"{self.name} loses its connection")
-        for kind, value, _ in self._waiting:
-            self._is_unknown(kind, value)
+        if self._proxies.may_be_unknown or self._is_turned_away:
+            for kind, value, _ in self._waiting:
+                self._is_unknown(kind, value)
+        else:
+            must(self._is_close_planned, f"{self.name} loses its connection")
+        self._is_close_planned = False
         self._waiting.clear()
         self._end = None
 

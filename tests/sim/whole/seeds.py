@@ -43,6 +43,8 @@ WITHOUT_MEMORY_LIMITS: Final = frozenset(FAILED[: FAILED.index(960729271054) + 1
 """Seeds that failed before runs had nodes with limited memory."""
 NEVER_HELD: Final = frozenset(FAILED[: FAILED.index(12000113) + 1])
 """Seeds that failed before a signal could arrive outside of a read, and hold the request loop."""
+NEVER_CLOSED: Final = frozenset(FAILED[: FAILED.index(77700) + 1])
+"""Seeds that failed before the proxy closed applications as it does when it stops."""
 WITHOUT_DECAY: Final = frozenset(FAILED[: FAILED.index(15) + 1])
 """Seeds that failed before records of running nodes were damaged."""
 WITH_SINGLE_CLOCK_STEPS: Final = frozenset(FAILED[: FAILED.index(15) + 1])

@@ -27,6 +27,7 @@ from ironkv.admin.local.cluster import Sections
 from ironkv.modules.shards import client as shards
 from ironkv.state.slots import slot_of
 from ironkv.testing import Cluster, Node, ShardedCluster
+from tests import leader_loss
 from tests.chaos import clients as chaos
 from tests.modules.migration.source_server import running_source
 from tests.modules.migration.workload import _CREATE, CHUNK, _ask, _command, _contents
@@ -224,11 +225,12 @@ class Run:
                 )
                 with self._killing:
                     if (leader := _replaceable_leader(self._clusters[name])) is not None:
-                        leader.kill()
-                        leader.start()
+                        way = leader_loss.way_of(self._kills.total())
+                        leader_loss.depose(leader, way)
+                        leader_loss.bring_back(leader)
                         self._kills[role] += 1
                         self._say(
-                            f"kill {self._kills.total()}: {name} ({role}); move {move.id} was {move.state}"
+                            f"{self._kills.total()}. {way}: {name} ({role}); move {move.id} was {move.state}"
                         )
                         due = time.monotonic() + random.uniform(0.2, 3.0)
 
