@@ -10,6 +10,7 @@ from __future__ import annotations
 import heapq
 import re
 from collections.abc import Iterable
+from itertools import islice
 from sys import getsizeof
 from typing import Any, Final
 
@@ -25,6 +26,8 @@ STRIDE: Final = 6_481
 SAMPLES: Final = 5
 """Elements by which the memory of a collection is estimated, as in MEMORY USAGE."""
 KEPT: Final = 10
+SLOT_KEYS_MAX: Final = 4_096
+"""Keys of one slot that are measured. A hash tag may put a million there, which would take seconds."""
 PREFIXES_MAX: Final = 5_000
 """Maximum number of prefixes. Keys with others are counted together, like keys without a prefix."""
 
@@ -90,7 +93,9 @@ class KeySurvey:
     def _visit(self, index: int, values: dict[bytes, Any]) -> None:
         prefixes = self._prefixes
         size_min = self._size_min
-        for key, value in values.items():
+        weight = len(values) // SLOT_KEYS_MAX + 1
+        for key in islice(values, 0, None, weight):
+            value = values[key]
             size = getsizeof(value) if type(value) is bytes else footprint(value, SAMPLES)
             size += KEY_BYTES + getsizeof(key)
             if size > size_min:
@@ -100,8 +105,8 @@ class KeySurvey:
                 name = b""
             if (sums := prefixes.get(name)) is None:
                 sums = prefixes[name] = [0, 0]
-            sums[0] += 1
-            sums[1] += size
+            sums[0] += weight
+            sums[1] += weight * size
 
     def _top(self) -> dict[tuple[int, bytes], int]:
         return dict(heapq.nlargest(KEPT, self._big.items(), key=lambda each: each[1]))

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
+import pytest
+
+from ironkv.node.http import key_survey
 from ironkv.node.http.key_survey import KeySurvey, prefix_of
 from ironkv.state.keyspace.keyspace import Keyspace
 
@@ -50,3 +55,17 @@ def test_complete_pass_is_exact_and_the_next_one_keeps_its_result() -> None:
     assert [each[1:] for each in survey.biggest()[:2]] == [(0, b"big:1"), (3, b"alone")]
     survey.scan_some(keyspace, [])
     assert {name: keys for name, keys, _ in survey.prefixes()} == counts
+
+
+def test_huge_slot_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
+    keyspace = Keyspace()
+    for number in range(1_100):
+        keyspace.database(0).restore(b"job:{queue}:%d" % number, b"v", None)
+    getsizeof = Mock(return_value=50)
+    monkeypatch.setattr(key_survey, "getsizeof", getsizeof)
+    monkeypatch.setattr(key_survey, "SLOT_KEYS_MAX", 110)
+    survey = KeySurvey()
+    while survey.progress < 1:
+        survey.scan_some(keyspace, [])
+    assert survey.prefixes()[0][:2] == (b"job:", 1_100)
+    assert getsizeof.call_count <= 2 * 110
