@@ -1,7 +1,8 @@
 """The subcommands that move data from Redis and back.
 
 migrate      take over a running Redis (`migration_steps`, `scan_source`, `source_fence`,
-             `source_replicas`, `migration_lock`, `redis_cluster`, `sentinel_source`, `comparison`)
+             `source_replicas`, `migration_lock`, `redis_cluster`, `sentinel_source`, `comparison`,
+             `transfer_estimate`)
 import_rdb   send the keys of a Redis file to the cluster (`import_target`, `index_copy`, `append_only`)
 export_rdb   write a file for Redis
 """

@@ -39,6 +39,7 @@ from ironkv.modules.migration.cli import (
     relays,
     source_replicas,
     switch_log,
+    transfer_estimate,
 )
 from ironkv.modules.migration.cli.migration_lock import MigrationLocked, lock, locked_nodes
 from ironkv.modules.migration.cli.redis_cluster import SlotMoves, SourceNode
@@ -301,6 +302,9 @@ def _follow(target: TargetShard, source: MigrationSource, product: str) -> None:
         output.line(f"the source has moved from {status['migration_source']} to {address}")
     if is_running and "migration_sentinels" in status and source.sentinels is None:
         output.line("the cluster no longer asks the Sentinels, so it will not follow a failover")
+    if status["migration_state"] != "following":
+        for text in transfer_estimate.describe(source.server):
+            output.line(f"{address}: {text}" if target.name else text)
     target.leader.call("IRONKV", "FOLLOW", *_follow_words(source))
     if target.name:
         output.line(f"{target.name}: taking over {address}, slots {format_ranges(target.slots)}")

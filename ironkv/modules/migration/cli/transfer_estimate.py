@@ -1,0 +1,103 @@
+"""Transfer estimate: how long the copy of a source takes, and whether its replica buffer lasts that long.
+
+While the keys are copied, the source holds all new writes in the output buffer of the connection. If that
+buffer exceeds `client-output-buffer-limit replica`, the source closes the connection, and the copy begins
+again. The estimate is rough, so it only warns. The setting can be raised while the copy runs.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator, Mapping
+from math import ceil
+from typing import Final, NamedTuple
+
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import Client, info
+from ironkv.cli import output
+
+KEYS_PER_S: Final = 25_000
+BYTES_PER_S: Final = 20_000_000
+"""Speed of a copy, by the source's keys and its memory. The two times add up."""
+BRIEF_S: Final = 5
+"""Duration of a copy below which no estimate is made."""
+SAMPLE_S: Final = 2.0
+"""Time for which the source's writes are measured."""
+MARGIN: Final = 2
+"""Factor for a slower machine, and for the time that the cluster needs to catch up after the copy."""
+SETTING: Final = "client-output-buffer-limit"
+MIB: Final = 1 << 20
+
+Fields = Mapping[str, str]
+"""Fields of a reply to INFO."""
+
+
+class BufferLimit(NamedTuple):
+    """The setting for replicas, with the defaults of Redis. 0 bytes mean no limit."""
+
+    hard_bytes: int = 256 * MIB
+    soft_bytes: int = 64 * MIB
+    soft_s: int = 60
+    """Time for which the buffer may stay above `soft_bytes`."""
+
+    def is_exceeded(self, bytes_per_s: float, seconds: float) -> bool:
+        """Return whether the source drops a replica whose buffer grows at this rate for this time."""
+        if 0 < self.hard_bytes < bytes_per_s * seconds:
+            return True
+        return 0 < self.soft_bytes < bytes_per_s * (seconds - self.soft_s)
+
+
+def describe(source: Access) -> Iterator[str]:
+    """Yield the lines of the estimate for a primary, or none if it is small. Raises OSError, ErrorReply."""
+    with source.connect() as client:
+        before = info(client.call("INFO"))
+        began = time.monotonic()
+        seconds = copy_seconds(before)
+        if seconds < BRIEF_S:
+            return
+        duration = f"{seconds:.0f} s" if seconds < 120 else f"{seconds / 60:.0f} minutes"
+        yield f"copying the keys will take about {duration}"
+        time.sleep(SAMPLE_S)
+        bytes_per_s = written_bytes(before, info(client.call("INFO"))) / (time.monotonic() - began)
+        yield from advice(_limit_of(client), bytes_per_s, seconds)
+
+
+def copy_seconds(fields: Fields) -> float:
+    """Estimate the duration of the copy."""
+    databases = " ".join(value for name, value in fields.items() if re.fullmatch(r"db\d+", name))
+    keys = sum(map(int, re.findall(r"\bkeys=(\d+)", databases)))
+    return keys / KEYS_PER_S + int(fields.get("used_memory", 0)) / BYTES_PER_S
+
+
+def written_bytes(before: Fields, after: Fields) -> int:
+    """Estimate the bytes that a replica would have got between two replies to INFO."""
+    # The offset stands still until the first replica connects. All requests count then, also the reads.
+    counter = "master_repl_offset" if before.get("repl_backlog_active") == "1" else "total_net_input_bytes"
+    changes = "rdb_changes_since_last_save"
+    if counter == "total_net_input_bytes" and changes in before and before[changes] == after.get(changes):
+        return 0
+    return max(int(after.get(counter, 0)) - int(before.get(counter, 0)), 0)
+
+
+def advice(limit: BufferLimit | None, bytes_per_s: float, seconds: float) -> Iterator[str]:
+    """Yield a warning with its remedy if the buffer may not last. `limit` is None if the source hides it."""
+    present = limit or BufferLimit()
+    if not present.is_exceeded(bytes_per_s, MARGIN * seconds):
+        return
+    needed_mib = ceil(MARGIN * seconds * bytes_per_s / MIB)
+    hard = f"{max(needed_mib, ceil(present.hard_bytes / MIB))}mb" if present.hard_bytes else "0"
+    yield (
+        f"warning: the source receives {output.size(int(bytes_per_s))} a second, and may have to buffer "
+        f"{output.size(needed_mib * MIB)} for this cluster. With {'its' if limit else 'the default'} "
+        f"{SETTING}, it would close the connection, and the copy would begin again. If the source has that "
+        "much free memory, send it this command now:"
+    )
+    yield f'    CONFIG SET {SETTING} "replica {hard} {needed_mib}mb {present.soft_s}"'
+
+
+def _limit_of(client: Client) -> BufferLimit | None:
+    match client.pipeline([["CONFIG", "GET", SETTING]]):
+        case [[_, bytes(value)]] if found := re.search(rb"(?:slave|replica) (\d+) (\d+) (\d+)", value):
+            return BufferLimit(*map(int, found.groups()))
+    return None
