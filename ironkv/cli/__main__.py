@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 import io
 import os
 import sys
@@ -19,6 +21,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from ironkv.cli.failure import guarded  # late, because --help need not wait for its imports
 
         os.umask(0o077)  # backups, data directories and logs hold values and password hashes
+        atexit.register(gc.freeze)  # or Python would free a loaded state key by key, for seconds
         return guarded(options.program, lambda: options.run(options))
     except SystemExit as ended:  # --help, --version, or wrong usage
         return int(ended.code or 0)

@@ -6,8 +6,9 @@ import argparse
 import json
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import islice
 from typing import Final
 
 from rich.console import Console, RenderableType
@@ -25,6 +26,10 @@ Report = Callable[[str, float | None], None]
 LINE_S: Final = 5.0
 BAR_S: Final = 0.1
 """Seconds between two lines about the progress, and between two updates of its bar."""
+PAGE_ROWS: Final = 1_000
+"""Rows of a long table that are aligned and printed together."""
+COLUMN_MAX: Final = 80
+"""Width of a column of such a table at most. A longer cell shifts only the rest of its own row."""
 
 
 def line(text: str) -> None:
@@ -122,6 +127,21 @@ def table(title: str, *columns: str) -> Table:
 def row(rows: Table, *cells: str) -> None:
     """Add a row of literal cells, without rich's markup."""
     rows.add_row(*map(Text, cells))
+
+
+def print_long_table(columns: Sequence[str], rows: Iterator[Sequence[str]]) -> None:
+    """Print rows as they come, with columns as in `table`. A column widens when later rows need that."""
+    aligners = [str.rjust if column.startswith(">") else str.ljust for column in columns]
+    widths = [0] * len(columns)
+    page = [[column.lstrip(">") for column in columns], *islice(rows, PAGE_ROWS)]
+    while page:
+        for place, cells in enumerate(zip(*page, strict=True)):
+            widths[place] = min(max(widths[place], *map(len, cells)), COLUMN_MAX)
+        for each in page:
+            aligned = [align(cell, width) for align, cell, width in zip(aligners, each, widths, strict=True)]
+            print("  ".join(aligned).rstrip())
+        sys.stdout.flush()
+        page = [*islice(rows, PAGE_ROWS)]
 
 
 def shown(data: bytes, maximum: int = 0) -> str:

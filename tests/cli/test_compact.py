@@ -8,6 +8,7 @@ import random
 import shutil
 import subprocess
 import sys
+import tracemalloc
 from pathlib import Path
 
 import msgspec
@@ -17,6 +18,7 @@ from ironkv.cli.__main__ import main
 from ironkv.cli.offline import compact
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import Fault
+from ironkv.message_pack import pack
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage import archive_marks
 from ironkv.storage.directory import DataDirectory
@@ -244,3 +246,41 @@ def test_killed_move_can_be_run_again(builder: Builder, tmp_path: Path, at: str)
     assert main(["compact", str(old), "--into", str(new)]) == 0
     assert (can_start(old), can_start(new)) == (False, True)
     assert state(new) == expected
+
+
+@pytest.mark.parametrize(
+    "image",
+    [
+        [],
+        [(0, [b"k"], [(b"unknown", b"", [b"x"])], [])],
+        [(0, [b"k"], [b"v"], [1, 5])],
+        [(1, b"k", b"zset", b"skiplist", None), (2, [b"a", 1.0]), (2, [b"without a score"])],
+    ],
+)
+@pytest.mark.system
+def test_copy_that_cannot_be_loaded_replaces_nothing(
+    builder: Builder, monkeypatch: pytest.MonkeyPatch, image: list[object]
+) -> None:
+    """Its checksums and its digest are right, because the encoder itself is wrong."""
+    builder.write("SET k v")
+    path = builder.stop()
+    expected = state(path)
+    with monkeypatch.context() as patch:
+        patch.setattr(slot_codec, "encode_slot", lambda values, _: map(pack, image if values else []))
+        assert main(["compact", str(path), "-q"]) != 0
+    assert state(path) == expected
+
+
+@pytest.mark.system
+def test_copy_is_checked_without_a_second_state_in_memory(builder: Builder) -> None:
+    builder.write(*([b"SET", b"{tag}%d" % number, b"v" * 5_000] for number in range(2_000)))
+    builder.write([b"RPUSH", b"list", *[b"v" * 5_000] * 2_000], [b"SET", b"string", b"v" * 10_000_000])
+    path = builder.stop()
+    with OfflineNode(path) as node:
+        try:
+            compact.compact(
+                node, lambda *_: None, lambda step: tracemalloc.start() if step == "verify" else None
+            )
+            assert 0 < tracemalloc.get_traced_memory()[1] < 8_000_000
+        finally:
+            tracemalloc.stop()

@@ -7,6 +7,7 @@ import io
 import json
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -191,3 +192,18 @@ def test_deadlines_of_hash_fields_are_shown(builder: Builder, capsys: pytest.Cap
         [b"HSET", b"h", b"a", b"1", b"b", b"2"],
         [b"HPEXPIREAT", b"h", b"1900000000000", b"FIELDS", b"2", b"a", b"b"],
     ]
+
+
+def test_table_of_keys_begins_before_all_keys_are_read(
+    builder: Builder, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def keys(*_: object) -> Iterator[key_listing.Key]:
+        yield from [key_listing.Key(0, b"first", b"value", None)] * 2_000
+        assert capsys.readouterr().out.splitlines()[:2] == [
+            "db  key    type    encoding  elements  bytes  expires",
+            "0   first  string  embstr           5     10  -",
+        ]
+        yield key_listing.Key(0, b"last", b"value", None)
+
+    monkeypatch.setattr(key_listing, "keys", keys)
+    assert "last" in told(capsys, str(builder.stop()), "--keys", "*")

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from unittest.mock import create_autospec
 
 import lmdb
 import pytest
 
 from ironkv.cli.__main__ import main
 from ironkv.storage import codec
+from ironkv.storage.snapshots.store import SnapshotStore
 from tests.cli.conftest import Builder, fill
 
 pytestmark = pytest.mark.system
@@ -97,3 +99,23 @@ def test_directory_with_a_different_entry_is_reported(
     builders[1].write("SET different x")
     assert main(["verify", str(stray.stop()), str(builders[1].stop())]) == 1
     assert "entry 36 differs" in " ".join(capsys.readouterr().out.split())
+
+
+def test_states_are_compared_with_one_load_of_each_directory(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The third directory differs only in an entry that no journal has any more."""
+    paths = []
+    for name, value, further in (("n1", "same", 1), ("n2", "same", 2), ("n3", "other", 0)):
+        builder = Builder(tmp_path / name, name, ("n1", "n2", "n3"))
+        builder.write(f"SET early {value}")
+        fill(builder)
+        for _ in range(further):
+            builder.write("INCR late")
+        paths.append(str(builder.stop()))
+    load = create_autospec(SnapshotStore.load, side_effect=SnapshotStore.load)
+    monkeypatch.setattr(SnapshotStore, "load", load)
+    assert main(["verify", *paths, "--json"]) == 1
+    (difference,) = json.loads(capsys.readouterr().out)["disagreements"]
+    assert "n3: their states at entry" in difference
+    assert load.call_count == 3

@@ -2140,6 +2140,27 @@ PLANTS: Final = (
         ("tests/modules/archive/test_replacing.py",),
     ),
     Plant(
+        "a new snapshot replaces the old one without being decoded",
+        "cli/offline/create.py",
+        "snapshots.verify_decoded(newest)",
+        "snapshots.verify(newest)",
+        ("tests/cli/test_compact.py",),
+    ),
+    Plant(
+        "the dump of one key applies a write without the other keys that it reads",
+        "cli/offline/one_key.py",
+        "if {*keys} == {key} and",
+        "if",
+        ("tests/cli/test_one_key.py",),
+    ),
+    Plant(
+        "a write keeps the cached count of its keys",
+        "state/keyspace/slot_counts.py",
+        "self._write_seen[slots] = bytes(BLOCK_SLOTS)",
+        "pass",
+        ("tests/state/keyspace/test_slot_counts.py",),
+    ),
+    Plant(
         "compaction drops the backlog of an archive",
         "cli/offline/compact.py",
         "if not needed or not",

@@ -2,7 +2,7 @@
 
 data_dir        a directory, locked and opened for reading
 create          new directories, which are either complete or rejected
-dump, verify    show and check a directory (`key_listing`, `state_listing`)
+dump, verify    show and check a directory (`key_listing`, `state_listing`, `one_key`)
 compact, skip   the two subcommands that change the log
 relocate        the declaration that all nodes have new addresses
 recover         a new directory from a survivor of a lost cluster

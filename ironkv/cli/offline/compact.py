@@ -31,7 +31,6 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, line, size
 from ironkv.errors import IronKVError
 from ironkv.raft.messages import Persist, WriteId
-from ironkv.state.keyspace import slot_codec
 from ironkv.storage.archive_marks import needed_entries, read_marks
 from ironkv.storage.directory import ARRIVING, MOVED, locked, release
 from ironkv.storage.disk_space import is_full
@@ -263,11 +262,10 @@ def _empty(path: Path) -> None:
 def _build(node: OfflineNode, folder: Path, report: Report, step: Callable[[str], None]) -> str:
     """Write and verify the new snapshot and journal. Return the state's digest in hexadecimal."""
     machine = node.state(progress=report)
-    digest = slot_codec.digest_of_keyspace(machine.keyspace)
     step("snapshots")
     term = _term(node, machine.applied)
     ahead = node.journal.last_index < machine.applied
-    write_snapshot(folder / "snapshots", machine, term, report, received=ahead)
+    digest = write_snapshot(folder / "snapshots", machine, term, report, received=ahead).digest
     step("journal")
     backlog = _backlog(node)
     _write_journal(folder / "journal", node, machine.applied - backlog)

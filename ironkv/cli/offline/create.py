@@ -26,7 +26,6 @@ from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.state.commands.scripting.function_libraries import function_load
 from ironkv.state.commands.scripting.redis_call import Context
 from ironkv.state.keyspace import slot_codec
-from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.views import SlotOwnership
 from ironkv.storage.directory import locked, release, write_identity
@@ -274,13 +273,12 @@ def verify_parts(path: Path, index: int, digest: bytes, report: Report, backlog:
     snapshots = SnapshotStore(path / "snapshots", readonly=True)
     journal = Journal(path / "journal", readonly=True)
     try:
-        keyspace = Keyspace()
         newest = snapshots.newest
         if newest is None or newest.index != index:
             raise Fault(f"{path}: the new snapshot is missing; nothing was changed")
-        for done in snapshots.load(newest, keyspace):
+        for done in snapshots.verify_decoded(newest):
             report(f"verifying {path}", done)
-        if slot_codec.digest_of_keyspace(keyspace) != digest:
+        if newest.digest != digest:
             raise Fault(f"{path}: the new snapshot holds another state; nothing was changed")
         if journal.first_index != index + 1 - backlog:
             raise Fault(f"{path}: the new journal begins at entry {journal.first_index}; nothing was changed")

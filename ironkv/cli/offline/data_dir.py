@@ -11,15 +11,16 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator
-from contextlib import ExitStack
-from itertools import islice
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing
+from itertools import groupby, islice
 from pathlib import Path
 from typing import Any, Self
 
 from ironkv import exit_status
 from ironkv.cli.failure import Refused
 from ironkv.cli.files import must_exist
+from ironkv.cli.offline.one_key import NeedsAllKeys, apply_to_key
 from ironkv.cli.output import Report, warn
 from ironkv.errors import Fault
 from ironkv.raft.messages import Entry
@@ -223,6 +224,26 @@ class OfflineNode:
         index = self.committed if index is None else index
         return self._replay(self._load(self._snapshot_before(index), progress), index, progress)
 
+    def states(self, indexes: Iterable[int], progress: Report = silent) -> Iterator[StateMachine]:
+        """Yield the states as of these entries in ascending order. Each is valid only until the next one.
+
+        No snapshot is loaded twice. Raises Fault.
+        """
+        for begin, following in groupby(sorted(indexes), self._snapshot_before):
+            machine = self._load(begin, progress)
+            with closing(machine.keyspace):
+                for index in following:
+                    yield self._replay(machine, index, progress)
+
+    def state_of_key(self, key: bytes, index: int, progress: Report = silent) -> StateMachine:
+        """Return a state as `state` does, but one that may lack all keys with other names (`one_key`)."""
+        machine = self._load(self._snapshot_before(index), progress, key)
+        try:
+            return self._replay(machine, index, progress, key)
+        except NeedsAllKeys:
+            machine.keyspace.close()
+        return self.state(index, progress)
+
     def _machine_at(self, begin: Manifest | None) -> StateMachine:
         """Return a state machine without data that continues after a snapshot, or begins with entry 1."""
         machine = StateMachine()
@@ -233,24 +254,33 @@ class OfflineNode:
                 machine.membership = begin.membership
         return machine
 
-    def _load(self, begin: Manifest | None, progress: Report) -> StateMachine:
+    def _load(self, begin: Manifest | None, progress: Report, key: bytes | None = None) -> StateMachine:
         machine = self._machine_at(begin)
         if begin is not None:
             assert self.snapshots is not None
+            if key is None:
+                steps = self.snapshots.load(begin, machine.keyspace)
+            else:
+                steps = self.snapshots.load_key(begin, machine.keyspace, key)
             try:
-                for done in self.snapshots.load(begin, machine.keyspace):
+                for done in steps:
                     progress("loading the snapshot", done)
             except Damaged as damage:
                 machine.keyspace.close()
                 raise Damaged(f"{damage}. {after_damage(self.path)}") from damage
         return machine
 
-    def _replay(self, machine: StateMachine, index: int, progress: Report) -> StateMachine:
-        """Apply the entries up to `index`, and return the machine."""
+    def _replay(
+        self, machine: StateMachine, index: int, progress: Report, key: bytes | None = None
+    ) -> StateMachine:
+        """Apply the entries up to `index`, to all keys or only to `key`, and return the machine."""
         first = machine.applied + 1
         for entry in self.entries(first, index):
             try:
-                machine.apply(entry)
+                if key is None:
+                    machine.apply(entry)
+                else:
+                    apply_to_key(machine, entry, key)
             except TooOld:
                 raise
             except (Fault, MemoryError) as error:

@@ -8,8 +8,9 @@ import heapq
 import json
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
@@ -182,28 +183,30 @@ def _time(ms: int) -> str:
 # -- the state
 
 
-def _chosen_state(node: OfflineNode, options: argparse.Namespace) -> StateMachine:
+def _chosen_state(node: OfflineNode, key: bytes | None, options: argparse.Namespace) -> StateMachine:
     """Return the state to show. By default, it ends before an unconfirmed entry that cannot be applied."""
+    state_at: Callable[[int, output.Report], StateMachine]
+    state_at = node.state if key is None else partial(node.state_of_key, key)
     with output.progress(options.quiet) as report:
         try:
-            return node.state(node.chosen_index(options.at, certain=options.certain), report)
+            return state_at(node.chosen_index(options.at, certain=options.certain), report)
         except CannotApply as failure:
             before = failure.index - 1
             if options.at is not None or failure.index <= node.committed:
                 raise Fault(f"{failure}. --at {before} shows the state before it") from failure
             output.warn(f"{failure}. The dump stops before it, although the log ends at entry {node.last}")
-        return node.state(before, report)  # from the start, because the entry may be applied in part
+        return state_at(before, report)  # from the start, because the entry may be applied in part
 
 
 def _state(node: OfflineNode, options: argparse.Namespace) -> None:
     if options.format == "resp" and options.key is None:
         node.must_be_complete()  # this is an export, and not a look at the directory
-    machine = _chosen_state(node, options)
+    name = None if options.key is None else options.key.encode("utf-8", "surrogateescape")
+    machine = _chosen_state(node, name, options)
     node.warn_of_doubts(machine)
     pattern = b"*" if options.keys is None else options.keys.encode("utf-8", "surrogateescape")
-    if options.key is not None:
-        name = options.key.encode("utf-8", "surrogateescape")
-        found = [key for key in key_listing.keys(machine.keyspace, options.db) if key.name == name]
+    if name is not None:
+        found = [*key_listing.named(machine.keyspace, name, options.db)]
         if not found:
             raise Refused(f"no key {shown(name)} at entry {machine.applied}")
         _values(found, options)
@@ -252,14 +255,13 @@ def _keys(keys: Iterable[Key], options: argparse.Namespace) -> None:
         writer.writerow(["db", "key", "type", "encoding", "elements", "bytes", "deadline_ms"])
         writer.writerows(_row(key).values() for key in keys)
     else:
-        rows = table("", "db", "key", "type", "encoding", ">elements", ">bytes", "expires")
-        for key in keys:
-            row = _row(key)
-            output.row(
-                rows, str(key.database), row["key"], key.type, key.encoding, f"{key.elements:,}",
-                f"{key.bytes:,}", _time(key.deadline_ms or 0),
-            )  # fmt: skip
-        output.report(rows)
+        columns = "db", "key", "type", "encoding", ">elements", ">bytes", "expires"
+        output.print_long_table(columns, map(_cells, keys))
+
+
+def _cells(key: Key) -> tuple[str, ...]:
+    sizes = f"{key.elements:,}", f"{key.bytes:,}"
+    return str(key.database), shown(key.name), key.type, key.encoding, *sizes, _time(key.deadline_ms or 0)
 
 
 def _values(keys: Sequence[Key], options: argparse.Namespace) -> None:

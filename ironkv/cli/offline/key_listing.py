@@ -13,6 +13,7 @@ from ironkv.resp.doubles import format_float
 from ironkv.state.commands.patterns import matcher
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import payload
+from ironkv.state.slots import slot_of
 from ironkv.state.types.value_types import type_of
 from ironkv.state.types.values import Value, encoding, type_name
 
@@ -75,6 +76,13 @@ def keys(keyspace: Keyspace, database: int | None = None, pattern: bytes = b"*")
             for name in db.live(slot) if db.values[slot] else ():
                 if pattern == b"*" or matches(name):
                     yield Key(db.index, name, db.find(name), db.deadline(name))
+
+
+def named(keyspace: Keyspace, name: bytes, database: int | None = None) -> Iterator[Key]:
+    """Yield those of `keys` that have this name."""
+    for db in keyspace.used():
+        if database in (None, db.index) and db.owned[slot_of(name)] and (value := db.find(name)) is not None:
+            yield Key(db.index, name, value, db.deadline(name))
 
 
 def plain(value: Value) -> Any:

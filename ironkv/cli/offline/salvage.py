@@ -156,6 +156,10 @@ class SalvagedNode(OfflineNode):
             self._last = failure.index - 1
         return self._replay(self._load_intact(newest), self.last, progress)
 
+    def state_of_key(self, key: bytes, index: int, progress: Report = silent) -> StateMachine:
+        """Return the whole state, because only that shows what is lost."""
+        return self.state(index, progress)
+
     def _ways_to(self, manifest: Manifest) -> Iterator[Manifest | None]:
         """Yield the older snapshots from which the journal leads to this one. None is the empty state."""
         try:

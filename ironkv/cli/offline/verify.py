@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
 from rich.text import Text
 
@@ -18,7 +18,6 @@ from ironkv.cli.offline.skip import skipped_checksum
 from ironkv.cli.output import Report, as_json, counted, out, styled
 from ironkv.errors import Fault
 from ironkv.state.keyspace import slot_codec
-from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.storage.skips import read_skips
 
 EPILOG = """\
@@ -46,6 +45,8 @@ class Findings:
     """Digest of the state at `committed`, in hexadecimal."""
     checked_entries: int = 0
     checked_snapshots: int = 0
+    digests: dict[int, str] = field(default_factory=dict)
+    """Digests of the states that were built, in hexadecimal, by the index of their last entry."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -64,10 +65,11 @@ def run(options: argparse.Namespace) -> int:
     found: list[Findings] = []
     differences: list[str] = []
     with output.progress(options.quiet) as report:
-        for directory in directories:
-            found.append(check(directory, report))
+        first, *others = directories
+        found.append(check(first, report, [*map(_committed, others)]))
+        found += [check(directory, report, [found[0].committed]) for directory in others]
         if len(found) > 1 and not any(each.problems for each in found):
-            differences = compare(directories, found, report)
+            differences = compare(found)
     ok = not differences and not any(each.problems for each in found)
     if options.json:
         plain = [{name: getattr(each, name) for name in Findings.__slots__} for each in found]
@@ -98,8 +100,18 @@ def _print(found: Sequence[Findings], differences: Sequence[str]) -> None:
             out.print(styled("the directories agree", f" up to entry {common:,}", "green"))
 
 
-def check(directory: Path, report: Report) -> Findings:
-    """Read and check the whole directory. Raises Refused if it is in use or is not a data directory."""
+def _committed(directory: Path) -> int:
+    """Return the last entry that a directory knows to be committed; -1 if it is damaged."""
+    with suppress(Fault), OfflineNode(directory, accept_loss=True) as node:
+        return node.committed
+    return -1
+
+
+def check(directory: Path, report: Report, compared_at: Iterable[int] = ()) -> Findings:
+    """Read and check the whole directory. Raises Refused if it is in use or is not a data directory.
+
+    The result also has the digests at those entries of `compared_at` that are committed and within reach.
+    """
     found = Findings(str(directory))
     try:
         node = OfflineNode(directory, accept_loss=True)
@@ -111,14 +123,31 @@ def check(directory: Path, report: Report) -> Findings:
         found.committed = node.committed
         found.last = node.last
         _check_journal(node, found, report)
-        _check_snapshots(node, found, report)
-        if not found.problems:
-            try:
-                machine = node.state(progress=report)
-                found.digest = slot_codec.digest_of_keyspace(machine.keyspace).hex()
-            except Fault as fault:
-                found.problems.append(str(fault))
+        _check_older_snapshots(node, found, report)
+        _check_states(node, found, report, compared_at)
     return found
+
+
+def _check_states(node: OfflineNode, found: Findings, report: Report, compared_at: Iterable[int]) -> None:
+    """Load the newest snapshot. Unless there is damage, replay the journal, and note the digests."""
+    expected = {manifest.index: manifest.digest for manifest in node.manifests[-1:]}
+    indexes = {*expected}
+    if not found.problems:
+        indexes.add(node.committed)
+        indexes.update(index for index in compared_at if node.reach[0] <= index < node.committed)
+    try:
+        for machine in node.states(indexes, lambda doing, done: report(f"{doing} of {found.node}", done)):
+            index = machine.applied
+            digest = slot_codec.digest_of_keyspace(machine.keyspace)
+            found.digests[index] = digest.hex()
+            if index in expected:
+                found.checked_snapshots += 1
+                if digest != expected[index]:
+                    found.problems.append(f"snapshot {index}: its state does not match its digest")
+    except Fault as fault:
+        found.problems.append(str(fault))
+    if not found.problems:
+        found.digest = found.digests[node.committed]
 
 
 def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
@@ -164,15 +193,12 @@ def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
         )
 
 
-def _check_snapshots(node: OfflineNode, found: Findings, report: Report) -> None:
-    for manifest in node.manifests:
+def _check_older_snapshots(node: OfflineNode, found: Findings, report: Report) -> None:
+    for manifest in node.manifests[:-1]:
         assert node.snapshots is not None
-        keyspace = Keyspace()
         try:
-            for done in node.snapshots.load(manifest, keyspace):
+            for done in node.snapshots.verify_decoded(manifest):
                 report(f"snapshot {manifest.index} of {found.node}", done)
-            if slot_codec.digest_of_keyspace(keyspace) != manifest.digest:
-                found.problems.append(f"snapshot {manifest.index}: its state does not match its digest")
             found.checked_snapshots += 1
         except Fault as fault:
             found.problems.append(str(fault))
@@ -190,39 +216,29 @@ def _check_snapshots(node: OfflineNode, found: Findings, report: Report) -> None
 # -- several directories
 
 
-def compare(directories: Sequence[Path], found: Sequence[Findings], report: Report) -> list[str]:
+def compare(found: Sequence[Findings]) -> list[str]:
     """Return the first difference of each directory from the first one."""
     clusters = {each.cluster for each in found}
     if len(clusters) > 1:
         return [f"they are of different clusters: {', '.join(sorted(clusters))}"]
     differences: list[str] = []
-    first, *others = directories
-    with OfflineNode(first) as one:
-        for directory in others:
-            with OfflineNode(directory) as other:
-                difference = _first_difference(one, other, report)
-                if difference is not None:
-                    differences.append(f"{first} and {directory}: {difference}")
+    first, *others = found
+    for other in others:
+        if (difference := _first_difference(first, other)) is not None:
+            differences.append(f"{first.directory} and {other.directory}: {difference}")
     return differences
 
 
-def _first_difference(one: OfflineNode, other: OfflineNode, report: Report) -> str | None:
-    common = min(one.committed, other.committed)
-    low = max(one.journal.first_index, other.journal.first_index)
-    for mine, its in zip(one.entries(low, common), other.entries(low, common), strict=False):
-        if (mine.index, mine.term, mine.kind, mine.data) != (its.index, its.term, its.kind, its.data):
-            return f"entry {mine.index} differs (terms {mine.term} and {its.term})"
+def _first_difference(first: Findings, second: Findings) -> str | None:
+    common = min(first.committed, second.committed)
+    with OfflineNode(Path(first.directory)) as one, OfflineNode(Path(second.directory)) as other:
+        low = max(one.journal.first_index, other.journal.first_index)
+        for mine, its in zip(one.entries(low, common), other.entries(low, common), strict=False):
+            if (mine.index, mine.term, mine.kind, mine.data) != (its.index, its.term, its.kind, its.data):
+                return f"entry {mine.index} differs (terms {mine.term} and {its.term})"
     # The entries that both journals hold are equal. Entries that one node holds only within a snapshot can be
     # compared only by the resulting state.
-    for index in {common, max(one.reach[0], other.reach[0])}:
-        if index <= common and max(one.reach[0], other.reach[0]) <= index:
-            states = [node.state(index, report) for node in (one, other)]
-            if _digest(states[0]) != _digest(states[1]):
-                return (
-                    f"their states at entry {index} differ, although all entries in both journals are equal"
-                )
+    for index in sorted(first.digests.keys() & second.digests.keys()):
+        if first.digests[index] != second.digests[index]:
+            return f"their states at entry {index} differ, although all entries in both journals are equal"
     return None
-
-
-def _digest(machine: Any) -> bytes:
-    return slot_codec.digest_of_keyspace(machine.keyspace)

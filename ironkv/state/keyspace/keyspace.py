@@ -12,7 +12,7 @@ from __future__ import annotations
 import random
 from collections import OrderedDict
 from collections.abc import Callable, Container, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from operator import attrgetter
 from typing import Any, Final, TypeVar, cast
 
@@ -144,6 +144,11 @@ class Keyspace:
             self._seeded_rng = self.applied_index, random.Random(self.applied_index)
         return self._seeded_rng[1]
 
+    @property
+    def has_used_rng(self) -> bool:
+        """Whether a write has made a random choice since this object was created."""
+        return self._seeded_rng is not None
+
     @contextmanager
     def writing(self) -> Iterator[None]:
         """Let the block run write handlers outside of an entry. Only drafts and offline tools may do that."""
@@ -274,7 +279,8 @@ class Keyspace:
         without this call, the whole state would stay in memory.
         """
         self.databases.clear()
-        del self.tables
+        with suppress(AttributeError):  # it is closed already
+            del self.tables
 
     def report_new_state(self, cause: Cause) -> None:
         """Tell the observers that all tables and all keys were replaced."""

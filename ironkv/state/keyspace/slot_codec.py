@@ -28,8 +28,9 @@ from ironkv.errors import Fault
 from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, pack_fast, unpack, unpacker_of
 from ironkv.modules.registry import UnknownData
 from ironkv.state.keyspace.keyspace import Database, Keyspace
-from ironkv.state.slots import SLOTS
+from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.tables.table import T, Table
+from ironkv.state.types.definitions.collection_type import CollectionType
 from ironkv.state.types.field_expiry import ExpiringHash
 from ironkv.state.types.packing import IMMUTABLE, PackedValue, from_encoded, to_encoded
 from ironkv.state.types.value_types import TYPES_BY_STORED_NAME, VALUE_TYPES, stored_name, type_of
@@ -232,9 +233,9 @@ class SlotLoader:
                 return
             self.end()
             if kind == _WHOLE:
-                _load_whole(self._database, slot, *rest)
+                self._take_whole(slot, *rest)
             elif kind == _BEGIN:
-                self._unfinished = _Unfinished(*rest)
+                self._begin_large(*rest)
             elif not (kind == _PIECE and self._has_gap):
                 raise Fault(f"an image of slot {slot} has a part of unknown kind {kind!r}")
         except _UNREADABLE as error:
@@ -245,9 +246,62 @@ class SlotLoader:
         if (unfinished := self._unfinished) is not None:
             self._unfinished = None
             try:
-                self._database.restore(*unfinished.item())
+                self._take_large(*unfinished.item())
             except _UNREADABLE as error:
                 raise Fault(f"the image of a large value cannot be read: {error!r}") from error
+
+    def _take_whole(self, slot: int, keys: list[bytes], values: list[Any], placed: list[int]) -> None:
+        _load_whole(self._database, slot, keys, values, placed)
+
+    def _begin_large(self, key: bytes, kind: bytes, encoding: bytes, deadline_ms: int | None) -> None:
+        self._unfinished = _Unfinished(key, kind, encoding, deadline_ms)
+
+    def _take_large(self, key: bytes, value: Value, deadline_ms: int | None) -> None:
+        self._database.restore(key, value, deadline_ms)
+
+
+class SlotChecker(SlotLoader):
+    """Decoder that only counts the keys. It shows that an image can be loaded, without the memory for it."""
+
+    keys = 0
+
+    def _take_whole(self, slot: int, keys: list[bytes], values: list[Any], placed: list[int]) -> None:
+        from_encoded(values, _decoded)
+        if len(keys) != len(values) or len(placed) % 2 or max(placed[::2], default=-1) >= len(keys):
+            raise ValueError("the keys do not match their values or deadlines")
+        self.keys += len(keys)
+
+    def _begin_large(self, key: bytes, kind: bytes, encoding: bytes, deadline_ms: int | None) -> None:
+        self._unfinished = _Discarded(key, kind, encoding, deadline_ms)
+
+    def _take_large(self, key: bytes, value: Value, deadline_ms: int | None) -> None:
+        self.keys += 1
+
+
+class KeyLoader(SlotLoader):
+    """Decoder that stores one key, and decodes no other value."""
+
+    def __init__(self, key: bytes, database: Database) -> None:
+        super().__init__(database)
+        self._key = key
+        self._slot = slot_of(key)
+
+    def add(self, slot: int, part: bytes) -> None:
+        if slot == self._slot:
+            super().add(slot, part)
+
+    def _take_whole(self, slot: int, keys: list[bytes], values: list[Any], placed: list[int]) -> None:
+        if self._key in keys:
+            place = keys.index(self._key)
+            deadlines = dict(zip(placed[::2], placed[1::2], strict=True))
+            own_deadline = [0, deadlines[place]] if place in deadlines else []
+            super()._take_whole(slot, [self._key], [values[place]], own_deadline)
+
+    def _begin_large(self, key: bytes, kind: bytes, encoding: bytes, deadline_ms: int | None) -> None:
+        if key == self._key:
+            super()._begin_large(key, kind, encoding, deadline_ms)
+        else:
+            self.skip_gap()
 
 
 def _unpack(part: bytes | Packed) -> Any:
@@ -320,6 +374,16 @@ class _Unfinished:
             return self._key, self._string.getvalue(), self._deadline_ms  # this is no copy
         self._build(len(self._items))
         return self._key, self._structure, self._deadline_ms
+
+
+class _Discarded(_Unfinished):
+    """Large value that is decoded only as a check. A piece is kept only if later ones may depend on it."""
+
+    def add(self, piece: Any) -> None:
+        self._string = BytesIO()
+        if isinstance(VALUE_TYPES.get(self._kind), CollectionType):
+            self._structure = None
+        super().add(piece)
 
 
 class ItemReader:

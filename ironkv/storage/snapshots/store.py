@@ -31,6 +31,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, fields
+from functools import partial
 from itertools import chain, islice, pairwise
 from pathlib import Path
 from struct import Struct
@@ -44,7 +45,7 @@ from ironkv.errors import Fault
 from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.state.keyspace import slot_codec
-from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.storage.advice import FULL_DISK_GUIDE
 from ironkv.storage.disk_space import is_full, preallocated_bytes
 from ironkv.storage.lmdb_env import open_env
@@ -475,6 +476,30 @@ class SnapshotStore:
         except MemoryError as error:  # a record may claim any size
             raise Damaged(f"{self.path}: a record does not fit into memory") from error
 
+    def verify_decoded(self, manifest: Manifest) -> Iterator[float]:
+        """Do what `verify` does, and also decode and count the keys, a few at a time. Raises Fault."""
+        plan = self.plan(manifest)
+        held = (self._image(group, index) for group, index in plan)
+        with closing(Keyspace()) as keyspace:
+            checker = slot_codec.SlotChecker(keyspace.database(0))
+            for done in loading(self.path, manifest, held, keyspace, {}, make_loader=lambda _: checker):
+                yield done / len(plan)
+        if checker.keys != manifest.keys:
+            raise Damaged(
+                f"{self.path}: snapshot {manifest.index} holds {checker.keys} keys instead of {manifest.keys}"
+            )
+
+    def load_key(self, manifest: Manifest, keyspace: Keyspace, key: bytes) -> Iterator[float]:
+        """Do what `load` does, but only for the tables and the keys with this name.
+
+        All other groups are still hashed. Only the digest shows that the key's image is its newest one (S4).
+        """
+        plan = self.plan(manifest)
+        held = (self._image(group, index) for group, index in plan)
+        make_loader = partial(slot_codec.KeyLoader, key)
+        for done in loading(self.path, manifest, held, keyspace, {}, make_loader=make_loader):
+            yield done / len(plan)
+
     def _image(self, group: Group, index: int) -> Iterator[Record]:
         """Yield the records of one image, which are read a few at a time. Raises Damaged."""
         after = -1
@@ -565,6 +590,7 @@ def loading(
     digests: dict[Group, bytes],
     *,
     skips_keys: bool = False,
+    make_loader: Callable[[Database], slot_codec.SlotLoader] = slot_codec.SlotLoader,
 ) -> Iterator[int]:
     """Fill an empty keyspace from the records of all groups of a snapshot, one record at a time.
 
@@ -583,7 +609,7 @@ def loading(
             yield number
             continue
         digest = slot_codec.GroupDigest()
-        loader = slot_codec.SlotLoader(keyspace.database(group[0]))
+        loader = make_loader(keyspace.database(group[0]))
         for content in contents:
             digest.add(content)
             if not skips_keys:

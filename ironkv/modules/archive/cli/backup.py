@@ -323,7 +323,9 @@ def _read(path: Path | None, keys: Keys, report: Report) -> BackupFile:
     keyspace = Keyspace()
     with backups.opened(path, keys) as reader:
         backup_file.load(reader, keyspace, report)
-    return BackupFile(reader.name, reader.header.manifest, SHARDING.of(keyspace), reader.offset)
+    sharding = SHARDING.of(keyspace)
+    keyspace.close()
+    return BackupFile(reader.name, reader.header.manifest, sharding, reader.offset)
 
 
 def flaw_of(files: Sequence[BackupFile]) -> str:

@@ -156,7 +156,9 @@ def has_given_up_shards(history: History, report: Report) -> bool:
     Raises Refused or OutOfReach.
     """
     first, *others = _of_archives(history, UNLIMITED)
-    former = FORMER_SHARDING.of(replay(first.sections[-1], report)[0].keyspace)
+    machine, _ = replay(first.sections[-1], report)
+    former = FORMER_SHARDING.of(machine.keyspace)
+    machine.keyspace.close()
     if former is None:
         return False
     maps = [each.excerpt.point.sharding.map for each in _first_pass(others, report).values()]
@@ -264,7 +266,7 @@ def _first_pass(logs: list[ShardLog], report: Report) -> dict[str, SurveyedShard
         found[sharding.name] = SurveyedShard(
             log, excerpt, SharedState.of(machine.keyspace), machine.keyspace.stamp_ms
         )
-        del machine
+        machine.keyspace.close()
     return found
 
 
@@ -317,7 +319,9 @@ def _choose(found: Mapping[str, SurveyedShard], report: Report) -> list[restore_
             raise Refused(_why_unsure(choice.unsure, found))
         for each in longer:
             each.sections_read += 1
-            if earlier := _survey(each.log.sections[-each.sections_read], report)[1]:
+            machine, earlier = _survey(each.log.sections[-each.sections_read], report)
+            machine.keyspace.close()
+            if earlier:
                 each.excerpt.prepend(earlier)
     return choice.copies
 
@@ -454,6 +458,7 @@ def _released(log: ShardLog, copy: restore_points.SlotCopy, report: Report) -> I
     section = [each for each in log.sections if each.first <= copy.state.entry][-1]
     machine = replay(section, report, copy.state.entry)[0]
     yield from parts.whole_slots(machine.keyspace.database(0), ranges_of(copy.slots))
+    machine.keyspace.close()
 
 
 def _store(keyspace: Keyspace, records: list[parts.Record]) -> None:

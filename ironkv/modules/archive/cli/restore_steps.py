@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, nullcontext
+from contextlib import AbstractContextManager, ExitStack, closing, nullcontext
 from dataclasses import replace
 from functools import partial
 from itertools import takewhile
@@ -291,7 +291,8 @@ def _make_snapshot(state: ReplaySection | MakeState, path: Path, report: Report)
     else:
         with state.start() as reader:  # a backup without later entries is copied, and need not be decoded
             return _unpack(reader, path, report)
-    return write_snapshot(path, machine, term, report)
+    with closing(machine.keyspace):
+        return write_snapshot(path, machine, term, report)
 
 
 def _unpack(reader: Reader, path: Path, report: Report) -> Manifest:

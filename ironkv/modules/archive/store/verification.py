@@ -7,7 +7,7 @@ rebuilt exactly the cluster's state.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 
 from ironkv import __version__
@@ -51,8 +51,10 @@ def verify(archive: Archive, catalog: Catalog, report: Report, *, latest: bool =
         for snapshot, following in zip(one.snapshots, [*one.snapshots[1:], None], strict=True):
             legs.append((snapshot, following, (following.point if following else one.end).entry))
     for snapshot, following, last in legs[-2 if latest else 0 : -1]:
-        with verdict.noting(), suppress(TooOld):  # only version 0.4.0 can replay that part
-            verdict.compared += _replay(archive, catalog, snapshot, following, last, report)
+        machine = StateMachine()
+        # Only version 0.4.0 can replay a part that is too old.
+        with closing(machine.keyspace), verdict.noting(), suppress(TooOld):
+            verdict.compared += _replay(machine, archive, catalog, snapshot, following, last, report)
     # A replay stops at the first problem, and skips segments that others overlap.
     since = legs[-2:][0][0].point.entry if latest and legs else 0
     used = {segment for one in catalog.ranges for segment in one.segments if not verdict.problems}
@@ -64,6 +66,7 @@ def verify(archive: Archive, catalog: Catalog, report: Report, *, latest: bool =
 
 
 def _replay(
+    machine: StateMachine,
     archive: Archive,
     catalog: Catalog,
     snapshot: Snapshot,
@@ -72,7 +75,6 @@ def _replay(
     report: Report,
 ) -> bool:
     """Load a snapshot and replay the log up to `last`. Return whether that gave the next one's digest."""
-    machine = StateMachine()
     first = snapshot.point.entry
     backup_file.load(archive.backup(snapshot), machine.keyspace, report)
     machine.applied = first
