@@ -75,7 +75,9 @@ MAY_IMPORT: dict[str, set[str]] = {
         "errors", "histogram", "message_pack", "raft.configuration", "raft.messages",
         "state.tables.feature_level", "system.clock",
     },
-    "storage.snapshots": {*STATE, "errors", "message_pack", "raft.configuration", "raft.messages", "storage"},
+    "storage.snapshots": {
+        *STATE, "errors", "message_pack", "raft.configuration", "raft.messages", "storage", "system.clock",
+    },
     "storage.skips": {"raft.messages", "state.machine", "storage"},
     "replication.peers": {
         "errors", "message_pack", "raft.messages", "state.tables.feature_level", "system.clock",
@@ -83,7 +85,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "replication": {
         "__version__", "errors", "histogram", "message_pack", "raft", "resp", "state", "storage",
-        "system.clock", "system.flush", "system.progress", "version",
+        "system.clock", "system.flush", "system.pacing", "system.progress", "version",
     },
     "server": {
         "config.settings", "errors", "histogram", "interruption", "planned_close", "replication", "resp",

@@ -23,6 +23,8 @@ FULL_LOAD: Final = 0.8
 """Load from which the pause is the longest. It is below 1, because even a saturated node waits for disks."""
 HURRIED_PAUSE_MS: Final = 6.0
 """Longest pause in ms of work that must keep up with the clients."""
+TIMER_SLACK_MS: Final = 1.0
+"""Time in ms by which a timer of an idle event loop may be late."""
 WINDOW_MS: Final = 100.0
 """Approximate time in ms over which the load is averaged."""
 
@@ -40,7 +42,10 @@ class Pacer:
         """Return the ms for which the slice may run."""
         paused_ms = clock.boot_ms() - self._ended_ms
         used_ms = min(1000 * (clock.cpu_s() - self._ended_cpu_s), paused_ms)
-        self._load = (self._load * WINDOW_MS + used_ms) / (WINDOW_MS + paused_ms)
+        # The loop is never idle while a timer is overdue. The rest of such a pause is time that the node did
+        # not get, as in a container with a quarter of a core, and must not make it seem idle.
+        available_ms = min(paused_ms, max(used_ms, self._pause_ms + TIMER_SLACK_MS))
+        self._load = (self._load * WINDOW_MS + used_ms) / (WINDOW_MS + available_ms)
         # Long pipelines make a pause much longer than it was meant to be. The work keeps its share anyway.
         overrun = used_ms / max(self._pause_ms, HURRIED_PAUSE_MS)
         return min(SLICE_MS * max(overrun, 1.0), SLICE_MAX_MS)

@@ -51,7 +51,11 @@ def cluster(**of_node2: str) -> list[NodeStatus]:
     well[0] = replace(well[0], info={**INFO, "raft_role": "leader"})
     info = {
         **INFO,
-        **{k: v for k, v in of_node2.items() if k in INFO or k.startswith(("host_", "recent_", "paused_"))},
+        **{
+            k: v
+            for k, v in of_node2.items()
+            if k in INFO or k.startswith(("host_", "recent_", "paused_", "ironkv_"))
+        },
     }
     config = {**CONFIG, **{k: v for k, v in of_node2.items() if k in CONFIG}}
     well[1] = replace(well[1], info=info, config=config)

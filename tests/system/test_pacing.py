@@ -9,8 +9,8 @@ from ironkv.system import clock, pacing
 
 @pytest.mark.parametrize(
     ("load", "turn_ms", "share"),
-    [(0.0, 0.0, 0.5), (0.2, 0.0, 0.5), (0.9, 0.0, 0.05), (1.0, 100.0, 0.05)],
-    ids=["idle", "light load", "full load", "long pipelines"],
+    [(0.0, 0.0, 0.5), (0.2, 0.0, 0.5), (0.9, 0.0, 0.05), (1.0, 100.0, 0.05), (0.25, 80.0, 0.05 / 4)],
+    ids=["idle", "light load", "full load", "long pipelines", "a quarter of a core"],
 )
 def test_share_of_background_work(load: float, turn_ms: float, share: float) -> None:
     now_ms = 0.0

@@ -139,7 +139,7 @@ def test_overwrites_far_below_the_limit_evict_nothing(
     client = leader.client()
     fill(client, 100, "session")
     if obstacle == "snapshot":
-        monkeypatch.setattr(leader.keyspace, "before_write", lambda *_: None)
+        monkeypatch.setattr(leader.keyspace, "captures", (lambda *_: None,))
     else:
         gauge.interval_ms = 10_000.0
     for _ in range(20):
@@ -156,7 +156,7 @@ def test_one_long_element_does_not_stand_for_its_whole_list(
     client = leader.client()
     client.raw(encode(["RPUSH", "jobs", *["job"] * 20_000]))
     cluster.advance(1_100)
-    monkeypatch.setattr(leader.keyspace, "before_write", lambda *_: None)  # as during a snapshot
+    monkeypatch.setattr(leader.keyspace, "captures", (lambda *_: None,))  # as during a snapshot
     client.raw(encode(["LPUSH", "jobs", "j" * 1_000_000]))
     cluster.advance(1_100)
     assert client.take() == [20_000, 20_001]
