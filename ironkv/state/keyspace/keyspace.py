@@ -311,7 +311,7 @@ class Keyspace:
         """Call a function before the next change of each slot. It may be called before later ones, too."""
         self.captures += (before_write,)
         for database in self.used():
-            database.write_seen = bytearray(SLOTS)
+            database.write_seen[:] = bytes(SLOTS)  # in place, because `Database.counts` shares it
 
     def remove_capture(self, before_write: Callable[[dict[bytes, Value]], None]) -> None:
         """Undo `add_capture`, unless that is done."""

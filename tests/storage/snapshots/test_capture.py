@@ -339,3 +339,13 @@ def test_digest_of_a_long_list_does_not_depend_on_its_blocks() -> None:
     machine.run(1, 1, [[b"RPUSH", b"l", *elements], [b"LPOP", b"l", b"7"]])
     restored = slot_codec.reread(machine.keyspace)
     assert slot_codec.digest_of_keyspace(restored) == slot_codec.digest_of_keyspace(machine.keyspace)
+
+
+@pytest.mark.parametrize("for_check", [False, True])
+def test_keys_are_still_counted_after_a_capture(for_check: bool) -> None:
+    replica = Replica()
+    database = replica.keyspace.database(0)
+    Capture(replica.keyspace, for_check=for_check).end()
+    for count in (1, 2, 3):
+        replica.write([b"SET", b"{a}%d" % count, b"v"])
+        assert database.key_count() == count
