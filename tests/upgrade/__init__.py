@@ -1,6 +1,6 @@
 """Upgrades from the previous minor version, with the real code of that version.
 
-    test_data_directories   the present code reads directories that the previous version wrote
+    test_data_directories   the present code reads directories of the previous and the oldest version
     test_refusals           it refuses data that is older, or that it would replay with another result
     test_acl_names          both versions agree about each ACL rule that a leader logs
     test_rolling_upgrade    the nodes of a running cluster are upgraded one by one (nightly)
@@ -18,14 +18,15 @@ import pytest
 
 from bench import history
 
-PREVIOUS_VERSION: Final = "0.4.0"
-PREVIOUS_COMMIT: Final = "d9c51fb9ec7a210aecf97f7fa6fb5d61969d1fc0"
-PREVIOUS_LEVEL: Final = 4
+PREVIOUS_VERSION: Final = "0.5.0"
+PREVIOUS_COMMIT: Final = "6f965c6c8e7e96839279b77a9acfaded9958b89f"
+PREVIOUS_LEVEL: Final = 5
 """Highest feature level of the previous version."""
 RECORDING: Final = Path(__file__).with_name(f"written-by-{PREVIOUS_VERSION}.tar.xz")
 """Data directories, each with the file `NAME.digests` beside it: the digest after each entry, one a line."""
 OLDEST_COMMIT: Final = "d9c51fb9ec7a210aecf97f7fa6fb5d61969d1fc0"
 """Version 0.4.0, the oldest one that is supported."""
+OLDEST_RECORDING: Final = Path(__file__).with_name("written-by-0.4.0.tar.xz")
 UNSUPPORTED_COMMIT: Final = "210437b29aadadab2c1866e61140d6fa184edac9"
 """Version 0.3.0, whose data is refused until it has passed through version 0.4.0."""
 UNSUPPORTED_RECORDING: Final = Path(__file__).with_name("written-by-0.3.0.tar.xz")

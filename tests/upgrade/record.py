@@ -94,6 +94,8 @@ FCALL count 1 number
 JSON.SET document $ '{{"name":"ann","tags":["a",1.5],"visits":1}}'
 JSON.NUMINCRBY document $.visits 2
 JSON.ARRAPPEND document $.tags null
+BF.ADD filter ann
+BF.INSERT grown-filter CAPACITY 50 ITEMS {MANY}
 """
 """Requests, one a line. They run before and after a snapshot, so the log also changes loaded values."""
 
@@ -108,6 +110,7 @@ IRONKV REFUSE-SCRIPT {"a" * 40} "a crash"
 """
 ONCE = f"""
 FT.CREATE names ON HASH PREFIX 1 hash SCHEMA name TAG
+CHANGEFEED CREATE changes PREFIX hash MAXLEN 100 VALUES 1000
 CONFIG SET notify-keyspace-events Kg
 IRONKV REFUSE-SCRIPT {"b" * 40} "another crash"
 IRONKV ALLOW-SCRIPT {"b" * 40}

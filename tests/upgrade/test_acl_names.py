@@ -1,4 +1,4 @@
-"""The previous version and this one agree about each name in an ACL rule that a leader may log."""
+"""Earlier versions and this one agree about each name in an ACL rule that a leader may log."""
 
 from __future__ import annotations
 
@@ -11,11 +11,12 @@ from pathlib import Path
 import pytest
 
 from ironkv.state.commands.acl.rules import applied, level_of
+from ironkv.state.tables.feature_level import OLDEST
 from ironkv.state.tables.users import User
 from ironkv.testing import surroundings
-from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
+from tests.upgrade import OLDEST_COMMIT, PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
 
-ACCEPTED = f"""
+ACCEPTED = """
 import contextlib, json, sys
 import ironkv.state.commands.registry
 from ironkv.state.commands.acl.names import ABSENT
@@ -26,25 +27,32 @@ from ironkv.state.tables.users import User
 names = [row.lower_name for each in every() for row in (each, *each.subcommands.values())]
 names += [*("@" + each for each in CATEGORIES), *map(bytes.decode, ABSENT)]
 accepted = []
-for rule in [*sys.argv[1:], *("-" + name for name in names)]:
+for rule in [*sys.argv[2:], *("-" + name for name in names)]:
     with contextlib.suppress(InvalidRule):
-        applied(User(b"u"), rule.encode(), {PREVIOUS_LEVEL})
+        applied(User(b"u"), rule.encode(), int(sys.argv[1]))
         accepted.append(rule)
 print(json.dumps(accepted))
 """
-"""Program that prints which rules a version accepts, for its own names and from its arguments."""
+"""Program that prints which rules a version accepts at a level, of its own names and of the given rules."""
 
 
 @pytest.mark.system
-def test_a_rule_that_the_previous_version_refuses_is_not_logged_at_its_level(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("commit", "level"),
+    [(OLDEST_COMMIT, OLDEST), (PREVIOUS_COMMIT, PREVIOUS_LEVEL)],
+    ids=["oldest", "previous"],
+)
+def test_a_rule_that_an_earlier_version_refuses_is_not_logged_at_its_level(
+    tmp_path: Path, commit: str, level: int
+) -> None:
     def accepted(environment: Mapping[str, str], rules: Iterable[str] = ()) -> set[str]:
-        command = [sys.executable, "-c", ACCEPTED, *rules]
+        command = [sys.executable, "-c", ACCEPTED, str(level), *rules]
         return {*json.loads(subprocess.check_output(command, cwd=tmp_path, env=environment))}
 
     present = surroundings()
-    by_previous = accepted({**present, **environment_of(PREVIOUS_COMMIT, tmp_path)}, accepted(present))
-    logged = {rule for rule in accepted(present, by_previous) if level_of([rule.encode()]) <= PREVIOUS_LEVEL}
-    assert logged == by_previous, "a new row needs `level=`, and a removed one belongs in ABSENT"
+    by_earlier = accepted({**present, **environment_of(commit, tmp_path)}, accepted(present))
+    logged = {rule for rule in accepted(present, by_earlier) if level_of([rule.encode()]) <= level}
+    assert logged == by_earlier, "a new row needs `level=`, and a removed one belongs in ABSENT"
 
 
 def test_a_replay_keeps_the_revocation_that_version_0_5_0_has_logged_too_early() -> None:

@@ -1,4 +1,4 @@
-"""Data directories that the previous version wrote give the digests that the previous version computed.
+"""Data directories that an earlier version wrote give the digests that this earlier version computed.
 
 In a rolling upgrade, old and new nodes apply the same entries. So the digest must be equal after each entry.
 """
@@ -19,24 +19,31 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace, encode_globals
 from ironkv.state.tables import feature_level
 from tests.node.virtual import Maker
-from tests.upgrade import PREVIOUS_LEVEL, RECORDING
+from tests.upgrade import OLDEST_RECORDING, PREVIOUS_LEVEL, RECORDING
 
 MEMBERS = ("node1", "node2", "node3")
 """Directories of one cluster. The last node was killed, and the others were stopped."""
 SHARDS = ("shard1", "shard2")
+LEVELS = {OLDEST_RECORDING: feature_level.OLDEST, RECORDING: PREVIOUS_LEVEL}
+"""Feature level of each recording."""
+
+
+@pytest.fixture(scope="module", params=LEVELS, ids=["oldest", "previous"])
+def recording(request: pytest.FixtureRequest) -> Path:
+    return request.param
 
 
 @pytest.fixture(scope="module")
-def recorded(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def recorded(recording: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("recorded")
-    with tarfile.open(RECORDING) as archive:
+    with tarfile.open(recording) as archive:
         archive.extraction_filter = lambda member, _: member  # newer Pythons warn without a filter
         archive.extractall(path)
     return path
 
 
 def digests_of(recorded: Path, name: str) -> list[str]:
-    """Return the digests of the previous version. The first one is that after entry 1."""
+    """Return the digests of the earlier version. The first one is that after entry 1."""
     return (recorded / f"{name}.digests").read_text().split()
 
 
@@ -60,7 +67,7 @@ def test_snapshot_and_later_entries_give_the_same_digest(recorded: Path, name: s
 
 
 @pytest.mark.system
-def test_recording_has_all_tables_of_the_previous_version(recorded: Path) -> None:
+def test_recording_has_all_tables_of_the_earlier_version(recorded: Path) -> None:
     """Otherwise the tests above could pass without having met one of them."""
     tables: set[bytes] = set()
     for name in ("node1", "shard1"):
@@ -75,12 +82,12 @@ def test_recording_has_all_tables_of_the_previous_version(recorded: Path) -> Non
     }  # fmt: skip
 
 
-def test_cluster_starts_from_the_directories(recorded: Path, make_cluster: Maker) -> None:
+def test_cluster_starts_from_the_directories(recording: Path, recorded: Path, make_cluster: Maker) -> None:
     cluster = make_cluster()
     for name in MEMBERS:
         shutil.copytree(recorded / name, cluster.path / name)
     for name, node in cluster.boot().nodes.items():
-        assert node.keyspace.feature_level == PREVIOUS_LEVEL
+        assert node.keyspace.feature_level == LEVELS[recording]
         assert digest_of_keyspace(node.keyspace).hex() == digests_of(recorded, name)[-1]
     client = cluster.elect().client()
     cluster.advance(2_000)
@@ -101,7 +108,7 @@ def test_cluster_without_a_snapshot_starts(recorded: Path, make_cluster: Maker) 
     assert cluster.elect().client().ask("GET number", "JSON.GET document visits") == [b"43", b"3"]
 
 
-def test_backup_gives_a_digest_of_the_previous_version(recorded: Path) -> None:
+def test_backup_gives_a_digest_of_the_earlier_version(recorded: Path) -> None:
     keyspace = Keyspace()
     with (recorded / "backup").open("rb") as file:
         reader = backup_file.Reader(file, "backup")
