@@ -15,7 +15,7 @@ Admission estimates the cost of a write from the request, and never predicts wha
 
     SET k v            is `+plain`: the cost follows from the arguments. The write is charged and logged.
     SUNIONSTORE d a b  is short, but the sets may be huge. The write is charged, and its batch gets a trial.
-    SETBIT k 7 1       copies the string. It gets a trial only if the string is long, or may be by then.
+    SETBIT k 7 1       may pad the string. It gets a trial only if it adds much, or if memory is short.
     SET k <100 MB>     may not fit into the memory. If so, the write is tried alone, and is then logged,
                        refused, or made to wait for an eviction.
     HSET h f v         is plain, but may unpack the hash for good. So the number in flight is limited.
@@ -50,6 +50,7 @@ from ironkv.replication.batch import Batch, ReplyReceiver
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
 from ironkv.replication.proposals import ENTRY_COMMANDS
+from ironkv.resp.replies import LARGE
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.state.commands.costs.meter import Limits, TooCostly
 from ironkv.state.commands.costs.model import (
@@ -67,6 +68,7 @@ from ironkv.state.commands.costs.write_meter import WriteMeter, refusal_for_leng
 from ironkv.state.commands.table import LONG_REQUEST, WRITE, Args, Command
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.items import Effects, cost_of_size
+from ironkv.state.slots import slot_of
 
 ENTRY_WORK_NS: Final = 100_000_000
 """Work of one entry. A batch with this charge is closed, and a client with this much in flight must wait."""
@@ -372,6 +374,9 @@ class Admission:
         words = requests[0] if count == 1 else [*chain.from_iterable(requests)]
         longest = len(words) if count == 1 else max(map(len, requests))
         work = command.word_ns * len(words) if longest >= command.estimated_from else 0
+        if command.holds_strings:
+            for args in requests:
+                work += self.work_of_strings(command, args, index)
         memory = 0
         if command.takes_memory:
             memory = sum(map(len, words)) + WORD_BYTES * len(words) + command.key_bytes * count
@@ -392,8 +397,8 @@ class Admission:
         """Return the bytes that tried writes need beyond their charge `memory`, if all have a small form.
 
         Return None if they need their trial. A small form sees only the applied value, so it does not count
-        behind writes that add much. In a transaction of 100,000 APPENDs to a new key, for example, each of
-        the last ones would copy 100 MB.
+        behind writes that add much. In a transaction of 100,000 LINSERTs into a short list, for example, the
+        last ones would search a long one.
         """
         for batch in self._proposals.unresolved():
             memory += batch.memory
@@ -402,12 +407,14 @@ class Admission:
             if command.small_form is None or len(args) >= LONG_REQUEST:
                 return None
             try:
-                size = command.small_form(self._keyspace.database(index), args)
+                cost = command.small_form(self._keyspace.database(index), args)
             except CommandError:
                 return None
-            if size is None or memory + extra + size > GROWTH_MAX:
+            if cost is None or memory + extra + cost.memory > GROWTH_MAX:
                 return None
-            extra += size
+            if cost.scratch > GROWTH_MAX and cost.scratch > self._room.machine:
+                return None
+            extra += cost.memory
         return extra
 
     def _has_credit(self, cost: Cost) -> bool:
@@ -506,14 +513,16 @@ class Admission:
                     tried.append((command, args, index))
                 for surcharge in self.surcharges:
                     cost += surcharge.bound(command, [args])
-            else:
+            if command.route is not WRITE or command.holds_strings:
                 reads.append((command, args, index))
         # The bound of a surcharge may be far too high, so exceeding the limit proves nothing yet. The request
         # is refused only if the arguments alone exceed the limit. Otherwise a trial shows the cost.
         if cost.work > self.limits.write_ns:
             return self.refusal_for_length((command, args) for command, args, _ in commands)
         extra = self._memory_if_small(tried, cost.memory) if tried else 0
-        needs_trial = extra is None
+        read_work = self.work_of_reads(reads) if reads else 0
+        # If a transaction changes a long string and returns it in turns, each reply holds a copy of its own.
+        needs_trial = extra is None or (read_work >= ENTRY_WORK_NS and bool(tried))
         if extra:
             cost += Cost(0, extra)
         if not self._has_room(cost):
@@ -524,9 +533,7 @@ class Admission:
         # Any plain write may take longer than its estimate. So transactions fill an entry with no more writes
         # than a pipeline does.
         work = max(cost.work, writes * ENTRY_WORK_NS // ENTRY_COMMANDS)
-        work += needs_trial * self._trial_ns
-        if reads:
-            work += self.work_of_reads(reads)
+        work += needs_trial * self._trial_ns + read_work
         return self._with_enlarging(Cost(work, cost.memory, cost.scratch, needs_trial), enlarging)
 
     def _has_room(self, cost: Cost) -> bool:
@@ -546,13 +553,31 @@ class Admission:
         for command, args, index in reads:
             if len(args) >= LONG_REQUEST:
                 work += ELEMENT_NS * len(args)
-            if command.size_hint is not None:
+            if command.holds_strings:
+                work += self.work_of_strings(command, args, index)
+            elif command.size_hint is not None:
                 try:
                     work += ELEMENT_NS * command.size_hint(self._keyspace.database(index), args)
                 except CommandError:  # the handler fails in the same way
                     continue
             if work >= ENTRY_WORK_NS:
                 return ENTRY_WORK_NS
+        return work
+
+    def work_of_strings(self, command: Command, args: Args, index: int) -> int:
+        """Return the nanoseconds that a command with the trait `holds_strings` is charged for long strings.
+
+        Its reply stays in memory until the entry ends. Without this charge, a pipeline of SETBIT and GET in
+        turns would put any number of copies of one bitmap into an entry.
+        """
+        database = self._keyspace.databases[index]
+        if database is None:
+            return 0
+        work = 0
+        for key in args[1:2] if command.has_one_key else command.key_args(args):
+            value = database.values[slot_of(key)].get(key)
+            if type(value) is bytes and len(value) > LARGE:
+                work += REPLY_BYTE_NS * len(value)
         return work
 
     def charge_read(self, owner: ReplyReceiver, work_ns: int) -> None:

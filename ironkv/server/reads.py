@@ -17,8 +17,8 @@ from ironkv.errors import CommandError, internal_error
 from ironkv.interruption import runs_reads
 from ironkv.replication.batch import CONFIRMING, ReplyReceiver
 from ironkv.replication.ticks import Ticks
-from ironkv.resp.replies import COLLECTIONS, LARGE, NULL_ARRAY, PreEncoded, Reply
-from ironkv.server.admission import REPLY_BYTE_NS, Admission
+from ironkv.resp.replies import COLLECTIONS, NULL_ARRAY, PreEncoded, Reply
+from ironkv.server.admission import Admission
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
@@ -30,7 +30,6 @@ from ironkv.state.commands.slot_checks import refusal_of_request
 from ironkv.state.commands.table import READ, Args, Command, find
 from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
 from ironkv.state.machine.items import Deferred, DraftRead, Transaction
-from ironkv.state.slots import slot_of
 from ironkv.system import clock
 
 DEFER_BEHIND_MAX: Final = 256
@@ -38,8 +37,6 @@ DEFER_BEHIND_MAX: Final = 256
 
 All deferred replies of a batch are computed at once, whether or not their client reads.
 """
-WEIGHED_FROM: Final = 16
-"""Number of owed replies from which a deferred GET is charged with the size of its value."""
 ENCODED_FROM: Final = 256
 """Number of elements from which a read encodes its reply itself."""
 
@@ -307,9 +304,8 @@ class Reads:
         work = 0
         if len(args) >= command.slow_from:
             work = self._admission.work_of_reads([(command, args, index)])
-        if client.pending >= WEIGHED_FROM and command.name == "GET":
-            value = self._keyspace.database(index).values[slot_of(args[1])].get(args[1])
-            work = REPLY_BYTE_NS * len(value) if type(value) is bytes and len(value) > LARGE else 0
+        elif command.holds_strings:
+            work = self._admission.work_of_strings(command, args, index)
         if not self.may_defer(client, work):
             return False
         if client.in_session and client.next_reply_is_kept:

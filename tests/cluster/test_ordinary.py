@@ -87,6 +87,17 @@ def test_transactions_of_short_reads(client: Client) -> None:
 
 
 @pytest.mark.nightly
+def test_transactions_that_change_long_strings(client: Client) -> None:
+    client.call("SETRANGE", "filter", 12_000_000, "x")
+    client.call("SETRANGE", "log", 5_000_000, "x")
+    for key in "filter", "new":
+        assert not errors_of(client, transaction([("SETBIT", key, 9_600 * n, 1) for n in range(10_000)]))
+    assert not errors_of(client, transaction([("APPEND", "log", "x" * 250)] * 20_000))
+    assert client.call("BITCOUNT", "new") == 10_000
+    assert client.call("STRLEN", "log") == 10_000_001
+
+
+@pytest.mark.nightly
 def test_transactions_over_many_hashes(client: Client) -> None:
     keys = [f"user:{number}" for number in range(50_000)]
     assert not errors_of(client, transaction([("HSET", key, "name", "x", "age", 1) for key in keys]))

@@ -60,6 +60,7 @@ BLOOM_FILTERS: Final = ("tests/modules/bloom/test_filters.py",)
 BLOOM_IN_A_CLUSTER: Final = ("tests/modules/bloom/test_in_a_cluster.py",)
 ROWS: Final = ("tests/rows/test_rows.py",)
 MANY_WRITES: Final = ("tests/server/test_many_plain_writes.py",)
+LONG_STRINGS: Final = ("tests/server/test_long_strings.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
 EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
 STRANGERS: Final = ("tests/replication/peers/test_strangers.py",)
@@ -2538,6 +2539,28 @@ PLANTS: Final = (
         "self.values[slot] = layered(values)",
         "self.values[slot] = values",
         ("tests/server/test_interrupted_trials.py",),
+    ),
+    # -- long strings
+    Plant(
+        "a snapshot does not learn that a long string is changed in place",
+        "state/keyspace/database.py",
+        "self.touch(slot)\n        values = self.values[slot]\n        if not self.is_draft:",
+        "pass\n        values = self.values[slot]\n        if not self.is_draft:",
+        LONG_STRINGS,
+    ),
+    Plant(
+        "a command on a draft does not take an edited string for a string",
+        "state/keyspace/draft.py",
+        "if type(found) is EditedString and not as_stored:",
+        "if False:",
+        LONG_STRINGS,
+    ),
+    Plant(
+        "S2: a cache hashes a string that may be changed in place",
+        "state/types/hyperloglog.py",
+        "_recent_cardinality(value) if len(value) <= DENSE_SIZE else",
+        "_recent_cardinality(value) if value else",
+        LONG_STRINGS,
     ),
     # -- JSON
     Plant(

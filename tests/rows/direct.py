@@ -74,7 +74,8 @@ def _call_hooks(row: Command, data: Data, args: Args) -> None:
             assert row.size_hint(db, args) >= 0
     if row.small_form is not None:
         with suppress(CommandError):
-            assert (row.small_form(db, args) or 0) >= 0
+            small = row.small_form(db, args)
+            assert small is None or small.memory >= 0
     if row.allocates is not None:
         with suppress(CommandError):
             cost = row.allocates(db, args)

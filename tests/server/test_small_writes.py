@@ -16,10 +16,11 @@ HEXPIRE h 99 FIELDS 1 f; HPEXPIRE h 99999 FIELDS 1 f; HEXPIREAT h 9999999999 FIE
 HPEXPIREAT h 9999999999999 FIELDS 1 f; HGETEX h EX 99 FIELDS 1 f; HSETEX h EX 99 FIELDS 1 f 1;
 LINSERT l BEFORE a b; LREM l 1 b; LSET long 500 b; LMPOP 1 long LEFT; BLMPOP 1 1 long LEFT COUNT 5;
 ZMPOP 1 z MIN; BZMPOP 1 1 z MIN; XREADGROUP GROUP g c COUNT 100 STREAMS x >; XCLAIM x g d 0 1;
-XAUTOCLAIM x g d 0 0; SETBIT s 1000000 1; SETRANGE s 5 x; BITFIELD s INCRBY u8 0 1
+XAUTOCLAIM x g d 0 0; SETBIT s 1000000 1; SETRANGE s 5 x; BITFIELD s INCRBY u8 0 1;
+APPEND large x; SETBIT large 1 1
 """
 TRIED = """
-APPEND large x; SETBIT large 1 1; SETBIT s 9000000 1; SETRANGE t 900000 x; BITFIELD u SET u8 9000000 1;
+SETBIT s 9000000 1; SETRANGE t 900000 x; BITFIELD u SET u8 9000000 1;
 LREM long 1 a; LINSERT long BEFORE a b; LMPOP 1 long LEFT COUNT 100; XREADGROUP GROUP g c STREAMS x >;
 XREADGROUP GROUP g c COUNT 1000 STREAMS x >; XAUTOCLAIM x g d 0 0 COUNT 1000
 """
@@ -47,6 +48,7 @@ def tried_among(client: Client, *lines: str) -> int:
 def test_only_large_forms_are_tried(client: Client, lines: str, count: int) -> None:
     for line in map(str.strip, lines.split(";")):
         assert tried_among(client, line) == count, line
+        client.ask("DEL s t u")  # so that they need their padding again
         assert tried_among(client, "MULTI", line, "EXEC") == count, line
 
 

@@ -400,7 +400,7 @@ class Transactions(Feature):
         slow = [(command, args, index) for command, args in queue.commands if len(args) >= command.slow_from]
         work = 0
         if client.pending:  # changes of watched keys are known only after they are applied
-            work = self._admission.work_of_reads(slow)
+            work = self._admission.work_of_reads((command, args, index) for command, args in queue.commands)
             if watching is not None or queue.has_script or not reads.may_defer(client, work):
                 return False
         else:

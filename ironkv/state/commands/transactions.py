@@ -46,9 +46,10 @@ class Unlogged:
         """Its request if it is a PUBLISH or SPUBLISH, which a run may log after all."""
         return None
 
-    def kept_values(self, db: Database) -> Reply:
-        """Return the stored strings that its reply would keep in memory. A trial holds these instead."""
-        return None
+    @property
+    def held_keys(self) -> Sequence[bytes]:
+        """Keys whose stored strings its reply would keep in memory. A trial holds these strings instead."""
+        return ()
 
     def early_answer(self, db: Database) -> Reply:
         """Return what a session keeps as its reply, before the transaction is logged."""

@@ -8,12 +8,11 @@ Each function must handle any request with the right number of arguments. A smal
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ironkv.state.commands.costs.allocations import end_of_bit, end_of_fields, end_of_range
-from ironkv.state.commands.costs.model import WORD_BYTES, stored
+from ironkv.state.commands.costs.allocations import STRING_EDITS
+from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Allocation, Cost, stored
 from ironkv.state.commands.costs.stream_estimates import REPLY_WORD_BYTES
 from ironkv.state.commands.streams.stream_claims import parse_xautoclaim
 from ironkv.state.commands.streams.stream_reads import parse_read
@@ -24,8 +23,8 @@ from ironkv.state.types.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES
 from ironkv.state.types.stream_groups import PENDING_BYTES
 from ironkv.state.types.streams import Stream
 
-SHORT_STRING: Final = 128 << 10
-"""Bytes of a string up to which a write may copy it without a trial."""
+PADDING_MAX: Final = 128 << 10
+"""Zeros that a write may add to a string without a trial."""
 SHORT_LIST: Final = 1_024
 """Elements of a list up to which a write may search it without a trial."""
 FEW_ENTRIES: Final = 100
@@ -78,37 +77,32 @@ cost_of_arguments(2 * SLOTS_NS, "SWAPDB")
 # -- small forms
 
 
-def _short_string(end_of: Callable[[Args], int], db: Database, args: Args) -> int | None:
-    """Return the padding of a write that changes a short string up to some byte."""
-    value = stored(db, args[1])
-    length = len(value) if type(value) is bytes else 0
-    new_length = max(length, end_of(args))
-    return new_length - length if new_length <= SHORT_STRING else None
+def _little_padding(allocates: Allocation, db: Database, args: Args) -> Cost | None:
+    cost = allocates(db, args)
+    return cost if cost.memory <= PADDING_MAX else None
 
 
-small_form_of("APPEND")(partial(_short_string, lambda args: 0))
-small_form_of("SETRANGE")(partial(_short_string, end_of_range))
-small_form_of("SETBIT")(partial(_short_string, end_of_bit))
-small_form_of("BITFIELD")(partial(_short_string, end_of_fields))
+for _name, _allocates in STRING_EDITS.items():
+    small_form_of(_name)(partial(_little_padding, _allocates))
 
 
 @small_form_of("PFADD")
-def _dense_registers(db: Database, args: Args) -> int:
+def _dense_registers(db: Database, args: Args) -> Cost:
     """Return the bytes of the dense format if the HyperLogLog is about to get it."""
     value = stored(db, args[1])
     length = len(value) if type(value) is bytes else 0
     if length + NEARLY_DENSE < db.keyspace.tables.encoding_limits.hyperloglog_bytes:
-        return 0
-    return max(DENSE_SIZE - length, 0)
+        return FREE
+    return Cost(0, max(DENSE_SIZE - length, 0))
 
 
 @small_form_of("LREM", "LINSERT")
-def _short_list(db: Database, args: Args) -> int | None:
+def _short_list(db: Database, args: Args) -> Cost | None:
     value = stored(db, args[1])
-    return 0 if value is None or len(value) <= SHORT_LIST else None
+    return FREE if value is None or len(value) <= SHORT_LIST else None
 
 
-def _few_entries(db: Database, keys: list[bytes], count: int | None) -> int | None:
+def _few_entries(db: Database, keys: list[bytes], count: int | None) -> Cost | None:
     """Return the bytes of `count` delivered entries of each stream: as pending entries, and in the reply."""
     if count is None or count > FEW_ENTRIES:
         return None
@@ -118,11 +112,11 @@ def _few_entries(db: Database, keys: list[bytes], count: int | None) -> int | No
         size += PENDING_BYTES
         if type(stream) is Stream:
             size += stream.entries.bytes_max + REPLY_WORD_BYTES * stream.entries.words_max
-    return count * size
+    return Cost(0, count * size)
 
 
 @small_form_of("XREADGROUP")
-def _reads_few(db: Database, args: Args) -> int | None:
+def _reads_few(db: Database, args: Args) -> Cost | None:
     request = parse_read(args)
     if request.claim_ms is not None:  # it searches all pending entries
         return None
@@ -130,7 +124,7 @@ def _reads_few(db: Database, args: Args) -> int | None:
 
 
 @small_form_of("XAUTOCLAIM")
-def _claims_few(db: Database, args: Args) -> int | None:
+def _claims_few(db: Database, args: Args) -> Cost | None:
     _, _, maximum, _ = parse_xautoclaim(args)
     return _few_entries(db, args[1:2], maximum)
 
