@@ -2540,6 +2540,13 @@ PLANTS: Final = (
         "self.values[slot] = values",
         ("tests/server/test_interrupted_trials.py",),
     ),
+    Plant(
+        "a draft shares the pending entries of a consumer with the keyspace",
+        "state/types/stream_groups.py",
+        "new.ids = OverlaySortedList(self.ids)",
+        "new.ids = self.ids",
+        ("tests/state/types/test_fork.py",),
+    ),
     # -- long strings
     Plant(
         "a snapshot does not learn that a long string is changed in place",

@@ -150,6 +150,26 @@ def test_an_overlay_of_a_dict_behaves_like_a_dict_in_the_same_order(
     assert list(base.items()) == before
 
 
+@settings(max_examples=EXAMPLES, deadline=None)
+@given(st.sets(st.integers(0, 7)), st.lists(st.integers(0, 7), max_size=15))
+def test_pending_entries_of_a_fork_are_those_of_a_set(base: set[int], toggled: list[int]) -> None:
+    group = ConsumerGroup(0, 0)
+    group.add_consumer(b"c", 0)
+    group.hold_all((id_, b"c", 0, 1) for id_ in base)
+    fork = group.fork()
+    consumer = fork.consumers[b"c"]
+    model = {*base}
+    for id_ in toggled:
+        if not fork.release(id_):
+            fork.hold(id_, consumer, 0, 1)
+        model ^= {id_}
+        assert len(consumer.ids) == len(model)
+        assert [*consumer.ids] == sorted(model)
+        assert [*consumer.ids.irange(2, 5)] == sorted(model & {2, 3, 4, 5})
+        assert not model or fork.pending.ends() == (min(model), max(model))
+    assert [*group.consumers[b"c"].ids] == sorted(base)
+
+
 def test_mutable_elements_are_copied_on_access() -> None:
     base = [[1], [2], [3], [4]]
     blocks = OverlayList(base, list.copy)
