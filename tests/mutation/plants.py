@@ -2444,7 +2444,7 @@ PLANTS: Final = (
     Plant(
         "the padding of a string needs no memory",
         "state/commands/costs/allocations.py",
-        "Cost(0, end - length, 2 * end)",
+        "Cost(0, padding, length + 2 * padding)",
         "FREE",
         ("tests/server/test_admission.py",),
     ),
@@ -2486,8 +2486,8 @@ PLANTS: Final = (
     Plant(
         "a value counts as small behind writes that add much",
         "server/admission.py",
-        "size is None or memory + extra + size > GROWTH_MAX",
-        "size is None",
+        "cost is None or memory + extra + cost.memory > GROWTH_MAX",
+        "cost is None",
         ("tests/server/test_small_writes.py",),
     ),
     Plant(
@@ -2500,8 +2500,8 @@ PLANTS: Final = (
     Plant(
         "the padding of a short string needs no memory",
         "state/commands/costs/plain_forms.py",
-        "return new_length - length if",
-        "return 0 if",
+        "return cost if",
+        "return FREE if",
         ("tests/server/test_small_writes.py",),
     ),
     Plant(
