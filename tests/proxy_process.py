@@ -13,10 +13,10 @@ from ironkv.testing import free_ports, surroundings, wait_for
 
 
 @contextlib.contextmanager
-def running_proxy(nodes: Sequence[tuple[str, int]], log_path: Path) -> Iterator[int]:
-    """Run a proxy with its default settings in front of these nodes, and yield its port once it serves."""
+def running_proxy(nodes: Sequence[tuple[str, int]], log_path: Path, *options: str) -> Iterator[int]:
+    """Run a proxy in front of these nodes, and yield its port once it serves."""
     (port,) = free_ports(1)
-    words = [sys.executable, "-m", "ironkv.cli", "proxy", "--port", str(port)]
+    words = [sys.executable, "-m", "ironkv.cli", "proxy", "--port", str(port), *options]
     with log_path.open("ab") as log:
         process = subprocess.Popen(
             [*words, *(f"{host}:{each}" for host, each in nodes)],

@@ -26,8 +26,8 @@ from ironkv.system import clock
 
 log = logging.getLogger(__name__)
 
-STALL_S: Final = 10
-"""Seconds in one entry after which a node counts as stalled."""
+STALL_S: Final = 60
+"""Seconds in one entry after which a node counts as stalled. Clearing a backlog may take half of that."""
 TICK_S: Final = 1.0
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 

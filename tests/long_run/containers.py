@@ -18,33 +18,54 @@ from typing import Final
 MB: Final = 1 << 20
 EMPTIED_S: Final = 10.0
 """Seconds that the processes of a group may take to end after they were killed."""
+PERIOD_US: Final = 100_000
+"""The kernel's default period for a quota of processor time."""
+V1_LIMITS: Final = {"memory": "memory.limit_in_bytes", "cpu": "cpu.cfs_quota_us"}
+"""File with the limit of each controller in version 1 of control groups."""
 
 
 class NoContainer(Exception):
     """This machine does not let the run make a control group or mount a disk."""
 
 
-def _own_group() -> tuple[Path, str]:
-    """Return the folder of this process's control group, and the name of the file with a limit."""
-    lines = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
-    paths = {controllers: path.lstrip("/") for _, controllers, path in lines}
-    if "memory" in paths:
-        return Path("/sys/fs/cgroup/memory", paths["memory"]), "memory.limit_in_bytes"
-    return Path("/sys/fs/cgroup", paths[""]), "memory.max"
+@contextmanager
+def control_group(name: str, limit_mb: int) -> Iterator[tuple[str, ...]]:
+    """Make a group with a limit of memory. Yield the words that run a command in it."""
+    with _group(name, "memory", limit_mb * MB) as processes:
+        yield "sh", "-c", 'echo $$ >"$0" && exec "$@"', str(processes)
 
 
 @contextmanager
-def control_group(name: str, limit_mb: int) -> Iterator[tuple[str, ...]]:
-    """Make a group below that of this process. Yield the words that run a command in it."""
-    parent, limit_file = _own_group()
+def throttled(pid: int, cores: float) -> Iterator[None]:
+    """Limit the processor time of a running child process."""
+    with _group(str(pid), "cpu", int(cores * PERIOD_US)) as processes:
+        processes.write_text(str(pid))
+        try:
+            yield
+        finally:
+            with suppress(ProcessLookupError):
+                (processes.parent.parent / processes.name).write_text(str(pid))
+
+
+@contextmanager
+def _group(name: str, controller: str, limit: int) -> Iterator[Path]:
+    """Make a group below that of this process, and yield the file that lists its processes."""
+    lines = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
+    paths = {each: path.lstrip("/") for _, controllers, path in lines for each in controllers.split(",")}
+    if controller in paths:
+        parent = Path("/sys/fs/cgroup", controller, paths[controller])
+        limit_file = V1_LIMITS[controller]
+    else:
+        parent = Path("/sys/fs/cgroup", paths[""])
+        limit_file = f"{controller}.max"
     group = parent / f"ironkv-{os.getpid()}-{name}"
     try:
         try:
             group.mkdir()
-            (group / limit_file).write_text(str(limit_mb * MB))
+            (group / limit_file).write_text(str(limit))
         except OSError as error:
-            raise NoContainer(f"no control group with a memory limit can be made: {error}") from error
-        yield "sh", "-c", 'echo $$ >"$0" && exec "$@"', str(group / "cgroup.procs")
+            raise NoContainer(f"no control group with a {controller} limit can be made: {error}") from error
+        yield group / "cgroup.procs"
     finally:
         deadline_s = time.monotonic() + EMPTIED_S
         while group.exists() and time.monotonic() < deadline_s:

@@ -60,6 +60,22 @@ def test_careless_requests_end_no_node(cluster: Cluster, name: str) -> None:
         ATTACKS[name].send(client)
 
 
+@pytest.mark.parametrize(
+    "step",
+    [
+        "redis.call('incr', 'n')",
+        "redis.call('set', i, i .. string.rep('x', 3000))",
+        "redis.call('incr', 'n') kept[i] = string.rep(i .. ' ', 3000)",
+    ],
+    ids=["small writes", "large writes", "memory of Lua"],
+)
+def test_endless_script_that_writes_gets_oom_and_changes_nothing(cluster: Cluster, step: str) -> None:
+    with careless_client(cluster), cluster.wait_for_leader().connect(300) as client:
+        with pytest.raises(ErrorReply, match=r"^OOM"):
+            client.call("EVAL", f"local kept = {{}} for i = 1, math.huge do {step} end", 0)
+        assert client.call("DBSIZE") == 0
+
+
 def test_refill_through_a_change_of_leader_ends_no_node(cluster: Cluster) -> None:
     with careless_client(cluster) as client:
         client.prepare(["DEL", *fill(client, 4_000)])

@@ -1634,6 +1634,13 @@ PLANTS: Final = (
         "return timed()",
         LONG_READS[:1],
     ),
+    Plant(
+        "a script that exceeds Lua's memory keeps its earlier writes",
+        "features/scripts/runner.py",
+        "raise Refused(error.as_reply()) from None",
+        "return error.as_reply()",
+        ("tests/features/scripts/test_scripts.py",),
+    ),
     # -- time
     Plant(
         "the cluster's time follows corrected clocks only at an election",

@@ -232,7 +232,7 @@ def test_messages_of_a_script_count_as_effects(leader: VirtualNode, monkeypatch:
     assert "nothing was done" in str(ask(leader.client(), ["EVAL", script, "0"])[0])
 
 
-def test_limit_holds_for_sums_but_not_for_pipelines_and_deletes(
+def test_limit_holds_for_the_sum_of_a_transaction_but_not_of_scripts_pipelines_and_deletes(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = leader.client()
@@ -240,13 +240,14 @@ def test_limit_holds_for_sums_but_not_for_pipelines_and_deletes(
     make_costly(monkeypatch, leader, "SUNIONSTORE", ms=15)
     ask(client, "SADD s a b", "CONFIG SET limits.max_write_work_ms 50")
     assert "max_write_work_ms" in ask(client, "MULTI", *[union] * 5, "EXEC")[-1]
-    script = "for i = 1, 5 do redis.pcall(unpack(ARGV)) end"
-    assert "max_write_work_ms" in ask(client, ["EVAL", script, "0", *union.split()])[0]
     assert ask(client, "EXISTS d") == [0]
+    script = ["EVAL", "for i = 1, 5 do redis.call(unpack(ARGV)) end return 1", "0", *union.split()]
+    assert ask(client, script) == [1]
     before = leader.core.last_index
     assert ask(client, *[union] * 20) == [2] * 20
     assert leader.core.last_index >= before + 3, "the pipeline is cut into entries"
     ask(client, "CONFIG SET limits.max_write_work_ms 1")
+    assert "max_write_work_ms" in ask(client, script)[0]
     assert ask(client, "MULTI", "LREM l 0 x", "DEL d", "FLUSHALL", "EXEC")[-1] == [0, 1, b"OK"]
     assert are_equal(cluster)
 

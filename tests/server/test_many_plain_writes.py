@@ -52,6 +52,11 @@ def test_plain_writes_are_not_ended_for_their_time(
     assert node.client().ask("GET n") == [b"200"]
 
 
+def test_a_script_is_not_refused_for_the_number_of_its_writes(node: VirtualNode) -> None:
+    node.client().ask("CONFIG SET limits.max_write_work_ms 1")
+    assert ask(node, "script", 1_000) == 0
+
+
 def test_transactions_fill_an_entry_with_no_more_writes_than_a_pipeline(
     node: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -83,8 +83,7 @@ DIFFERING: Final = {
     "CONFIG SET": "fixed parameters (`appendonly yes`, `appendfsync always` …) accept only their current value; "
     "encoding limits apply to all nodes, through the log, and cannot be set in a transaction",
     "DEBUG": "DIGEST, ERROR, LOG, OBJECT, PROTOCOL, RELOAD, SET-ACTIVE-EXPIRE, SLEEP and STRINGMATCH-LEN only",
-    "EVAL, EVALSHA": "runs once, on the leader; limits: 4 MB for a script, 64 MB for its arguments and for a table that it returns, 512 MB for Lua's "
-    "memory (less in a small container), and 128 MB for the changes of one script",
+    "EVAL, EVALSHA": "runs once, on the leader; its size and its memory have [ceilings](limits.md#ceilings)",
     "DUMP": "in RDB version 10, which Redis 7.0 also restores; 7.2 writes version 11, which adds sets as listpacks and the "
     "last activity of consumers. A hash with field deadlines needs version 12, that of Redis 7.4. RESTORE accepts versions up to 15 (Redis 8.10), and 80 (Valkey 9)",
     "FCALL": "like EVAL. `no-cluster` has an effect only with shards or for direct clients in `redirect` mode, "

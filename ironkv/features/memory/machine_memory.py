@@ -74,6 +74,11 @@ def free_for_query() -> int:
     return available_bytes(min(process_memory.unused, RESERVE // 4)) + int(QUERY_RESERVE_SHARE * RESERVE)
 
 
+def free_for_lua() -> int:
+    """Return the bytes that the machine, the container and `ulimit` all leave to this process."""
+    return min(_fields("/proc/meminfo").get("MemAvailable", UNLIMITED), below_limits())
+
+
 def below_limits() -> int:
     """Return the bytes that the container and `ulimit` leave to this process, apart from the reserve."""
     limits = _limits()

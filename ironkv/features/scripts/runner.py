@@ -52,6 +52,7 @@ from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.commands.transactions import Unlogged, aborted, execute, refusal_of_write
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged
+from ironkv.state.lua.interpreter import LuaOutOfMemory
 from ironkv.state.machine.items import Later, Outcome, Prepared, Transaction
 from ironkv.state.tables import encoding_limits
 from ironkv.system import clock
@@ -199,7 +200,7 @@ class Runner:
     def limit_lua(self) -> None:
         """Keep scripts from taking the memory that this node needs to apply entries."""
         if self.lua.is_built and self.running is None:
-            self.lua.interpreter.fit_into(machine_memory.below_limits())
+            self.lua.interpreter.fit_into(machine_memory.free_for_lua())
             self._limited_until_s = clock.stopwatch_s() + LIMIT_AGE_S
 
     # -- on a draft
@@ -528,6 +529,8 @@ def _run_command(context: Context, command: Command, db: Database, args: Args, n
         if command.leader_handler is not None:
             return command.leader_handler(db, args, now_ms, context)
         return carry_out_write(context, command, db, args, now_ms)
+    except LuaOutOfMemory as error:  # Redis has no such limit, so no script expects to stop halfway
+        raise Refused(error.as_reply()) from None
     except CommandError as error:  # any other exception discards all effects of the call
         return error.as_reply()
 

@@ -35,11 +35,11 @@ ARGUMENT_BYTES: Final = 64 << 20
 """Maximum bytes of the keys and arguments of a script call, for which Lua must have memory."""
 SCRIPT_BYTES: Final = 4 << 20
 """Maximum bytes of a script, of a library, and of a text that a script compiles."""
-MEMORY_BYTES: Final = 512 << 20
+MEMORY_BYTES: Final = 1 << 30
 """Memory of the Lua state in bytes, garbage included, above which a script cannot continue."""
 MEMORY_MIN: Final = 24 << 20
 """Lowest limit that `Interpreter.fit_into` sets in place of `MEMORY_BYTES`."""
-SPARE_BYTES: Final = 128 << 20
+SPARE_BYTES: Final = 256 << 20
 """Bytes kept free for lupa, where a failed allocation hangs the process. The table of strings may double."""
 GARBAGE_BYTES: Final = 256 << 10
 """Bytes by which a script may leave Lua's memory larger than twice what the last collection has kept."""
@@ -61,7 +61,7 @@ One string can take a millisecond: Lua hashes only some of its bytes, and compar
 WORDS_PER_POLL: Final = 2_000
 """Words of a source text that are scanned between two polls."""
 
-_NO_MEMORY: Final = "ERR script ended: not enough memory"
+_NO_MEMORY: Final = "OOM not enough memory for this script or its reply; nothing was done"
 
 LUA_DIRECTORY: Final = Path(__file__).parent
 LUA_FILES: Final = (
@@ -85,6 +85,10 @@ _blanks_and_strings = re.compile(
 _function_heads = re.compile(rb"\bfunction\b[\w .:]*+(\((?:[^(),]*+,){3}[^()]*?, ?\.\.\.)?").finditer
 """Finds `function` and its name. Group 1 is set if more than 3 parameters and `...` follow."""
 _returned_call = re.compile(rb"\breturn\s+[\w.:]+\s*\(.{0,100}")
+
+
+class LuaOutOfMemory(CommandError):
+    """A script or its reply has exceeded Lua's memory. The caller must discard the script's writes."""
 
 
 class Caller(Protocol):
@@ -134,6 +138,8 @@ class Interpreter:
         )
         _abort_on_panic(self._lua)
         self._used = self._lua.get_memory_used
+        self._collect_garbage = self._lua.eval("collectgarbage")
+        """Unlike lupa's `gccollect`, this releases Python's lock, so that heartbeats continue meanwhile."""
         self._sandbox = self._build(version)
         self._run = self._sandbox[b"run"]
         self._run_short = self._sandbox[b"run_short"]
@@ -228,7 +234,7 @@ class Interpreter:
             raise CommandError(f"ERR the script's arguments have more than {ARGUMENT_BYTES} bytes")
         size += VALUE_BYTES * len(args)
         if size > LONG_BYTES and not self._has_room(size):
-            raise CommandError(_NO_MEMORY)
+            raise LuaOutOfMemory(_NO_MEMORY)
         if len(args) <= SHORT:
             result = self._enter(self._run_short, (function, len(keys), *args))
         else:
@@ -256,7 +262,7 @@ class Interpreter:
         problem = self._problem
         self._problem = None
         self._log.clear()
-        return problem or CommandError(_NO_MEMORY)
+        return problem or LuaOutOfMemory(_NO_MEMORY)
 
     def _place_of_return(self, name: bytes | None = None) -> bytes:
         """Return the source position of `return f(...)`, which Lua does not keep.
@@ -311,7 +317,7 @@ class Interpreter:
         self._unpolled(b"release")
         while True:
             before = self._used()
-            self._lua.gccollect()
+            self._collect_garbage()
             is_mostly_alive = self._used() > self._limit // 2  # a second pass over it would take long
             if is_mostly_alive or before - self._used() < GARBAGE_BYTES:
                 break
@@ -419,7 +425,7 @@ class Interpreter:
     def _has_room(self, size: int) -> bool:
         """Return whether Lua has `size` free bytes. Collect its garbage if necessary."""
         if self._used() + size > self._limit:
-            self._lua.gccollect()
+            self._collect_garbage()
         return bool(self._used() + size <= self._limit)
 
     def _may(self, table: Any) -> Any:

@@ -10,8 +10,6 @@ local concat, gsub, getmetatable, modf, rawget, sub, type =
 
 local MB = 2 ^ 20 -- limit of an error or a status
 local DEPTH = 100 -- nested tables; Redis has room for about 2,000
-local REPLY_MB = 64 -- a table may hold one string or table many times, so its reply can be far larger than Lua's memory
-local TOO_LARGE = "ERR the reply of this script takes more than " .. REPLY_MB .. " MB; its writes have happened"
 local VALUE, TABLE = 16, 64 -- bytes that a value and a table count for: the host's objects are larger than their text
 local OK, WRITTEN = 0.5, 0 -- as in interpreter.py
 local STATUS, ERROR, BIG_NUMBER, VERBATIM, MAP, SET = 0, 1, 2, 3, 4, 5
@@ -31,7 +29,7 @@ local left = 0 -- bytes that the current reply may still take
 
 local function spend(bytes)
   left = left - bytes
-  if left < 0 then error({ err = TOO_LARGE }) end
+  if left < 0 then S.stop() end
 end
 
 -- Encode a value of a type that MessagePack lacks. conversion.py decodes it.
@@ -113,6 +111,6 @@ function S.reply_of(result)
   if kind == "string" or kind == "nil" then return result end
   if kind == "number" and result % 1 == 0 and result < 2 ^ 53 and result > -2 ^ 53 then return result end
   if kind == "table" and rawget(result, "ok") == "OK" and rawget(result, "err") == nil then return OK end
-  left = REPLY_MB * MB
+  left = S.limit_kb * 1024 / 2 -- a table may hold one value many times, so its reply can far exceed Lua's memory
   return written(result, 0), WRITTEN
 end

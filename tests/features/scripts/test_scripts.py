@@ -161,6 +161,36 @@ def test_too_large_effects_end_a_script_and_nothing_is_kept(
     assert all_equal(cluster)
 
 
+@pytest.mark.parametrize(
+    "end",
+    ["return #string.rep('x', 1e8)", "local s = string.rep('x', 3e6) return {s, s, s, s, s}"],
+    ids=["value", "reply"],
+)
+def test_a_script_that_exceeds_the_memory_of_lua_changes_nothing(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, end: str
+) -> None:
+    client = leader.client()
+    assert run(client, "return redis.call('RPUSH', 'jobs', 'a')") == 1
+    monkeypatch.setattr(machine_memory, "free_for_lua", lambda: 0)
+    cluster.advance(1_100)
+    send_script(client, f"redis.call('LPOP', 'jobs') {end}")
+    cluster.advance(500)
+    assert client.take()[0].startswith("-OOM")
+    assert client.ask("LLEN jobs") == [1]
+
+
+def test_a_delete_is_logged_without_its_missing_keys(cluster: Cluster, leader: VirtualNode) -> None:
+    client = leader.client()
+    client.ask("MSET a 1 b 1")
+    before = leader.core.last_index
+    script = "local r = redis.call return {r('del', 'x', 'a'), r('unlink', 'b', 'y'), r('del', 'x', 'y')}"
+    send_script(client, script)
+    cluster.advance(200)
+    assert client.take() == [[1, 1, 0]]
+    assert logged(leader, before) == [[b"DEL", b"a"], [b"UNLINK", b"b"]]
+    assert all_equal(cluster)
+
+
 def test_empty_arguments_count_towards_the_limit_of_effects(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(redis_call, "EFFECTS_BYTES", 10_000)
     context = redis_call.Context()
@@ -174,7 +204,7 @@ def test_a_command_above_the_limit_of_effects_is_not_encoded(
 ) -> None:
     monkeypatch.delattr(redis_call, "pack_into")
     client = leader.client()
-    send_script(client, f"local s = string.rep('x', 1e7) return redis.call('RPUSH', 'l'{', s' * 20})")
+    send_script(client, f"local s = string.rep('x', 1e7) return redis.call('RPUSH', 'l'{', s' * 60})")
     cluster.advance(500)
     assert client.take()[0].endswith("nothing was done")
 

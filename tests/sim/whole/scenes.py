@@ -216,8 +216,8 @@ COSTLY: Final = (
     f"A: SUNION {_ABOVE}",
     f"A: MULTI; {_FILL}; SET never 1; 12*{_UNION}; EXEC | A: MULTI; 12*SUNION{' @s' * 20}; EXEC",
     f"A: {_FILL}; 12*{_UNION}; SCARD @d; SUNION @s @d & B: 3*{_UNION}; MULTI; SUNION @s @d; EXEC | |",
-    f"A: {_FILL} | A: EVAL \"redis.call('SADD', KEYS[1], unpack(ARGV)) redis.call('SET', 'never', 1) "
-    "for i = 1, 99 do redis.call('SUNIONSTORE', KEYS[2], KEYS[1]) end\" 2 @s @d "
+    f"A: {_FILL} | A: EVAL \"redis.call('SADD', KEYS[2], unpack(ARGV)) redis.call('SET', 'never', 1) "
+    f"redis.call('SUNIONSTORE', unpack(KEYS))\" {len(_ABOVE.split()) + 1} @d {_ABOVE} "
     + _FILL.removeprefix("SADD @s "),
     f"A: {_FILL}; {_CALL} SUNION {_ABOVE}; RENAME @s @t; {_UNION}; SMEMBERS @t; LREM @l 0 a |",
     "A: SETRANGE never 9000000 x; SETBIT never 40000000 1 | "

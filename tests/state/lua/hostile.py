@@ -17,8 +17,8 @@ from tests.state.lua.callers import Echo, Ended, run
 
 RUN_S: Final = 0.3
 """Duration after which the caller ends a run."""
-MEMORY: Final = 3 << 30
-RESIDENT_KB: Final = 1_400_000
+MEMORY: Final = 5 << 30
+RESIDENT_KB: Final = 2_800_000
 """Maximum resident memory of a process that runs a hostile script: twice the limit of the Lua state."""
 LEFT_KB: Final = 1_500
 """Maximum memory of the Lua state after a hostile script. It counts against `maxmemory`."""
@@ -33,7 +33,7 @@ SCRIPTS: Final = {
     "unpack beyond an int": "return unpack({}, 2^32, 2^33 - 1)",
     "rep nan": "string.rep('x', 0/0) while true do end",
     "rep of nothing": "return string.rep('', 2147483647)",
-    "rep of too much": "return string.rep('x', 1e9)",
+    "rep of too much": "return string.rep('x', 2e9)",
     "rep inf": "return string.rep('x', 1/0)",
     "insert at the smallest int": "table.insert({}, -2147483648, 1)",
     "select": "return select(-2147483648, 1)",

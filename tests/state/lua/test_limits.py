@@ -85,7 +85,7 @@ def test_the_conversion_of_a_large_reply_is_polled(name: bytes) -> None:
 
 
 def test_a_run_without_memory_is_an_error() -> None:
-    for script in ("local s = 'x' while true do s = s .. s end", "return ('x'):rep(1e9)"):
+    for script in ("local s = 'x' while true do s = s .. s end", "return ('x'):rep(2e9)"):
         with pytest.raises(CommandError, match="not enough memory"):
             run(interpreter, script)
         assert run(interpreter, "return 1") == 1
@@ -182,7 +182,7 @@ class Large(Echo):
 
 @pytest.mark.parametrize("source", ["redis.call('GET', 'k')", "redis.call('MGET', 'k')[1]"])
 def test_host_copies_no_more_arguments_than_fit_into_lua(source: str) -> None:
-    script = f"local s = {source} return redis.call('EXISTS'{', s' * 10})"
+    script = f"local s = {source} return redis.call('EXISTS'{', s' * 20})"
     with pytest.raises(CommandError, match="not enough memory"):
         run(Interpreter("7.2.4"), script, caller=Large(60))
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.state.lua.interpreter import Interpreter
+from ironkv.state.lua.interpreter import Interpreter, LuaOutOfMemory
 from tests.state.lua import callers
 
 interpreter = Interpreter("7.2.4")
+interpreter.fit_into(256 << 20)
 REPEATED = "local s, t = string.rep('x', 2^21), {} for i = 1, %d do t[i] = %s end return %s"
 
 
@@ -23,9 +24,8 @@ REPEATED = "local s, t = string.rep('x', 2^21), {} for i = 1, %d do t[i] = %s en
     ids=["array", "map", "verbatim", "nested"],
 )
 def test_reply_is_limited_before_it_is_built(script: str) -> None:
-    assert str(callers.run(interpreter, script)).startswith(
-        "ERR the reply of this script takes more than 64 MB"
-    )
+    with pytest.raises(LuaOutOfMemory):
+        callers.run(interpreter, script)
 
 
 def test_each_reply_has_the_whole_limit() -> None:

@@ -24,7 +24,7 @@ from ironkv.modules.search.state.indexes import INDEXED_DATABASE, IndexDefinitio
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.deletion import delete
-from ironkv.state.commands.scripting.redis_call import EFFECTS_BYTES, Context, carry_out_write
+from ironkv.state.commands.scripting.redis_call import Context, carry_out_write
 from ironkv.state.commands.table import TABLE, WRITE, Args, command, find, leader_handler_of, prefixes_of
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables import users
@@ -34,7 +34,7 @@ KEYS_PER_DEL: Final = 1_000
 """Keys of one logged DEL. Between two of them, a long drop can leave the event loop."""
 DELETE_NS: Final = 4_000
 """Estimated work of each replica for deleting one document."""
-KEYS_BYTES_MAX: Final = EFFECTS_BYTES // 2
+KEYS_BYTES_MAX: Final = 64 << 20
 """Maximum bytes of the names of all deleted keys. The log needs further bytes for each name."""
 
 _DROP: Final = f"write {OF_SEARCH} @write @slow @dangerous +uses_index +queries_index +deletes"

@@ -38,7 +38,11 @@ def del_(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete keys and return how many existed: DEL key [key ...]."""
     if len(args) == 2:
         return 1 if delete(db, args[1]) else 0
-    return sum(delete(db, key) for key in args[1:])
+    keys = args[1:]
+    if db.is_draft:  # BullMQ names six keys for each job that it removes, and usually one of them exists
+        keys = [key for key in keys if key in db.values[slot_of(key)]]
+        db.log_as([args[0], *keys])
+    return sum(delete(db, key) for key in keys)
 
 
 @command(

@@ -47,10 +47,15 @@ from ironkv.state.slots import slot_of
 from ironkv.state.tables.views import SlotOwnership
 from ironkv.system import clock
 
-EFFECTS_BYTES: Final = 128 << 20
-"""Maximum bytes of the effects of one script, as the log holds them."""
+EFFECTS_BYTES: Final = 512 << 20
+"""Maximum bytes of the effects of one script, as the log holds them: half of what a frame can carry."""
+EFFECT_COPIES: Final = 6
+"""Copies of the effects for which a node must have memory.
+
+The leader may hold them in Lua, in the reply, and twice each while it encodes the item and the entry.
+"""
 ERRORS_MAX: Final = 1_000
-COMMAND_BYTES: Final = 16
+COMMAND_BYTES: Final = 64
 """Bytes that each command of the effects counts in addition, for its memory while the script runs."""
 WORD_BYTES: Final = 2
 """Bytes that the log needs for an empty argument."""
@@ -232,7 +237,7 @@ class Context(Struct):
             self.meter.add_requests([(find(each), each) for each in commands if each[0] in TABLE])
             # Deletes count, too: without memory, the encoder crashes, and so does a node that decodes.
             if self.size + self.decoded_bytes > HELD_FREE:
-                self.meter.add(Cost(0, 0, 2 * self.size + self.decoded_bytes))
+                self.meter.add(Cost(0, 0, EFFECT_COPIES * self.size + self.decoded_bytes))
 
     def add_surcharge(self, costs: Iterable[Cost]) -> None:
         """Charge what the effects will cost beyond the draft. Raises Refused or LacksMemory."""
@@ -324,6 +329,8 @@ class ScriptCommands:
         is_observed = context.shown is not None or context.reads is not None
         self._is_checked = is_restricted or is_observed
         """Whether `_admit` must see every command."""
+        if context.meter is not None:
+            context.meter.has_script = True
 
     def confine_to_slot(self, declared: Sequence[bytes]) -> None:
         """Allow only keys in the slot of the declared keys. Without any, the script's first key decides."""
