@@ -58,6 +58,8 @@ PIECE: Final = 32
 
 One string can take a millisecond: Lua hashes only some of its bytes, and compares it with all that collide.
 """
+MATCH_STEPS: Final = 10_000_000
+"""Steps that a pattern may need at worst in Lua's own matcher, which nothing can interrupt: about 0.1 s."""
 WORDS_PER_POLL: Final = 2_000
 """Words of a source text that are scanned between two polls."""
 
@@ -360,6 +362,7 @@ class Interpreter:
             b"bytes_integer": _bytes_integer,
             b"float_bytes": _float_bytes,
             b"bytes_float": lambda code, data: struct.unpack(code, data)[0],
+            b"match_steps": MATCH_STEPS,
             b"script_bytes": SCRIPT_BYTES,
             b"version": version.encode(),
             b"version_number": major << 16 | minor << 8 | patch,

@@ -11,7 +11,8 @@ local concat, max, min, modf = table.concat, math.max, math.min, math.modf
 local error, pcall, select, type, unpack = error, pcall, select, type, unpack
 local raw = { find = string.find, match = string.match, gmatch = string.gmatch, gsub = string.gsub }
 
-local FEW = 50000 -- steps that C may take: half a millisecond
+local FEW = 50000 -- steps that C may take without a poll: half a millisecond
+local MOST = S.host.match_steps
 local LONGEST = 8 * 2 ^ 20 -- bytes of a pattern or a replacement, which C scans in about a third of a second
 local SPECIAL = "[%^%$%*%+%?%.%(%[%%%-]"
 local CAPTURES = 32
@@ -23,15 +24,14 @@ local function is_quick(text, pattern)
     S.poll() -- whatever happens next scans the whole pattern
     return false
   end
-  local is_one_pass_quick = (#text + 1) * (#pattern + 16) / 16 <= FEW
-  if not find(pattern, SPECIAL) then return is_one_pass_quick end
   local _, repeats = raw.gsub(pattern, "[*+?-]", "")
   local _, others = raw.gsub(pattern, "%%[bf%d]", "")
-  local power, is_anchored = repeats + others, byte(pattern) == 94
-  if power == 1 and not is_anchored and find(pattern, "^%(?[^%(%)]-[*+-]%)?$") then
-    return is_one_pass_quick -- a repeat at the end takes everything and never has to backtrack
-  end
-  return (#text + 1) ^ (is_anchored and power or power + 1) * (#pattern + 1) / 4 <= FEW
+  local power = repeats + others
+  if byte(pattern) ~= 94 then power = power + 1 end
+  if find(pattern, "[*+-]%)?$", -2) then power = power - 1 end -- nothing behind a last repeat can make it backtrack
+  local steps = (#text + 1) ^ max(power, 1) * (#pattern + 1) / 4 + #text
+  if steps > FEW then S.poll() end -- so that no long match follows another without a poll
+  return steps <= MOST
 end
 
 -- -- the matcher

@@ -1,14 +1,15 @@
-"""Pattern matcher in Lua compared with the one in C. The texts are long enough for it to be used."""
+"""Pattern matcher in Lua compared with the one in C."""
 
 from __future__ import annotations
 
 import random
 
+import pytest
 from lupa import lua51
 
 from ironkv.state.lua.interpreter import Interpreter
 from tests.profiles import scaled
-from tests.state.lua.callers import Echo
+from tests.state.lua.callers import Echo, run
 
 ITEMS = [
     "a", "b", ".", "%a", "%d", "%s", "[ab]", "[^a]", "[a-c]", "[%d_]", "%1", "%b()", "%f[%a]", "()", "(", ")",
@@ -24,6 +25,7 @@ local function shown(ok, ...)
     local words = {tostring(ok)}
     for i = 1, select('#', ...) do words[#words + 1] = tostring((select(i, ...))) end
     -- without the place of an error
+    if ok then return table.concat(words, '|') end
     return (table.concat(words, '|'):gsub('^false|[^|]-:%d+: ', 'false|'))
 end
 local function all()
@@ -42,7 +44,8 @@ return table.concat({
 }, '\n')"""
 
 
-def test_patterns_match_as_in_c() -> None:
+def test_patterns_match_as_in_c(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ironkv.state.lua.interpreter.MATCH_STEPS", 0)
     lua = lua51.LuaRuntime(encoding=None)
     by_c = lua.eval(b"function(ARGV) " + SCRIPT.encode() + b" end")
     ours = Interpreter("7.2.4")
@@ -63,3 +66,16 @@ def test_patterns_match_as_in_c() -> None:
         ]
         expected = by_c(lua.table_from(argv))
         assert ours.run(b"patterns", SCRIPT.encode(), [], argv, Echo()) == expected, (text, pattern, init)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "size"), [(b".*:(.*)", 46), (b".*:(.*)", 2_000), (b"^(.-):(%d+)$", 1_000)]
+)
+def test_usual_patterns_are_matched_in_c(pattern: bytes, size: int) -> None:
+    """The matcher in Lua is thirty times slower. It shows by the kilobytes of its tables."""
+    script = """
+        collectgarbage()
+        local before = collectgarbage('count')
+        assert(string.match(ARGV[1], ARGV[2]))
+        return collectgarbage('count') - before"""
+    assert run(Interpreter("7.2.4"), script, b":1".rjust(size, b"x"), pattern) < 4
