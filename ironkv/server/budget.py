@@ -8,10 +8,15 @@ from typing import Final
 
 from ironkv.replication.group import Group
 
-SLICE_NS: Final = 10_000_000
-"""Maximum time of one script on the event loop, in nanoseconds."""
-TURN_NS: Final = 100_000_000
-"""Time in nanoseconds after which such work pauses, until the event loop has served sockets and timers."""
+SLICE_NS: Final = 100_000_000
+"""Nanoseconds after which a script must leave the event loop, including the earlier work of its budget."""
+TURN_NS: Final = 50_000_000
+"""Nanoseconds after which no further work begins, until the event loop has served sockets and timers.
+
+So each script has at least half of `SLICE_NS` for itself.
+"""
+RENEWED_FROM_NS: Final = 10_000_000
+"""Nanoseconds of work that may be carried over. A timer for each iteration would cost too much."""
 
 
 class Budget:
@@ -30,11 +35,16 @@ class Budget:
         self._was_emptied = True
         """Whether the last renewal has served all waiting work."""
 
+    @property
+    def slice_ns(self) -> int:
+        """Nanoseconds for which a script that begins now may stay on the event loop."""
+        return SLICE_NS - self._spent_ns
+
     def spend(self, ns: int) -> None:
         """Count the nanoseconds of some work."""
         before = self._spent_ns
         self._spent_ns = self._spent_ns + ns
-        if before <= SLICE_NS < self._spent_ns:  # a timer in each iteration would cost too much
+        if before <= RENEWED_FROM_NS < self._spent_ns:
             self._group.scheduler.call_later(0, self._renew)
         self.is_spent = self._spent_ns > TURN_NS or self.is_held
 

@@ -32,7 +32,7 @@ SETTINGS: Final = {
     "raft": {"heartbeat_ms": 50, "election_timeout_ms": 500},
 }
 """Settings of the nodes. A round is too short for a snapshot, so each journal keeps the whole log."""
-SLOW: Final = [b"EVAL", b"for i = 1, 4000000 do end return redis.call('SET', 'own:slow', 1, 'PX', 1)", b"0"]
+SLOW: Final = [b"EVAL", b"for i = 1, 3e7 do end return redis.call('SET', 'own:slow', 1, 'PX', 1)", b"0"]
 """Script that outlasts its time on the event loop."""
 
 

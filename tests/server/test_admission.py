@@ -17,6 +17,7 @@ from ironkv.state.commands.scripting import redis_call
 from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.draft import DraftDatabase
+from tests.features.scripts.test_scripts import LONG
 from tests.node.virtual import Client, Cluster, VirtualNode
 from tests.server.long_reads import signal
 from tests.server.slow_writes import make_costly
@@ -133,7 +134,7 @@ def test_long_script_keeps_its_room(cluster: Cluster, leader: VirtualNode, gauge
     """The node checks its memory every second, also while a script runs in a thread."""
     leader.script_ms = 3_000
     client = leader.client()
-    ask(client, ["EVAL", "for i = 1, 3e6 do end " + PADDING, "0", "2"])
+    ask(client, ["EVAL", LONG + PADDING, "0", "2"])
     cluster.advance(3_000)
     assert client.take() == [1]
 

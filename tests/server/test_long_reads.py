@@ -171,7 +171,7 @@ def test_a_script_leaves_the_event_loop_amid_a_long_read(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slow_down(monkeypatch, leader, b"slow", 0.1)
-    leader.cluster.clock.tick_ns = 20_000_000
+    leader.cluster.clock.tick_ns = 200_000_000
     monkeypatch.setattr(leader.features.scripts.runner, "_poll_slice", lambda: None)
     client = leader.client()
     client.ask("EVAL_RO return(redis.call('GEOPOS','slow','a')) 0")

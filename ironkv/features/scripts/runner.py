@@ -1,9 +1,9 @@
 """Runner: runs a script, a transaction with one, or another request whose effects the log gets.
 
 Each of them is a `ScriptCall`. A call begins on the event loop, and most calls finish there within
-microseconds. A longer one would delay heartbeats and cost the node its leadership. So after 10 ms the runner
-discards the call's work and starts it again in a thread. That is safe, because the call has changed only a
-draft.
+microseconds. A longer one would delay heartbeats and cost the node its leadership. So after at most 100 ms
+(`server.budget`), the runner discards the call's work and starts it again in a thread. That is safe, because
+the call has changed only a draft.
 
 While the thread runs, the node still takes part in the cluster, but it applies no commands and its clients
 wait (`busy`). All calls share one Lua state, so only one runs at a time.
@@ -29,7 +29,6 @@ from ironkv.features.tracking.tracked_client import CachedRead, ScriptReads
 from ironkv.interruption import interrupt
 from ironkv.replication.events import Event
 from ironkv.resp.replies import Reply, size_of
-from ironkv.server import budget
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.read_timer import ReadTimer
@@ -296,7 +295,7 @@ class Runner:
         if not self._holds_arguments(call):
             return ScriptResult(self, call, _refusal(call, MACHINE_IS_FULL.as_reply()), context, None)
         began_ns = clock.stopwatch_ns()
-        self._slice_ends_ns = began_ns + budget.SLICE_NS
+        self._slice_ends_ns = began_ns + charged.slice_ns
         try:
             return self._result(call, db, now_ms, context)
         except (TakesLong, ExpiryNotLogged):

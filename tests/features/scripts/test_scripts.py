@@ -23,12 +23,8 @@ from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
-LONG = "for i = 1, 16000000 do end "
-"""Prefix that makes a script run in a thread.
-
-The host reads the clock once per millisecond of processor time, and each reading advances the clock by 2 ms.
-While a timer for processor time runs (`replication.peers.probes`), Linux counts this time in steps of 4 ms.
-"""
+LONG = "for i = 1, 60 do string.match(string.rep(':', 500), '.*:') end "
+"""Prefix that makes a script run in a thread. Each such match polls, which advances the clock by 2 ms."""
 WRITE_AND_LOOP = "redis.call('set', 'a', 1) while true do end"
 
 
@@ -755,6 +751,28 @@ def time_scripts(node: VirtualNode) -> list[int]:
     runner._result = slow_run
     runner.budget, node.server.reads.budget = Budget(node.group), Budget(node.group)
     return times_ns
+
+
+@pytest.mark.parametrize(("calls", "runs"), [([9], 9), ([4] * 5, 20), ([4, 9], 4 + 8 + 9)])
+def test_scripts_begin_again_only_if_they_hold_the_event_loop_for_100_ms(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, calls: list[int], runs: int
+) -> None:
+    """`calls` has the number of calls of each script of a pipeline, and each call takes 9 ms."""
+    ran = []
+
+    def slow_get(*args: Any) -> None:
+        ran.append(args)
+        cluster.clock.ns += 9_000_000
+
+    cluster.clock.stop_stopwatch()
+    leader.features.scripts.runner.budget = Budget(leader.group)
+    monkeypatch.setattr(TABLE[b"GET"], "handler", slow_get)
+    client = leader.client()
+    for count in calls:
+        send_script(client, f"for i = 1, {count} do redis.call('get', 'a') end return {count}")
+    cluster.advance(500)
+    assert client.take() == calls
+    assert len(ran) == runs
 
 
 @pytest.mark.parametrize(

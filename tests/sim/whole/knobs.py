@@ -29,7 +29,8 @@ MS: Final = 1_000_000
 CONSTANTS: Final[Table] = {
     # scripts
     "server.budget.SLICE_NS": (1, 2 * MS, 40 * MS),
-    "server.budget.TURN_NS": (40 * MS, 60 * MS),  # not below SLICE_NS
+    "server.budget.TURN_NS": (40 * MS, 60 * MS),  # not below RENEWED_FROM_NS
+    "server.budget.RENEWED_FROM_NS": (1, 2 * MS, 40 * MS),
     "state.commands.scripting.call_stats.RECENT_MAX": (0, 2),
     "state.commands.scripting.read_keys.BYTES_MAX": (0, 150),
     "state.lua.interpreter.GARBAGE_BYTES": (1, 4_000),

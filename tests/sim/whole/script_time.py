@@ -19,7 +19,7 @@ from ironkv.state.commands.scripting.redis_call import POLL_S, ScriptCommands
 from ironkv.state.commands.table import Args
 from tests.sim.whole.world import Stopwatch
 
-SLOW_CALLS_MS = (2, 4, 8, 30, 70)
+SLOW_CALLS_MS = (2, 4, 30, 110, 150)
 """Durations of a slow call. Each is above `POLL_S`, so the call itself polls."""
 
 

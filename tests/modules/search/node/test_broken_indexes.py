@@ -20,6 +20,7 @@ from ironkv.modules.search.state.extraction_timer import LIMIT_S
 from ironkv.modules.search.state.loading import LoadedDocument
 from ironkv.state.commands.table import find
 from ironkv.state.keyspace.draft import Draft
+from tests.features.scripts.test_scripts import LONG
 from tests.modules.search.node.requests import COUNT, CREATE, fill, further_indexes, info, pairs
 from tests.node.exceptions import PlantedMemoryError
 from tests.node.virtual import Client, Cluster, VirtualNode
@@ -149,9 +150,8 @@ def test_a_read_that_indexes_leaves_the_thread_of_scripts(node: VirtualNode, rea
     client.ask(CREATE)
     scheduler = node.group.scheduler
     with mock.patch.object(scheduler, "run_on_loop", wraps=scheduler.run_on_loop) as run_on_loop:
-        slow_script = b"for i = 1, 3e6 do end"
         client.ask("MULTI", POISON)
-        client.call(b"EVAL", slow_script, b"0")
+        client.call(b"EVAL", LONG.encode(), b"0")
         client.send(read, "EXEC")
         node.cluster.advance(200)
     assert run_on_loop.called

@@ -11,6 +11,7 @@ from ironkv.modules.search.commands import views
 from ironkv.modules.search.state.contents import IndexContents
 from ironkv.modules.search.state.indexer import LocalIndex
 from ironkv.state.keyspace.accesses import AccessTimes
+from tests.features.scripts.test_scripts import LONG
 from tests.modules.search.node.requests import ALL, COUNT, CREATE, RED, fill, further_indexes
 from tests.node.virtual import Client, Cluster, Maker
 from tests.proxy.virtual import VirtualProxy
@@ -106,7 +107,7 @@ def test_a_draft_that_is_not_committed_leaves_no_trace(cluster: Cluster, leader:
 def test_a_transaction_in_the_thread_of_scripts_may_query(cluster: Cluster, leader: Client) -> None:
     fill(leader, 2)
     leader.ask("MULTI", "DEL d:0")
-    leader.call(b"EVAL", b"for i = 1, 3000000 do end", b"0")
+    leader.call(b"EVAL", LONG.encode(), b"0")
     leader.send(RED, "EXEC")
     cluster.settle()
     assert leader.node.features.scripts.running is not None
