@@ -8,7 +8,6 @@ linearizable for the same reason as a read: while the lease holds, the state has
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.replication.barriers import Barriers
@@ -21,15 +20,13 @@ from ironkv.server.clients import Clients
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.reads import Reads
 from ironkv.server.states import Step
-from ironkv.server.trials import Trials, WaitsForRoom
+from ironkv.server.trials import DraftItemMaker, Trials, WaitsForRoom
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
-from ironkv.state.machine.items import NeedsState, Transaction, cost_of_size
+from ironkv.state.machine.items import NeedsState, cost_of_size
 from ironkv.system import clock
-
-DraftItemMaker: TypeAlias = Callable[[Client, Command, Args | Transaction], NeedsState]
 
 
 class FutureReceiver(ReplyReceiver):
@@ -105,11 +102,11 @@ class Writes:
         self._group = clients.group
         self._stats = clients.command_stats
         self.admission = admission
-        self.trials = Trials(clients.group, admission)
         self._barriers = barriers
         self.user_changes = UserChanges(reads)
         self.on_draft = ExtensionPoint[DraftItemMaker]("Writes.on_draft")
         """Returns the item for a request whose effects the log gets. `features.scripts` provides it."""
+        self.trials = Trials(clients.group, admission, self.on_draft)
         self.to_leader = ExtensionPoint[Step]("Writes.to_leader", self.redirect)
         """Step for a request that only the leader can run, on another node. The default refuses."""
         self.beyond_group = ExtensionPoint[Callable[[Args, ReplyFuture], ReplyFuture]](

@@ -132,6 +132,22 @@ def test_script_sees_the_random_choice_of_an_earlier_write(cluster: Cluster, lea
     assert all_equal(cluster)
 
 
+@pytest.mark.parametrize(("pop", "entries"), [("SPOP s", 1), ("SPOP s 2", 1), ("MULTI;SPOP s;EXEC", 6)])
+def test_pops_share_an_entry_with_later_scripts(
+    cluster: Cluster, leader: VirtualNode, pop: str, entries: int
+) -> None:
+    client = leader.client()
+    client.ask(f"SADD s {' '.join(f'm{n}' for n in range(200))}")
+    before = leader.core.last_index
+    for _ in range(5):
+        client.send(*pop.split(";"))
+        send_script(client, "redis.call('INCR', 'n') return redis.call('SMEMBERS', 's')")
+    cluster.settle()
+    assert sorted(client.take()[-1]) == sorted(client.ask("SMEMBERS s")[0])
+    assert leader.core.last_index == before + entries
+    assert all_equal(cluster)
+
+
 def follow_a_source_without_keys(cluster: Cluster, leader: VirtualNode) -> None:
     """Begin a migration and end its transfer, during which scripts would be refused."""
     assert leader.client().ask("IRONKV FOLLOW 127.0.0.1 1") == [b"OK"]

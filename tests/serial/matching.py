@@ -50,10 +50,12 @@ def match(entries: Iterable[Entry], operations: list[Operation]) -> list[tuple[i
     for _, each in log:
         if not each.item or each.is_attempt:
             continue
-        if each.item[0] in (b"EXEC", EFFECTS):
+        if (pop := _lone_pop(each.item)) is not None:
+            logged[words_of(pop)].append(each)
+        elif each.item[0] in (b"EXEC", EFFECTS):
             _match_mark(each, by_mark)
         elif not _is_foreign(each.item):
-            logged[tuple(each.item)].append(each)
+            logged[words_of(each.item)].append(each)
     for words, items in logged.items():
         _match_words(items, sent[words])
     return log
@@ -72,6 +74,14 @@ def _items(entries: Iterable[Entry]) -> Iterator[tuple[int, Logged]]:
                     database = item
                 elif not _is_own(item):
                     yield database, Logged(entry.index, now_ms, item)
+
+
+def _lone_pop(item: list[Any]) -> list[bytes] | None:
+    """Return the request if an item is an SPOP whose members the leader has chosen, else None."""
+    commands = [each for each in item[1] if isinstance(each, list)] if item[0] == EFFECTS else []
+    if len(commands) == 1 and commands[0][0] == b"SPOP" and not _is_own(commands[0]):
+        return commands[0][:3]
+    return None
 
 
 def _is_own(item: list[Any]) -> bool:

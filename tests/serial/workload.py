@@ -71,6 +71,8 @@ Words = tuple[bytes, ...]
 
 def words_of(args: Args) -> Words:
     """Return a write as the log holds it."""
+    if len(args) == 2 and args[0].upper() == b"SPOP":  # with its chosen member, it is logged with a count
+        return b"SPOP", args[1], b"1"
     return args[0].upper(), *args[1:]
 
 
@@ -88,7 +90,7 @@ def writes(args: Args) -> bool:
 def may_be_noop(args: Args) -> bool:
     """Return whether the leader may answer a valid write without logging it."""
     row = row_of(args)
-    return row is not None and len(args) >= row.noop_args_min
+    return row is not None and (len(args) >= row.noop_args_min or row.name == "SPOP")
 
 
 class Workload:

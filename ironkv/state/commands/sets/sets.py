@@ -168,7 +168,7 @@ def spop(db: Database, args: Args, now_ms: int) -> Reply:
         if popped:
             db.notify(b"spop", args[1])
     if db.is_draft:
-        db.log_as([b"SPOP", args[1], b"%d" % len(popped), *popped])
+        db.log_as([b"SPOP", args[1], b"%d" % wanted, *popped])
     return popped[0] if count is None else Members(popped)
 
 
