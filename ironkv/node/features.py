@@ -104,7 +104,6 @@ WRAPPERS: Final = (
     Audit,  # first, because each of the others may answer a request without calling the step
     Forwarding,  # a LOCAL command that only the leader can answer goes there
     ReplicaForwarding,  # in its place with `redirect`: only a CONFIG SET that must be logged
-    SessionManager,  # a message that is part of a request group is logged
     ConfigCommands,  # CONFIG SET waits for changes of users
     ConnectionCommands,  # a login that fails waits until the users are known to be current
 )

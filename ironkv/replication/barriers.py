@@ -85,6 +85,10 @@ class Barriers:
         """
         self._group.confirm(lambda is_current: work(), patience_ms=self._group.timeout_ms)
 
+    def at_peers(self, work: Callable[[], None]) -> None:
+        """Call `work` once the connected nodes have applied all that is committed, or after a timeout."""
+        self._ask(set(self._group.reachable()), work)
+
     def everywhere(self, future: ReplyFuture) -> ReplyFuture:
         """Return a future for the same reply, resolved once all connected nodes have applied the change.
 
@@ -98,7 +102,7 @@ class Barriers:
             if isinstance(reply, Exception):
                 held.resolve(reply)
             else:
-                self._ask(set(self._group.reachable()), lambda: held.resolve(reply))
+                self.at_peers(lambda: held.resolve(reply))
 
         future.then(settled)
         return held

@@ -954,9 +954,23 @@ PLANTS: Final = (
     Plant(
         "grouped transactions: requests follow one with SELECT",
         "features/forwarding/grouping.py",
-        " or LOCAL in first.queue.routes",
+        " or first.queue.has_local",
         "",
         GROUPED,
+    ),
+    Plant(
+        "a forwarded PUBLISH is repeated after a failover",
+        "features/forwarding/requests.py",
+        " or self.command.publishes",
+        "",
+        SESSIONS,
+    ),
+    Plant(
+        "a PUBLISH overtakes the logged message of its client",
+        "features/pubsub/pubsub.py",
+        "self.server.barriers.at_peers(client.resume)",
+        "client.resume()",
+        GROUPED[:1],
     ),
     Plant(
         "grouped transactions: a gate that remembers does not see their commands",

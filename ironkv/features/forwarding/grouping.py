@@ -6,6 +6,8 @@ itself must answer the SELECT in between:
 
     SET a 1, GET a, MULTI, INCR b, EXEC | SELECT 1 | SET c 1
 
+A PUBLISH joins, too, although the follower could answer it. It must wait for the earlier writes in any case.
+
 A request that joins a group has not been through the request loop, where a gate might refuse or delay it. So
 the request joins only if the loop says that nothing of the kind would happen (`RequestLoop.preview`). Any
 other request ends the group, and stays in the client's queue. A transaction joins only as a whole: the EXEC
@@ -19,6 +21,7 @@ from typing import Final
 
 from ironkv.features.forwarding.forwarded_client import ForwardedClient
 from ironkv.features.forwarding.requests import ForwardedCommand, ForwardedRequest, ForwardedTransaction
+from ironkv.features.pubsub.subscriptions import ForwardedMessage
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.transactions.watched_keys import Watching
@@ -66,6 +69,8 @@ class Grouping:
             if (command := self._loop.preview(client, args, _may_join)) is not None:
                 last = ForwardedCommand(command, args)
                 count += 1
+                if command.publishes:
+                    client.enter(ForwardedMessage())
             elif takes_transactions and (transaction := self._transaction(client, args, upcoming)):
                 last = transaction
                 count += len(transaction.commands) + 2
@@ -105,6 +110,8 @@ class Grouping:
             client.leave(TransactionQueue)
         if not is_complete:
             return None
+        if LOCAL in queue.routes:  # only messages may join
+            client.enter(ForwardedMessage())
         self._command_stats.took(client, multi, first, 0)
         return ForwardedTransaction(queue, queue.commands)
 
@@ -121,7 +128,7 @@ class Grouping:
 
 def _may_join(command: Command) -> bool:
     """Return whether requests of a command can go to the leader as they are, behind other requests."""
-    if command.route is LOCAL:  # this node answers it
+    if command.route is LOCAL and not command.publishes:  # this node answers it
         return False
     if HAS_PASSWORD in command.own_traits:  # the password must be hashed before it leaves this node
         return False
@@ -133,7 +140,7 @@ def _goes_alone(first: ForwardedRequest) -> bool:
     if isinstance(first, ForwardedCommand):
         return first.command.blocks or first.command.route is LOCAL
     # A LOCAL command, such as SELECT, may change the connection state on which later requests depend.
-    return bool(first.answered_here) or LOCAL in first.queue.routes
+    return bool(first.answered_here) or first.queue.has_local
 
 
 def _changes_users(request: ForwardedRequest) -> bool:

@@ -47,7 +47,7 @@ class ForwardedCommand:
 
     @property
     def has_effects(self) -> bool:
-        return writes(self.command)
+        return writes(self.command) or self.command.publishes
 
     @property
     def is_read(self) -> bool:

@@ -140,3 +140,15 @@ class RequestLinkState(State):
 
     __slots__ = ()
     survives_reset = True
+
+
+class ForwardedMessage(State):
+    """State of a follower's client whose last PUBLISH has gone to the leader with its writes, and was logged.
+
+    The next PUBLISH may go straight to the other nodes. It first waits until they have applied the log, or it
+    could overtake the earlier message there.
+    """
+
+    __slots__ = ()
+
+    survives_reset = True

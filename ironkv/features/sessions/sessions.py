@@ -36,9 +36,7 @@ from ironkv.server.admission import Need
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
-from ironkv.server.states import Step
 from ironkv.state.commands.scripting.effects import SESSION_END, SESSION_OPEN
-from ironkv.state.commands.table import Args, Command
 from ironkv.state.machine.items import Deferred, Effects
 from ironkv.state.machine.receipts import CopiedReplies, Recorder
 from ironkv.state.tables.sessions import GROUP_MAX, LANES, Ticket, names_in
@@ -95,7 +93,6 @@ class SessionManager(Feature):
         """Sessions that each user had opened at the last check, with the longest idle one last."""
         self.resumed = 0
         """Number of groups that were resumed at this node."""
-        self.wrap(self._publish, lambda command: command.publishes)
         events = self.group.events
         events.stepped_down.subscribe(self._end_term)
         events.state_suspect.subscribe(self._interrupt_all)
@@ -340,17 +337,6 @@ class SessionManager(Feature):
         if names_in(newest.user)[0] != user:
             return CommandError("NOPERM the run belongs to another user")
         return [*newest.kept]
-
-    def _publish(self, step: Step, client: Client, command: Command, args: Args) -> bool:
-        """Log a PUBLISH that is part of a request group. This is a `Wrapper`.
-
-        PUBLISH normally has no entry, and so no receipt. After a failover, the sender would hear that the
-        PUBLISH has not happened, and subscribers would get the message twice.
-        """
-        if not (client.in_session and client.next_reply_is_kept):
-            return step(client, command, args)
-        self.server.writes.submit_for_draft(client, command, args)
-        return True
 
     # -- groups that cannot finish at this node
 

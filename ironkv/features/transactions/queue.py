@@ -24,6 +24,7 @@ class TransactionQueue(Gate):
         "checked_by",
         "commands",
         "flaw",
+        "has_local",
         "has_query",
         "has_script",
         "is_relied_on",
@@ -42,6 +43,8 @@ class TransactionQueue(Gate):
         self.routes: set[Route] = set()
         self.has_script = False
         """Whether a queued command, such as EVAL, must run on the leader and be logged as its effects."""
+        self.has_local = False
+        """Whether a queued command may change the connection state: any LOCAL one that is not a message."""
         self.has_query = False
         """Whether a queued command needs the contents of a search index."""
         self.changes_users = False
@@ -63,8 +66,9 @@ class TransactionQueue(Gate):
             self.has_query = True
         if command.changes_users:
             self.changes_users = True
-        if command.route is LOCAL and is_relied_on(command):
-            self.is_relied_on = True
+        if command.route is LOCAL and not command.publishes:
+            self.has_local = True
+            self.is_relied_on |= is_relied_on(command)
 
     def fail(self, error: bytes) -> None:
         """Make EXEC refuse the transaction, because a request has got this encoded error."""

@@ -527,7 +527,7 @@ def _objection_of_gates(client: Client, queue: TransactionQueue) -> tuple[Gate, 
 
 def _changes_connection_state(queue: TransactionQueue) -> bool:
     """Return whether a transaction may change the connection state, on which later requests depend."""
-    return LOCAL in queue.routes or queue.changes_users
+    return queue.has_local or queue.changes_users
 
 
 def _commands(parts: list[Part], index: int) -> list[tuple[Command, Args, int]]:

@@ -251,6 +251,32 @@ def test_transaction_publishes_once(cluster: Cluster, fault: Callable[[Cluster],
     assert subscriber.take() == [[b"message", b"c", b"done"]]
 
 
+@pytest.mark.parametrize("fault", [_commit_without_reply, _lose_before_commit])
+@pytest.mark.parametrize("lines", ["INCR n;PUBLISH c {}", "MULTI;INCR n;PUBLISH c {};EXEC"])
+def test_pipeline_publishes_once_and_in_order(
+    cluster: Cluster, fault: Callable[[Cluster], None], lines: str
+) -> None:
+    subscriber = cluster.nodes["node3"].client()
+    subscriber.ask("SUBSCRIBE c")
+    pipeline = [line for number in range(3) for line in lines.format(number).split(";")]
+    client = cluster.nodes["node2"].confirmed_client().send(*pipeline)
+    fault(cluster)
+    cluster.advance(2_000)
+    assert client.take()[-1] in (1, [3, 1])
+    assert [message[2] for message in subscriber.take()] == [b"0", b"1", b"2"]
+
+
+def test_transactions_of_a_deposed_leader_publish_once_and_in_order(cluster: Cluster) -> None:
+    subscriber = cluster.nodes["node1"].client()
+    subscriber.ask("SUBSCRIBE c")
+    cluster.isolate("node1")
+    lines = "MULTI;INCR n;PUBLISH c 0;EXEC;MULTI;PUBLISH c 1;EXEC;PUBLISH c 2"
+    cluster.nodes["node1"].client().send(*lines.split(";"))
+    cluster.advance(3_000).heal()
+    cluster.advance(500)
+    assert [message[2] for message in subscriber.take()] == [b"0", b"1", b"2"]
+
+
 @pytest.mark.parametrize("node", ["node1", "node2"])
 @pytest.mark.parametrize("request_", ["BLPOP none 3", "XREAD BLOCK 3000 STREAMS s $", "BZMPOP 3 1 none MIN"])
 def test_blocked_client_keeps_its_remaining_timeout(cluster: Cluster, node: str, request_: str) -> None:

@@ -97,6 +97,35 @@ def test_a_pipeline_of_transactions_is_one_group_and_one_entry(cluster: Cluster,
     assert cluster.leader().core.last_index == before + 1
 
 
+@pytest.mark.parametrize("node", ["node1", "node2"])
+@pytest.mark.parametrize(
+    "lines", ["INCR n;PUBLISH c {}", "MULTI;INCR n;PUBLISH c {};EXEC", "INCR n;MULTI;PUBLISH c {};EXEC"]
+)
+def test_a_pipeline_with_messages_is_one_entry(cluster: Cluster, node: str, lines: str) -> None:
+    subscribers = [each.client() for each in cluster.nodes.values()]
+    for subscriber in subscribers:
+        subscriber.ask("SUBSCRIBE c")
+    before = cluster.leader().core.last_index
+    pipeline = [line for number in range(10) for line in lines.format(number).split(";")]
+    assert cluster.nodes[node].confirmed_client().ask(*pipeline)[-1] in (3, [10, 3], [3])
+    assert cluster.leader().core.last_index == before + 1
+    for subscriber in subscribers:
+        assert [int(message[2]) for message in subscriber.take()] == [*range(10)]
+
+
+def test_a_message_does_not_overtake_a_forwarded_one_at_a_node_that_lags(cluster: Cluster) -> None:
+    subscriber = cluster.nodes["node3"].client()
+    subscriber.ask("SUBSCRIBE c")
+    client = _client(cluster)
+    cluster.cut.add(("node1", "node3"))
+    assert client.ask("INCR n", "PUBLISH c 1") == [1, 1]
+    client.send("PUBLISH c 2")
+    cluster.advance(50).heal()
+    cluster.advance(200)
+    assert client.take() == [1]
+    assert [message[2] for message in subscriber.take()] == [b"1", b"2"]
+
+
 def test_gates_that_remember_see_each_request_in_its_order(cluster: Cluster) -> None:
     """CLIENT CACHING before MULTI concerns that transaction, and none behind it."""
     client = _client(cluster)

@@ -157,7 +157,7 @@ SCENES: Final = (
     "B: SET @a 1; MULTI; SET @b 1; EXEC | C: SWAPDB 5 6 | A: CLIENT TRACKING OFF | B: SET @a 2",
     "A: HELLO 3; SUBSCRIBE news news; SSUBSCRIBE news & B: SUBSCRIBE news; SUBSCRIBE news | "
     f"A: MULTI; PUBLISH news 1; SET @a 1; EXEC; PUBLISH news 2; {_CALL} SPUBLISH news 3 | "
-    "C: SPUBLISH other 1",
+    "C: SPUBLISH other 1 | C: SET @a 1; PUBLISH news 4; MULTI; PUBLISH news 5; EXEC | C: PUBLISH news 6",
     "B: CLIENT PAUSE 50 ALL & A: GET @a; SET @a 1 & A: !end | "
     "B: CLIENT PAUSE 50 WRITE; MULTI; SET @a 1; EXEC & "
     "A: CLIENT UNPAUSE |",
