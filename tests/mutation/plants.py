@@ -2542,8 +2542,8 @@ PLANTS: Final = (
     Plant(
         "the decoded effects of a script need no memory",
         "state/commands/scripting/redis_call.py",
-        "2 * self.size + self.decoded_bytes",
-        "2 * self.size",
+        "EFFECT_COPIES * self.size + self.decoded_bytes",
+        "EFFECT_COPIES * self.size",
         MANY_WRITES,
     ),
     Plant(
