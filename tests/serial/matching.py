@@ -107,7 +107,7 @@ def _match_mark(logged: Logged, by_mark: dict[bytes, Operation]) -> None:
 
 def _match_words(items: list[Logged], operations: list[Operation]) -> None:
     """Match the items that have the same words with their operations, which are in the same order."""
-    words = shown(items[-1].item)
+    words = shown(_lone_pop(items[-1].item) or items[-1].item)
     must(
         len(items) <= len(operations), f"entry {items[-1].index} has a write that nobody may expect: {words}"
     )
