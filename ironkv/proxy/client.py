@@ -14,15 +14,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Final
+from typing import Final, TypeAlias
 
 from ironkv.proxy.client_context import ClientContext, ClientPart
 from ironkv.proxy.client_socket import ClientSocket, SocketOwner
+from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.dispatcher import Dispatcher
 from ironkv.proxy.group_sender import GroupSender
 from ironkv.proxy.invalidations import Invalidations
 from ironkv.proxy.link_keeper import LinkKeeper
+from ironkv.proxy.request_queue import RequestQueue
 from ironkv.proxy.requests import READS, is_write
 from ironkv.proxy.responder import Responder
 from ironkv.resp.parser import SINGLE
@@ -32,6 +34,8 @@ SEARCHED: Final = 1024
 """Bytes at the beginning of each arriving chunk that are searched for a SUBSCRIBE."""
 _has_subscribe = re.compile(rb"\*\d+\r\n\$\d+\r\n[ps]?subscribe\r\n", re.IGNORECASE).search
 
+MakeSocket: TypeAlias = Callable[[ProxyCore, SocketOwner], ClientSocket]
+
 
 class ProxyClient(ClientPart):
     """One client of the proxy. Implements `ServedClient` and `SocketOwner`, which document its methods."""
@@ -39,9 +43,14 @@ class ProxyClient(ClientPart):
     __slots__ = ("_dispatcher", "_has_abandoned", "_invalidations", "_keeper", "_sender")
 
     def __init__(
-        self, proxy: ProxyCore, make_socket: Callable[[ProxyCore, SocketOwner], ClientSocket] = ClientSocket
+        self,
+        proxy: ProxyCore,
+        make_socket: MakeSocket = ClientSocket,
+        state: ConnectionState | None = None,
+        queue: RequestQueue | None = None,
     ) -> None:
-        client = ClientContext(proxy, self, make_socket(proxy, self))
+        socket = make_socket(proxy, self)
+        client = ClientContext(proxy, self, socket, state or ConnectionState(), queue or RequestQueue(socket))
         super().__init__(client)
         self._has_abandoned = False
         self._invalidations = Invalidations(client)
@@ -50,6 +59,18 @@ class ProxyClient(ClientPart):
         self._sender = GroupSender(client, responder)
         self._dispatcher = Dispatcher(client, self._sender, responder)
         client.backends.begin(self._keeper, responder)
+
+    @classmethod
+    def take_over(cls, socket: ClientSocket, state: ConnectionState, queue: RequestQueue) -> ProxyClient:
+        """Continue a connection that a `Frontend` has served. No request in `queue` may have happened.
+
+        The leader checks the login and restores the state as after a failover, or the connection is closed.
+        """
+        client = cls(socket.proxy, lambda *_: socket, state, queue)
+        socket.owner = client
+        client._backends.note_transaction(socket.proxy.shards.first)
+        client.on_open()
+        return client
 
     @property
     def socket(self) -> ClientSocket:

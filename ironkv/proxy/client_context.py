@@ -22,14 +22,21 @@ class ClientContext:
         "subscriptions", "wave",
     )  # fmt: skip
 
-    def __init__(self, proxy: ProxyCore, served: ServedClient, socket: ClientSocket) -> None:
+    def __init__(
+        self,
+        proxy: ProxyCore,
+        served: ServedClient,
+        socket: ClientSocket,
+        state: ConnectionState,
+        queue: RequestQueue,
+    ) -> None:
         self.proxy = proxy
         self.served = served
         """The client as the proxy and other clients know it."""
         self.socket = socket
-        self.state = ConnectionState()
+        self.state = state
         self.subscriptions = ClientSubscriptions(socket, self.state)
-        self.queue = RequestQueue(socket)
+        self.queue = queue
         self.backends = ClientBackends(proxy, self.state)
         self.wave: Wave | None = None
         """The first requests of the queue, while they are in flight at several shards."""

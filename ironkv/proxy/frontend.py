@@ -7,11 +7,9 @@ import ssl
 from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
+from ironkv.proxy.client import MakeSocket, ProxyClient
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.link import ProxyNetwork
-
-Serve: TypeAlias = Callable[[], asyncio.Protocol]
-"""Returns the protocol that serves a connection from the cluster."""
 
 
 class Frontend:
@@ -21,12 +19,13 @@ class Frontend:
     orderly stop of the proxy then cover that connection, too.
     """
 
-    def __init__(self, serve: Serve) -> None:
-        self.serve = serve
+    def __init__(self, make_socket: MakeSocket, proxy: ProxyCore) -> None:
+        self._make_socket = make_socket
+        self._proxy = proxy
 
     def accept(self) -> asyncio.Protocol:
         """Return the protocol for a new connection."""
-        return self.serve()
+        return ProxyClient(self._proxy, self._make_socket).socket
 
     @property
     def problem(self) -> str:
@@ -42,6 +41,6 @@ class Frontend:
 
 
 MakeFrontend: TypeAlias = Callable[
-    [Serve, ProxyCore, Callable[[ssl.SSLContext | None], ProxyNetwork]], Frontend
+    [MakeSocket, ProxyCore, Callable[[ssl.SSLContext | None], ProxyNetwork]], Frontend
 ]
 """Returns a working frontend. The last argument makes a network for servers that need another TLS context."""

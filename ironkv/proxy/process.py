@@ -15,8 +15,8 @@ from functools import partial
 from typing import Any, Final, cast
 
 from ironkv.proxy import socket_handover
-from ironkv.proxy.client import TOO_MANY_CLIENTS, ProxyClient
-from ironkv.proxy.client_socket import ClientSocket, SocketOwner, tune
+from ironkv.proxy.client import TOO_MANY_CLIENTS
+from ironkv.proxy.client_socket import LINGER_S, ClientSocket, SocketOwner, tune
 from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
 from ironkv.proxy.departed_clients import DepartedClients
 from ironkv.proxy.free_pages import return_free_pages
@@ -183,8 +183,11 @@ class _TunedClientSocket(ClientSocket):
         self._connections.departed.add(connected=len(self._connections.transports))
 
     def _close_transport(self) -> None:
-        if not self.proxy.is_draining or self.is_half_closed or not end_output(self._transport):
+        is_planned = self.proxy.is_draining or self.blocks_until is not None
+        if not is_planned or self.is_half_closed or not end_output(self._transport):
             super()._close_transport()
+        elif not self.proxy.is_draining:  # an idle client may never close its side
+            self.proxy.network.call_later(LINGER_S, self._transport.abort)
 
 
 async def serve(options: ProxyOptions, ports: ProxyPorts, frontend: MakeFrontend | None = None) -> None:
@@ -214,9 +217,10 @@ class _ProxyProcess:
         self._network = _SocketNetwork(of_nodes, ports.sni)
         self._proxy = proxy = ProxyCore(options, self._network)
         self._connections = _ClientConnections()
-        self._frontend = Frontend(self._serve_client)
+        make_socket = partial(_TunedClientSocket, self._connections)
+        self._frontend = Frontend(make_socket, proxy)
         if frontend is not None:
-            self._frontend = frontend(self._serve_client, proxy, lambda context: _SocketNetwork(context, ""))
+            self._frontend = frontend(make_socket, proxy, lambda context: _SocketNetwork(context, ""))
         stack.callback(self._frontend.close)
         limits = tls.PortLimits(
             CLIENT_PORT_LEAVES, lambda: options.maxclients - len(proxy.clients), lambda: TOO_MANY_CLIENTS
@@ -323,9 +327,6 @@ class _ProxyProcess:
     def _accept(self) -> asyncio.Protocol:
         self._connections.accepted_at = self._network.now()
         return self._frontend.accept()
-
-    def _serve_client(self) -> ClientSocket:
-        return ProxyClient(self._proxy, partial(_TunedClientSocket, self._connections)).socket
 
     def _reload_certificates(self) -> None:
         self._of_clients, of_nodes = self._ports.contexts()

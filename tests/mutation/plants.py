@@ -72,7 +72,7 @@ SIZE_LIMITS: Final = ("tests/features/test_size_limits.py",)
 QUERIES: Final = ("tests/modules/search/node/test_queries.py", WHOLE)
 ENGINE: Final = ("tests/modules/search/state/test_against_scan.py",)
 BATCH_ORDER: Final = ("tests/replication/test_batch_order.py", WHOLE)
-RELAY: Final = ("tests/modules/migration/proxy/test_relay.py",)
+RELAY: Final = ("tests/modules/migration/proxy/test_relay.py", "tests/modules/migration/proxy/test_moves.py")
 SOURCE_FAILOVERS: Final = ("tests/modules/migration/test_failovers.py",)
 
 
@@ -196,24 +196,52 @@ PLANTS: Final = (
         RELAY,
     ),
     Plant(
-        "relay: a slow client loses its last replies",
+        "relay: a connection moves while the source owes a reply",
         "modules/migration/proxy/relayed_client.py",
-        "if self._is_slow or (self._is_closed",
-        "if (self._is_closed",
+        "if not link.is_settled:",
+        "if False:",
         RELAY,
     ),
     Plant(
-        "relay: a frozen proxy closes before it reads",
+        "relay: a blocked command moves without the source's confirmation",
+        "modules/migration/proxy/relay_link.py",
+        "return not self.owed or (",
+        "return not self.owed or self.wait is not None or (",
+        RELAY,
+    ),
+    Plant(
+        "relay: the end of a slice reaches the client",
+        "modules/migration/proxy/sliced_wait.py",
+        "return wire in _NULLS and now >= self._repeats_from",
+        "return False",
+        RELAY,
+    ),
+    Plant(
+        "relay: a transaction moves without its MULTI",
+        "proxy/client.py",
+        "        client._backends.note_transaction(socket.proxy.shards.first)\n",
+        "",
+        RELAY,
+    ),
+    Plant(
+        "relay: a tracking client keeps its cache",
         "modules/migration/proxy/relayed_client.py",
-        "STEP_MAX_S + 0.05",
-        "STEP_MAX_S - 0.05",
+        "elif link.channels or state.tracking is not None:",
+        "elif link.channels:",
+        RELAY,
+    ),
+    Plant(
+        "relay: a proxy that stops cuts a pipeline",
+        "modules/migration/proxy/relayed_client.py",
+        "self.socket.wind_down()",
+        "self.socket.finish()",
         RELAY,
     ),
     Plant(
         "relay: protected mode is ignored",
-        "modules/migration/proxy/relayed_client.py",
-        "checks_password=is_protected",
-        "checks_password=False",
+        "modules/migration/proxy/relay_link.py",
+        "elif is_open and self._proxy",
+        "elif False and self._proxy",
         RELAY,
     ),
     # -- work outside of trials

@@ -20,8 +20,9 @@ from ironkv.modules.migration.client.sentinels import ANSWER_S
 from ironkv.modules.migration.state.switch import source_names
 
 if TYPE_CHECKING:
+    from ironkv.proxy.client import MakeSocket
     from ironkv.proxy.core import ProxyCore
-    from ironkv.proxy.frontend import Frontend, MakeFrontend, Serve
+    from ironkv.proxy.frontend import Frontend, MakeFrontend
     from ironkv.proxy.link import ProxyNetwork
 
 
@@ -61,11 +62,11 @@ def frontend(options: argparse.Namespace) -> MakeFrontend | None:
         _refuse_redis_cluster(Access(context=context).for_node(url.host, url.port))
 
     def make(
-        serve: Serve, proxy: ProxyCore, network: Callable[[ssl.SSLContext | None], ProxyNetwork]
+        make_socket: MakeSocket, proxy: ProxyCore, network: Callable[[ssl.SSLContext | None], ProxyNetwork]
     ) -> Frontend:
         if isinstance(server, SentinelPoller):
             server.start()
-        return Relay(serve, proxy, RelaySource(names, server, network(context)))
+        return Relay(make_socket, proxy, RelaySource(names, server, network(context)))
 
     return make
 

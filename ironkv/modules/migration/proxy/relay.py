@@ -10,9 +10,11 @@ from typing import NamedTuple
 from ironkv.modules.migration.client.sentinel_poller import SentinelPoller
 from ironkv.modules.migration.proxy.relayed_client import RelayContext, RelayedClient
 from ironkv.modules.migration.proxy.route import Destination, Route
+from ironkv.modules.migration.proxy.seen_scripts import SeenScripts
 from ironkv.modules.migration.state.switch import RelayState
+from ironkv.proxy.client import MakeSocket
 from ironkv.proxy.core import TICK_S, ProxyCore
-from ironkv.proxy.frontend import Frontend, Serve
+from ironkv.proxy.frontend import Frontend
 from ironkv.proxy.leader_tracker import POLL_EVERY_S, SILENT_S, KnownLeader
 from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork
 from ironkv.proxy.replies import decode, text_of
@@ -34,9 +36,8 @@ class RelaySource(NamedTuple):
 class Relay(Frontend, LinkOwner):
     """Frontend of a proxy with `--relay-to`. It also goes on asking after the switch, for a new migration."""
 
-    def __init__(self, serve: Serve, proxy: ProxyCore, source: RelaySource) -> None:
-        super().__init__(serve)
-        self._proxy = proxy
+    def __init__(self, make_socket: MakeSocket, proxy: ProxyCore, source: RelaySource) -> None:
+        super().__init__(make_socket, proxy)
         self._source = source
         trusts_clock = not clock.may_stop()
         if not trusts_clock:
@@ -45,7 +46,7 @@ class Relay(Frontend, LinkOwner):
                 clock.source(),
             )
         self._route = Route(trusts_clock=trusts_clock)
-        self._context = RelayContext(proxy, self._route, source.network, serve, self._hurry)
+        self._context = RelayContext(proxy, self._route, source.network, SeenScripts(), self._hurry)
         self._epoch = -1
         """Configuration epoch in which the primary was promoted."""
         self._link: NodeLink | None = None
@@ -64,8 +65,8 @@ class Relay(Frontend, LinkOwner):
 
     def accept(self) -> asyncio.Protocol:
         if self._route.destination is Destination.CLUSTER:
-            return self.serve()
-        return RelayedClient(self._context)
+            return super().accept()
+        return RelayedClient(self._context, self._make_socket).socket
 
     def close(self) -> None:
         self._is_closed = True
@@ -153,6 +154,8 @@ class Relay(Frontend, LinkOwner):
             if before is Destination.CLUSTER:
                 for client in [*self._proxy.clients]:
                     client.close()
+            elif self._switched_leader is not None:
+                self._context.scripts.load(self._proxy.network, self._switched_leader.address)
             self._wake_clients()
         self._proxy.wake()
 

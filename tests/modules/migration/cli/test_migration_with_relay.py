@@ -102,8 +102,7 @@ def test_roll_out_first_and_switch_later(tmp_path: Path, monkeypatch: pytest.Mon
         cluster.write("SET", "after", 1)
         reader.send(["GET", "after"])
         frozen.send_signal(signal.SIGCONT)
-        with pytest.raises((OSError, ProtocolFault)):
-            reader.read()
+        assert reader.read() == b"1"
         for writer in writers[:2]:
             writer.wait_for_progress()
         for writer in writers:

@@ -10,9 +10,10 @@ from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import info
 from ironkv.modules.migration.client.sentinel_poller import SentinelPoller
 from ironkv.modules.migration.client.sentinels import SentinelView
-from ironkv.modules.migration.proxy.relayed_client import BUFFER_MAX
 from ironkv.modules.migration.proxy.route import Destination, Route
 from ironkv.modules.migration.state.switch import RelayState
+from ironkv.proxy.client_socket import INPUT_MAX
+from ironkv.proxy.link import HOLD_MAX
 from ironkv.state.tables.feature_level import OLDEST
 from ironkv.system import clock
 from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow, has_switched
@@ -55,7 +56,7 @@ def test_clients_stay_at_the_source_until_a_switch(cluster: Cluster, proxy: Virt
     assert client.ask("RPUSH k aborted") == AT_SOURCE
     follow(cluster)
     proxy.fail_over()
-    client.send("RPUSH k elected", "BLPOP k 0")
+    client.send("RPUSH k elected", "BLPOP jobs 0")
     cluster.advance(500)
     assert client.take() == AT_SOURCE
     assert info(cluster.leader().client().ask("INFO migration")[0])["migration_relays"] == "1"
@@ -63,7 +64,7 @@ def test_clients_stay_at_the_source_until_a_switch(cluster: Cluster, proxy: Virt
     cluster.advance(300)
     held = proxy.client().send("RPUSH k held")
     cluster.advance(1_200)
-    assert client.is_closed
+    assert not client.is_closed
     assert held.take() == [1]
     assert idle.ask("RPUSH k idle") == [2]
 
@@ -280,14 +281,14 @@ def test_only_a_confirmed_leader_grants_leases(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("obstacle", ["slow client", "frozen proxy"])
-def test_replies_are_delivered_before_the_close(
+def test_replies_are_delivered_before_the_move(
     cluster: Cluster, proxy: VirtualRelay, source: ModelSource, obstacle: str
 ) -> None:
     follow(cluster)
     client = proxy.client()
     client.end.pause_reading()
-    client.send("BIG 200", "RPUSH k last")
-    assert proxy.proxy.memory < 2 * BUFFER_MAX
+    client.send("BIG 40", "RPUSH k last")
+    assert proxy.proxy.memory < 2 * HOLD_MAX
     switch(cluster)
     cluster.advance(1_000)
     if obstacle == "frozen proxy":
@@ -302,9 +303,8 @@ def test_replies_are_delivered_before_the_close(
         proxy.thaw()
     client.end.resume_reading()
     cluster.advance(500)
-    assert client.take()[200:] == AT_SOURCE
-    assert client.is_closed
-    assert not proxy.proxy.clients
+    assert client.take()[1:] == AT_SOURCE
+    assert client.ask("RPUSH k moved") == [1]
 
 
 def test_a_slow_source_slows_the_client(cluster: Cluster, proxy: VirtualRelay, source: ModelSource) -> None:
@@ -312,8 +312,8 @@ def test_a_slow_source_slows_the_client(cluster: Cluster, proxy: VirtualRelay, s
     client.ask("GET k")
     source.connections[0].end.pause_reading()
     for _ in range(40):
-        client.send(b"SET k " + b"v" * 10_000)
-    assert proxy.proxy.memory < 2 * BUFFER_MAX
+        client.send(b"SET k " + b"v" * 30_000)
+    assert proxy.proxy.memory < 2 * INPUT_MAX
     source.connections[0].end.resume_reading()
     cluster.settle()
     assert client.take() == 40 * AT_SOURCE
@@ -330,7 +330,7 @@ def test_a_half_closed_client_is_served_but_not_after_a_long_wait(
     assert client.is_closed
     proxy.cut()
     cluster.advance(1_000)
-    proxy.client().send("BLPOP jobs 0").end.write_eof()
+    proxy.client().send("LPOP jobs").end.write_eof()
     cluster.advance(500)
     proxy.heal()
     cluster.advance(500)

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from ironkv.modules.migration.node import relay_leases
+from ironkv.modules.migration.proxy import sliced_wait
 from ironkv.system import clock
 from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow, has_switched
 from tests.node.virtual import Cluster
@@ -28,7 +29,7 @@ SEEDS = [
 
 
 class Writer:
-    """A client that pipelines numbered writes and reads, and connects again when it is closed."""
+    """A client that pipelines numbered writes, reads and BLPOPs, and connects again if its proxy dies."""
 
     def __init__(self, world: World, position: int) -> None:
         self._world = world
@@ -43,6 +44,9 @@ class Writer:
         now = world.cluster.now
         for reply in self._client.take():
             name, sent_at = self._open.popleft()
+            if name == b"wait":
+                assert reply is None
+                continue
             if reply in (b"source", "-NOREPLICAS source"):
                 assert sent_at < world.switched_at, f"the source has answered {name!r} after the switch"
                 continue
@@ -51,12 +55,13 @@ class Writer:
                 world.acknowledged.append(name)
                 self.wrote_to_cluster_at = min(self.wrote_to_cluster_at, now)
         if self._client.is_closed:
-            if not self._proxy.is_dead:
-                assert has_switched(world.cluster), "a connection was closed without a switch"
-                assert not {name for name, _ in self._open} & {*world.source.executed}, "a reply is lost"
+            assert self._proxy.is_dead, "a connection was closed"
             self._open.clear()
             self._proxy = world.proxies[self._position]
             self._client = self._proxy.client()
+        if self._position and len(self._open) < 2 and world.chance.random() < 0.03:
+            self._open.append((b"wait", now))
+            self._client.send("BLPOP nothing 0.4")
         if len(self._open) < 3 and world.chance.random() < 0.5:
             is_write = world.chance.random() < 0.7
             name = b"%b%d" % (b"write" if is_write else b"read", next(world.numbers))
@@ -179,6 +184,7 @@ def test_switch_under_faults(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, 
     monkeypatch.setattr(relay_leases, "LEASE_S", lease_s)
     monkeypatch.setattr(relay_leases, "PREPARED_S", chance.choice([0.0, 2.0] if faults == 2 else [2.0]))
     monkeypatch.setattr(clock, "may_stop", lambda: chance.random() < 0.2)
+    monkeypatch.setattr(sliced_wait, "SLICE_MS", chance.choice([30, 1_000]))
     world = World(cluster, chance)
     follow(cluster)
     world.run(chance.uniform(100, 1_000), faults=faults)

@@ -12,7 +12,7 @@ from ironkv.modules.migration.client.sentinel_poller import SentinelPoller
 from ironkv.modules.migration.commands.follow import EffectKind
 from ironkv.modules.migration.proxy.relay import Relay, RelaySource
 from ironkv.modules.migration.state.switch import SWITCH
-from ironkv.proxy.client import ProxyClient
+from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.link import NodeAddress
 from tests.modules.migration.test_failovers import begin_transfer, post
 from tests.node.virtual import Cluster, Error
@@ -46,13 +46,15 @@ class ModelSource:
 
 
 class ModelConnection(asyncio.Protocol):
-    """A client of the model. `BIG count` gets so many replies of 1 kB, and BLPOP gets none."""
+    """A client of the model. `BIG count` gets so many items of 100 kB, and BLPOP times out."""
 
     def __init__(self, source: ModelSource, address: NodeAddress, cluster: Cluster) -> None:
         self._source = source
         self.address = address
         self.end = End(self, lambda work: cluster.at(0, work))
         self._reader = hiredis.Reader()
+        self._cluster = cluster
+        self._is_in_multi = False
 
     def data_received(self, data: bytes) -> None:
         self._reader.feed(data)
@@ -61,12 +63,19 @@ class ModelConnection(asyncio.Protocol):
                 self.end.write(b"-NOAUTH required\r\n" if self._source.has_password else b"+PONG\r\n")
             elif words[0] == b"RPUSH" and self._source.is_fenced:
                 self.end.write(b"-NOREPLICAS source\r\n")
+            elif self._is_in_multi:
+                self.end.write(b"+QUEUED\r\n")
+            elif words[0] == b"BLPOP":
+                if timeout_s := float(words[-1]):
+                    self._cluster.at(1000 * timeout_s, lambda: self.end.write(b"*-1\r\n"))
             else:
+                self._is_in_multi = words == [b"MULTI"]
                 self._source.executed.append(words[-1])
                 if words[0] == b"BIG":
+                    self.end.write(b"*%b\r\n" % words[1])
                     for _ in range(int(words[1])):
-                        self.end.write(b"+%b\r\n" % (b"x" * 1_000))
-                elif words[0] != b"BLPOP":
+                        self.end.write(b"+%b\r\n" % (b"x" * 100_000))
+                else:
                     self.end.write(b"+source\r\n")
 
 
@@ -87,9 +96,7 @@ class VirtualRelay(VirtualProxy):
         self._own_ends: list[End] = []
         self.is_dead = False
         super().__init__(cluster, **options)
-        self.relay = Relay(
-            lambda: ProxyClient(self.proxy).socket, self.proxy, RelaySource(names.split(), server, self)
-        )
+        self.relay = Relay(ClientSocket, self.proxy, RelaySource(names.split(), server, self))
 
     def call_later(self, delay_s: float, work: Callable[[], None]) -> None:
         self.cluster.at(1000 * delay_s, lambda: self._run(work, is_timer=delay_s > 0))

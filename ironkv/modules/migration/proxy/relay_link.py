@@ -1,0 +1,229 @@
+"""Relay link: one client's connection to the source, which knows how many replies the source owes.
+
+As at a node, one request group is in flight at a time, and a request stays in the queue until it has its
+reply. A blocking command is a group of its own, so nothing waits behind it at the source. Whenever no reply
+is owed, the queue therefore holds only requests that have not happened, and the connection state is complete.
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import islice
+from typing import Final
+
+from ironkv.modules.migration.proxy.channels import SourceChannels, is_confirmation
+from ironkv.modules.migration.proxy.seen_scripts import SeenScripts
+from ironkv.modules.migration.proxy.sliced_wait import SlicedWait
+from ironkv.proxy import replies
+from ironkv.proxy.client import TOO_MANY_CLIENTS
+from ironkv.proxy.client_socket import ClientSocket
+from ironkv.proxy.connection_state import ConnectionState
+from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork, encode
+from ironkv.proxy.replies import ERROR, OK, PUSH
+from ironkv.proxy.reply_counter import ReplyCounter
+from ironkv.proxy.request_queue import RequestQueue
+from ironkv.proxy.requests import INVALID, PLAIN, Handling, command_of, plan_group
+from ironkv.refusals import may_wait
+from ironkv.state.commands.scripting.eval import asks_to_debug
+from ironkv.state.commands.table import Args, Command, find
+
+_NO_DEBUGGER: Final = b"-ERR SCRIPT DEBUG is not available through the proxy: connect to the source\r\n"
+_is_monitor_line = re.compile(rb"\+\d+\.\d+ \[").match
+
+
+def master_down(text: str) -> bytes:
+    """Return the error which says that the proxy does what `text` describes."""
+    return f"-MASTERDOWN the proxy {' '.join(text.split())}\r\n".encode()
+
+
+def reject(socket: ClientSocket, error: bytes) -> None:
+    """Close a connection of which the source has executed nothing."""
+    socket.proxy.statistics.rejected_connections += 1
+    socket.close(error)
+
+
+class RelayLink(LinkOwner):
+    """Sender of a client's requests to the source, and receiver of their replies."""
+
+    def __init__(
+        self,
+        network: ProxyNetwork,
+        address: NodeAddress,
+        socket: ClientSocket,
+        state: ConnectionState,
+        queue: RequestQueue,
+    ) -> None:
+        self.address = address
+        self._proxy = socket.proxy
+        self._socket = socket
+        self._state = state
+        self._queue = queue
+        self._counter = ReplyCounter()
+        self.channels = SourceChannels()
+        self.is_ready = False
+        """Whether the source has shown if it demands a login."""
+        self.owed = 0
+        """Number of requests that were sent and have no reply yet."""
+        self._is_plain = False
+        """Whether their replies may be passed on without a look at each."""
+        self._alone: Command | None = None
+        """Command of the first request, if that is a group of its own outside a transaction."""
+        self.wait: SlicedWait | None = None
+        self.connection = NodeLink(network, address, self)
+        self.connection.ask([b"PING"], self._on_ping)
+
+    def _on_ping(self, wire: bytes) -> None:
+        is_open = not wire.startswith(b"-NOAUTH")
+        if wire.startswith((TOO_MANY_CLIENTS, b"-DENIED")):
+            reject(self._socket, wire)
+        elif is_open and self._proxy.options.protected_mode and not self._socket.is_local:
+            # The source sees only the proxy's address, so its own protected mode cannot stop this client.
+            reject(self._socket, replies.DENIED)
+        else:
+            self._state.note_default_user(is_open=is_open)
+            self._socket.set_trusted(is_open)
+            self.is_ready = True
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether no request in the queue can have an effect at the source. WAIT never has one."""
+        return not self.owed or (self._alone is not None and self._alone.name in ("WAIT", "WAITAOF"))
+
+    # -- requests
+
+    def send_group(self, scripts: SeenScripts) -> None:
+        """Send the first requests of the queue. No reply may be owed."""
+        state = self._state
+        size, _, handling = plan_group(self._queue.requests)
+        group = [*islice(self._queue.requests, size)]
+        if handling is not PLAIN:
+            if group[0][0].upper() == b"QUIT":
+                self._socket.close(OK if state.wants_reply() else b"")
+                return
+            if any(map(asks_to_debug, group)):  # the debugger has a protocol of its own
+                self._socket.close(_NO_DEBUGGER)
+                return
+            if Handling.ALONE in handling:
+                if self._closes_in_place_of(group[0]):
+                    self._socket.close()
+                    return
+                group = [self._prepare_alone(group[0])]
+        needs_look = state.transaction or state.is_monitor or self.channels or state.reply_mode != b"ON"
+        self._is_plain = handling is PLAIN and not needs_look
+        self.owed = size
+        scripts.note(group, state)
+        self.connection.write(encode(group))
+
+    def _closes_in_place_of(self, args: Args) -> bool:
+        """Return whether a request is a blocking command that must not wait any more.
+
+        Its client has left (`ironkv.refusals`), or will repeat it at the next proxy (`ironkv.planned_close`).
+        """
+        command = find(args)
+        if self._state.transaction is not None or not (command.blocks and may_wait(command, args)):
+            return False
+        if self._socket.blocks_until is not None and not self._queue.is_amid_pipeline:
+            return True
+        return self._socket.has_input_ended()
+
+    def _prepare_alone(self, args: Args) -> Args:
+        """Return what to send for a request that is a group of its own, so that its replies can be counted.
+
+        `GroupSender` refuses and changes the same requests, so clients meet no new refusal after the switch.
+        """
+        command = find(args)
+        if command.direct_only:
+            self._queue.own_reply = replies.direct_only(command)
+            return INVALID
+        if self._state.transaction is not None:
+            if command.changes_subscriptions or command.name == "CLIENT|REPLY":
+                self._queue.own_reply = replies.NOT_INSIDE
+                return INVALID
+            return args
+        self._alone = command
+        if command.name == "CLIENT|REPLY" and args[2].upper() in (b"OFF", b"SKIP"):
+            return [*args[:2], b"ON"]
+        if not (command.blocks and may_wait(command, args)):
+            return args
+        now = self._proxy.network.now()
+        if self.wait is None:
+            self.wait = SlicedWait(command, args, now)
+        if not self.wait.open_ends:  # otherwise a move must leave the lookup of `$` to `GroupSender`
+            self._queue.blocked_at = self.wait.began_at
+        return self.wait.next_request(now, self._socket.blocks_until)
+
+    # -- replies
+
+    def take_chunk(self, data: bytes) -> bool:
+        if not (self._is_plain and self.owed):
+            return False
+        count = self._counter.count(data)
+        if not 0 < count <= self.owed:
+            return False
+        self._remove(count)
+        self._socket.write_at_once(data)
+        self._socket.owner.advance()
+        return True
+
+    def on_reply(self, wire: bytes) -> None:
+        if self._alone is not None and self._alone.changes_subscriptions and is_confirmation(wire):
+            self._socket.push(wire)
+            if self.channels.confirm(self._queue.requests[0], wire):
+                self._state.wants_reply()  # confirmations are always sent, but use up a CLIENT REPLY SKIP
+                self._remove(1)
+        elif not self.owed or self.is_push(wire):
+            self._socket.push(wire)
+        elif self.wait is not None and self.wait.take(wire, self._proxy.network.now()):
+            self.owed = 0
+        else:
+            wire = self._queue.own_reply or wire
+            self._observe(wire)
+            if self._state.wants_reply():
+                self._socket.write(wire)
+
+    def is_push(self, wire: bytes) -> bool:
+        if wire[0] == PUSH or (self._state.proto == 2 and self.channels.is_message(wire)):
+            return True
+        return self._state.is_monitor and _is_monitor_line(wire) is not None
+
+    def takes_parts(self) -> bool:
+        """Return False if the relay may have to read or drop the next reply, and needs it whole."""
+        state = self._state
+        if not self.owed or self._alone is not None or self.channels or state.reply_mode != b"ON":
+            return False
+        return state.transaction is None or not state.transaction.changes_connection
+
+    def on_part(self, data: bytes, *, is_last: bool) -> None:
+        if is_last:
+            self._observe(b"*")  # the state only needs to know that it is no error
+        self._socket.write_part(data, is_last=is_last)
+
+    def _observe(self, wire: bytes) -> None:
+        """Remove the first request, and update the connection state from its reply."""
+        if not self._is_plain:
+            args = self._queue.requests[0]
+            command = command_of(args)
+            # The reply to WATCH has no position in the cluster's log, so the watch is lost at a move.
+            self._state.observe(command, args, wire)
+            self._socket.set_trusted(self._state.is_logged_in)
+            if command is not None and command.name == "RESET" and wire[0] != ERROR:
+                self.channels = SourceChannels()
+        self._remove(1)
+
+    def _remove(self, count: int) -> None:
+        self.owed -= count
+        self._queue.remove(count)
+        self._queue.own_reply = None
+        self._alone = None
+        self.wait = None
+
+    def on_chunk_end(self, size: int) -> None:
+        self._socket.flush()
+        self._socket.owner.advance()
+        self._proxy.grew(size)
+
+    def on_lost(self, error: Exception | None) -> None:
+        if self.is_ready:
+            self._socket.close()
+        else:
+            reject(self._socket, master_down(f"cannot reach the source: {error or 'connection closed'}"))

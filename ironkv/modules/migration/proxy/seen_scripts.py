@@ -1,0 +1,78 @@
+"""Seen scripts: the relay loads its clients' scripts into the cluster before their connections move.
+
+Redis does not replicate its script cache. A library that has sent a script once relies on it for as long as
+the connection lasts: ioredis then sends only EVALSHA, and cannot recover from NOSCRIPT inside a transaction.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Final
+
+from ironkv.proxy.connection_state import ConnectionState
+from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork, encode
+from ironkv.state.commands.table import Args
+
+SCRIPTS_MAX: Final = 500
+"""Number of scripts that are kept, the newest ones. Redis keeps as many of EVAL."""
+BYTES_MAX: Final = 16 << 20
+LOAD_S: Final = 2.0
+"""Maximum seconds for which the connections wait for the scripts."""
+_NAMES: Final = frozenset((b"EVAL", b"EVAL_RO", b"SCRIPT", b"eval", b"eval_ro", b"script"))
+
+
+class _ScriptLoad(LinkOwner):
+    """Connection that loads the scripts of one login. After a failure, clients get NOSCRIPT."""
+
+    def __init__(self, network: ProxyNetwork, leader: NodeAddress, login: bytes, bodies: list[bytes]) -> None:
+        self.is_running = True
+        self._link = NodeLink(network, leader, self)
+        self._link.write(login + encode([*([b"SCRIPT", b"LOAD", body] for body in bodies), [b"QUIT"]]))
+        network.call_later(LOAD_S, lambda: self.on_lost(None))
+
+    def on_lost(self, error: Exception | None) -> None:
+        self.is_running = False
+        self._link.abort()
+
+
+class SeenScripts:
+    """Scripts that the clients of one proxy have sent to the source."""
+
+    def __init__(self) -> None:
+        self._logins: dict[bytes, bytes] = {}
+        """Encoded AUTH request of each script's last sender, by the script's text. The proxy has no login."""
+        self._bytes = 0
+        self._loads: list[_ScriptLoad] = []
+
+    @property
+    def is_loading(self) -> bool:
+        return any(each.is_running for each in self._loads)
+
+    def note(self, requests: Iterable[Args], sender: ConnectionState) -> None:
+        """Remember the scripts among these requests."""
+        for args in requests:
+            if args[0] not in _NAMES or len(args) < 3 or not sender.is_logged_in:
+                continue
+            if args[0].upper() != b"SCRIPT":
+                self._add(args[1], sender)
+            elif args[1].upper() == b"LOAD":
+                self._add(args[2], sender)
+
+    def _add(self, body: bytes, sender: ConnectionState) -> None:
+        if self._logins.pop(body, None) is None:
+            self._bytes += len(body)
+        self._logins[body] = encode(sender.login())
+        while len(self._logins) > SCRIPTS_MAX or self._bytes > BYTES_MAX:
+            oldest = next(iter(self._logins))
+            del self._logins[oldest]
+            self._bytes -= len(oldest)
+
+    def load(self, network: ProxyNetwork, leader: NodeAddress) -> None:
+        """Begin to load the scripts into the cluster, and forget them."""
+        by_login = defaultdict(list)
+        for body, login in self._logins.items():
+            by_login[login].append(body)
+        self._loads = [_ScriptLoad(network, leader, login, bodies) for login, bodies in by_login.items()]
+        self._logins.clear()
+        self._bytes = 0
