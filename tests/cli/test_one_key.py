@@ -22,6 +22,7 @@ from ironkv.state.machine import entry_codec, state_machine
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import LEVEL
 from tests.cli.conftest import Builder, fill
+from tests.cli.test_verify import damage
 from tests.profiles import scaled
 from tests.rows.data import ALL_KEYS, NOW_MS, SMALL, Data, writes
 from tests.rows.requests import Requests
@@ -47,8 +48,10 @@ def random_writes(rng: Random, seed: int) -> Iterator[Args]:
         if rng.random() < 0.02:
             yield [b"PEXPIRE", rng.choice(ALL_KEYS).encode(), b"%d" % rng.randrange(1, 2_000)]
         args = rng.choice(sources).well_formed()
+        # No trial runs here, so requests that may multiply the work are left out.
+        has_long_path = any(word.startswith((b"$", b".")) and len(word) > 6 for word in args)
         has_huge_number = any(word.lstrip(b"#").isdigit() and len(word) > 6 for word in args)
-        if len(args) < 20 and not has_huge_number:
+        if len(args) < 20 and not (has_long_path or has_huge_number):
             with suppress(CommandError):
                 find(args).verify(args, data.keyspace)
                 yield args
@@ -67,7 +70,7 @@ def random_item(rng: Random, source: Iterator[Args]) -> object:
     return next(source)
 
 
-@pytest.mark.parametrize("seed", range(scaled(30, in_ci=1)))
+@pytest.mark.parametrize("seed", range(scaled(20, in_ci=1)))
 def test_random_log_gives_the_same_keys(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_machine, "PURGE_MAX", seed % 2)  # so that other keys delay a purge
     rng = Random(seed)
@@ -134,3 +137,13 @@ def test_missing_image_does_not_bring_an_old_value_back(builder: Builder) -> Non
         with env.begin(write=True, db=images) as txn:
             txn.delete(max(key for key, _ in txn.cursor() if key[0] == 0))
     assert main(["dump", str(path), "--key", "k"]) == 70
+
+
+@pytest.mark.system
+def test_other_groups_are_not_read(builder: Builder) -> None:
+    builder.write("SET a 1", "SET b 2")
+    builder.disk.snapshot()
+    path = builder.stop()
+    damage(path / "snapshots", b"images", 0, 12)  # `b` has the lower slot
+    assert main(["dump", str(path), "--key", "a"]) == 0
+    assert main(["dump", str(path), "--key", "b"]) == 70

@@ -2310,8 +2310,8 @@ PLANTS: Final = (
     Plant(
         "a snapshot is loaded without its digest being compared",
         "storage/snapshots/store.py",
-        "if slot_codec.digest_of_state(digests, beside, manifest.stamp_ms) != manifest.digest:",
-        "if False:",
+        "slot_codec.digest_of_state(digests, beside, manifest.stamp_ms) != manifest.digest:",
+        "False:",
         SNAPSHOTS,
     ),
     Plant(

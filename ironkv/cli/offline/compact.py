@@ -14,11 +14,12 @@ directory starts, and the next run does the second rename. After an earlier inte
 from __future__ import annotations
 
 import argparse
+import gc
 import os
 import secrets
 import shutil
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -259,6 +260,19 @@ def _empty(path: Path) -> None:
                 file.unlink()
 
 
+@contextmanager
+def _without_collector() -> Iterator[None]:
+    """Pause the garbage collector, which would search the growing state again and again for nothing."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+@_without_collector()
 def _build(node: OfflineNode, folder: Path, report: Report, step: Callable[[str], None]) -> str:
     """Write and verify the new snapshot and journal. Return the state's digest in hexadecimal."""
     machine = node.state(progress=report)

@@ -319,8 +319,12 @@ def _load_whole(
     database.counts.forget(slot)
     database.values[slot].update(zip(keys, values, strict=True))
     if placed:
+        deadlines = database.deadlines[slot]
+        if deadlines is None:
+            deadlines = database.deadlines[slot] = {}
         for place, deadline_ms in zip(placed[::2], placed[1::2], strict=True):
-            database.restore(keys[place], values[place], deadline_ms)
+            deadlines[keys[place]] = deadline_ms
+            database.expiry_index.add(keys[place], deadline_ms)
 
 
 def _decoded(kind: bytes, encoding: bytes, items: Packed) -> Structure:

@@ -46,6 +46,7 @@ from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.slots import slot_of
 from ironkv.storage.advice import FULL_DISK_GUIDE
 from ironkv.storage.disk_space import is_full, preallocated_bytes
 from ironkv.storage.lmdb_env import open_env
@@ -492,12 +493,20 @@ class SnapshotStore:
     def load_key(self, manifest: Manifest, keyspace: Keyspace, key: bytes) -> Iterator[float]:
         """Do what `load` does, but only for the tables and the keys with this name.
 
-        All other groups are still hashed. Only the digest shows that the key's image is its newest one (S4).
+        If this snapshot has itself written the key's group, no other group is read. Otherwise all are hashed,
+        because only the digest shows that no newer image is missing (S4).
         """
         plan = self.plan(manifest)
+        number = slot_of(key) // slot_codec.GROUP_SLOTS
+        needed = {((group[0], number), manifest.index) for group, _ in plan if group != EXTRAS}
+        is_partial = bool(needed) and needed.issubset(plan)
+        if is_partial:
+            plan = [*sorted(needed), (EXTRAS, manifest.index)]
         held = (self._image(group, index) for group, index in plan)
         make_loader = partial(slot_codec.KeyLoader, key)
-        for done in loading(self.path, manifest, held, keyspace, {}, make_loader=make_loader):
+        for done in loading(
+            self.path, manifest, held, keyspace, {}, make_loader=make_loader, is_partial=is_partial
+        ):
             yield done / len(plan)
 
     def _image(self, group: Group, index: int) -> Iterator[Record]:
@@ -590,12 +599,14 @@ def loading(
     digests: dict[Group, bytes],
     *,
     skips_keys: bool = False,
+    is_partial: bool = False,
     make_loader: Callable[[Database], slot_codec.SlotLoader] = slot_codec.SlotLoader,
 ) -> Iterator[int]:
     """Fill an empty keyspace from the records of all groups of a snapshot, one record at a time.
 
     Yields the number of the present group, from 1, after each record. Stores the groups' digests in
     `digests`. Raises Damaged if records are damaged or missing. With `skips_keys`, the keys are only hashed.
+    With `is_partial`, `held` has only some groups, so that a missing one is not noticed.
     """
     beside = b""
     for number, image in enumerate(held, 1):
@@ -619,7 +630,7 @@ def loading(
         loader.end()
         if value := digest.value():
             digests[group] = value
-    if slot_codec.digest_of_state(digests, beside, manifest.stamp_ms) != manifest.digest:
+    if not is_partial and slot_codec.digest_of_state(digests, beside, manifest.stamp_ms) != manifest.digest:
         raise Damaged(f"{path}: snapshot {manifest.index} is not whole: its digest does not match")
     keyspace.advance(manifest.stamp_ms)
     keyspace.applied_index = manifest.index
