@@ -1270,7 +1270,7 @@ PLANTS: Final = (
     Plant(
         "a stopping proxy resets the connections of clients that still send",
         "proxy/process.py",
-        "if not self.proxy.is_draining or self.is_half_closed or not end_output(self._transport):",
+        "if not is_planned or self.is_half_closed or not end_output(self._transport):",
         "if True:",
         ("tests/proxy/test_restart.py",),
     ),

@@ -87,7 +87,8 @@ class RelayLink(LinkOwner):
     @property
     def is_settled(self) -> bool:
         """Whether no request in the queue can have an effect at the source. WAIT never has one."""
-        return not self.owed or (self._alone is not None and self._alone.name in ("WAIT", "WAITAOF"))
+        command = self._alone
+        return not self.owed or (command is not None and "blocking" in command.flags and not command.blocks)
 
     # -- requests
 

@@ -12,14 +12,24 @@ from typing import Final
 
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork, encode
-from ironkv.state.commands.table import Args
+from ironkv.proxy.requests import command_of
+from ironkv.state.commands.table import TABLE, Args
+from ironkv.state.commands.traits import OwnTrait
 
 SCRIPTS_MAX: Final = 500
 """Number of scripts that are kept, the newest ones. Redis keeps as many of EVAL."""
 BYTES_MAX: Final = 16 << 20
 LOAD_S: Final = 2.0
 """Maximum seconds for which the connections wait for the scripts."""
-_NAMES: Final = frozenset((b"EVAL", b"EVAL_RO", b"SCRIPT", b"eval", b"eval_ro", b"script"))
+
+HAS_SCRIPT_TEXT: Final = OwnTrait("has_script_text")
+"""Whether the first argument of a command is the text of a script, which the server then keeps."""
+_NAMES: Final = frozenset(
+    name
+    for name, command in TABLE.items()
+    if any(HAS_SCRIPT_TEXT in each.own_traits for each in (command, *(command.subcommands or {}).values()))
+)
+"""First words of such requests."""
 
 
 class _ScriptLoad(LinkOwner):
@@ -52,12 +62,11 @@ class SeenScripts:
     def note(self, requests: Iterable[Args], sender: ConnectionState) -> None:
         """Remember the scripts among these requests."""
         for args in requests:
-            if args[0] not in _NAMES or len(args) < 3 or not sender.is_logged_in:
+            if args[0] not in _NAMES or not sender.is_logged_in:
                 continue
-            if args[0].upper() != b"SCRIPT":
-                self._add(args[1], sender)
-            elif args[1].upper() == b"LOAD":
-                self._add(args[2], sender)
+            command = command_of(args)
+            if command is not None and HAS_SCRIPT_TEXT in command.own_traits:
+                self._add(args[2] if "|" in command.name else args[1], sender)
 
     def _add(self, body: bytes, sender: ConnectionState) -> None:
         if self._logins.pop(body, None) is None:

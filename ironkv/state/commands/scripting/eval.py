@@ -211,7 +211,7 @@ def _cached(db: Database, sha: bytes) -> bytes:
     "EVAL",
     -3,
     Route.WRITE,
-    "noscript stale skip_monitor no_mandatory_keys movablekeys @scripting "
+    "noscript stale skip_monitor no_mandatory_keys movablekeys @scripting +has_script_text "
     "+runs_lua +runs_on_leader +adds_data",
     key_specs="2 keynum 0 1 1: RW access update",
     check=parse_numkeys,
@@ -253,7 +253,8 @@ def evalsha(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     "EVAL_RO",
     -3,
     Route.READ,
-    "readonly noscript stale skip_monitor no_mandatory_keys movablekeys @scripting +runs_lua",
+    "readonly noscript stale skip_monitor no_mandatory_keys movablekeys @scripting +runs_lua "
+    "+has_script_text",
     key_specs="2 keynum 0 1 1: RO access",
     find_keys=keys_of_script,
 )
@@ -308,7 +309,8 @@ LOAD <script>
     "SCRIPT|LOAD",
     3,
     Route.WRITE,
-    "noscript stale @scripting +heavy +runs_on_leader +adds_data +for_replicas +on_every_shard",
+    "noscript stale @scripting +heavy +runs_on_leader +adds_data +for_replicas +on_every_shard "
+    "+has_script_text",
 )
 def script_load(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """SCRIPT LOAD script."""
