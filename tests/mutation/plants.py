@@ -1778,8 +1778,8 @@ PLANTS: Final = (
     Plant(
         "a requested transfer begins before earlier writes are proposed",
         "replication/driver.py",
-        "        if not self.proposals.waiting:\n            self._transfer.begin(",
-        "        if True:\n            self._transfer.begin(",
+        "is_drained=not self.proposals.waiting",
+        "is_drained=True",
         ("tests/node/test_handing_over.py",),
     ),
     Plant(
