@@ -103,7 +103,7 @@ def test_cluster_clients_get_cluster_errors_at_a_step_down(
 def test_stopping_node_waits_for_the_writes_that_a_transfer_has_paused(make_cluster: Maker) -> None:
     cluster = make_cluster(on_follower_write="forward").boot()
     old = cluster.elect()
-    old.script_ms = 900
+    old.slow_down_scripts(900)
     old.client().raw(encode(["EVAL", "for i = 1, 3e6 do end", "0"]))
     client = old.client()
     cluster.settle()

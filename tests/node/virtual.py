@@ -323,6 +323,11 @@ class VirtualNode(OpenNode):
         if self.journal.trimming:
             self.persistence.writer._trim()
 
+    def slow_down_scripts(self, ms: float) -> None:
+        """Let a script leave the event loop when Lua first polls, and then take `ms` in its thread."""
+        self.cluster.clock.lua_poll_s = 1.0
+        self.script_ms = ms
+
     def load_again(self) -> None:
         """Behave as while the state is being recovered, until `Group.serve`."""
         self.group.loading = True

@@ -54,7 +54,7 @@ def test_script_and_the_write_behind_it_happen_once_and_in_order(
 ) -> None:
     client, _ = _connect(cluster, place)
     old = cluster.leader()
-    old.script_ms = script_ms
+    old.slow_down_scripts(script_ms)
     client.send(LONG_SCRIPT, "RPUSH steps done")
     cluster.advance(100)
     script = old.features.scripts.running
@@ -73,7 +73,7 @@ def test_script_and_the_write_behind_it_happen_once_and_in_order(
 
 def test_script_survives_a_failed_transfer(cluster: Cluster) -> None:
     leader = cluster.leader()
-    leader.script_ms = 2_000
+    leader.slow_down_scripts(2_000)
     client = leader.client().send(LONG_SCRIPT, "RPUSH steps done")
     cluster.settle().isolate("node1")
     assert leader.client().ask("RAFT TRANSFER node1 FORCE") == [b"OK"]
@@ -87,7 +87,7 @@ def test_single_server_runs_nothing_behind_a_cancelled_script(
 ) -> None:
     cluster = make_cluster(1, on_follower_write="forward").boot()
     node = cluster.elect()
-    node.script_ms = script_ms
+    node.slow_down_scripts(script_ms)
     client = node.client().send(LONG_SCRIPT, "RPUSH steps done")
     cluster.settle()
     stop = VirtualStop(node)
@@ -100,7 +100,7 @@ def test_single_server_runs_nothing_behind_a_cancelled_script(
 def test_shutdown_nosave_does_not_wait_for_a_script(make_cluster: Maker) -> None:
     cluster = make_cluster(1).boot()
     node = cluster.elect()
-    node.script_ms = 3_000
+    node.slow_down_scripts(3_000)
     node.client().ask(LONG_SCRIPT)
     node.client().ask("SHUTDOWN NOSAVE")
     stop = VirtualStop(node)
