@@ -14,7 +14,10 @@ const results = async (batch) =>
   });
 const rounds = {
   blocked: async (redis, key) => (await results(redis.pipeline().incr(key).blpop("nothing", 2))).slice(0, 1),
-  long: (redis, key) => results(redis.pipeline(Array(1000).fill(["incr", key]))),
+  long: async (redis, key) => {
+    const pairs = Array(50).fill([["incr", key], ["get", "x".repeat(20000)]]);
+    return (await results(redis.pipeline(pairs.flat()))).filter((reply) => reply !== null);
+  },
   script: (redis, key) => results(redis.multi().increment(key)),
 };
 
@@ -22,7 +25,7 @@ async function count([name, round]) {
   const redis = new Redis({ port: Number(port), host: "127.0.0.1", password, db: 2 });
   redis.on("error", () => {});
   redis.defineCommand("increment", { numberOfKeys: 1, lua: "return redis.call('INCR', KEYS[1])" });
-  const key = `ioredis ${name}`.padEnd(1000);
+  const key = `ioredis ${name}`;
   let expected = 0;
   while (!over) {
     for (const value of await round(redis, key)) assert.equal(value, ++expected, name);

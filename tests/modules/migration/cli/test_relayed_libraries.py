@@ -93,17 +93,20 @@ def test_replies_are_counted_as_redis_sends_them(relayed: Setup) -> None:
 
 def count(port: int, kind: str, stopping: threading.Event) -> None:
     """Send pipelines without MULTI, and check that each increment happens once."""
-    key = f"redis-py {kind}".ljust(1_000)
-    size = 1_000 if kind == "long" else 1
+    key = f"redis-py {kind}"
+    size = 50 if kind == "long" else 1
     expected = 1
     with redis.Redis("127.0.0.1", port, db=2, password=PASSWORD, socket_timeout=15) as client:
         while not stopping.wait(0.05):
             pipeline: Any = client.pipeline(transaction=False)
             for _ in range(size):
                 pipeline.incr(key)
+                if kind == "long":  # 1 MB of writes would keep the cluster too far behind for the switch
+                    pipeline.get("x" * 20_000)
             if kind == "blocked":
-                pipeline.blpop("nothing", 3)
-            assert pipeline.execute()[:size] == [*range(expected, expected + size)], kind
+                pipeline.blpop("nothing", 5)
+            values = [each for each in pipeline.execute() if each is not None]
+            assert values == [*range(expected, expected + size)], kind
             expected += size
         assert client.incr(key) == expected
 
