@@ -9,6 +9,7 @@
     data_sets          memory for typical keys
     pauses             latency over time during a snapshot, mass expiry, UNLINK and FLUSHALL
     commands           processor time of every data command
+    key_sizes          the same with each option, on a small and a huge key, alone and in a script
     throughput         redis-benchmark against all of them, in turns
     cost, floor        processor time of GET and SET, beside the least that these libraries need
     cost_check         the nightly check that no request has become more expensive; history gives the old code

@@ -21,6 +21,7 @@ from bench import (
     failover,
     join_under_load,
     json_documents,
+    key_sizes,
     large_state,
     overload,
     pauses,
@@ -37,8 +38,8 @@ from bench.report import Report
 from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
-    "workloads", "ways", "durable", "memory", "pauses", "commands", "throughput", "cost", "scripts", "state",
-    "failover", "replay", "connections", "collections", "json", "search", "limits", "busy", "faults",
+    "workloads", "ways", "durable", "memory", "pauses", "commands", "sizes", "throughput", "cost", "scripts",
+    "state", "failover", "replay", "connections", "collections", "json", "search", "limits", "busy", "faults",
 )  # fmt: skip
 NEED_ROOT = frozenset({"faults"})
 """Sections that run only if they are named."""
@@ -105,6 +106,8 @@ def _measure(
             report.pauses = pauses.measure(parent, 20_000 if quick else 1_000_000, 2 if quick else 8, log)
         case "commands":
             report.commands = commands.measure(parent, report.rounds, is_wanted, log)
+        case "sizes":
+            report.key_sizes = key_sizes.measure(parent, report.rounds, is_wanted, log)
         case "throughput":
             report.throughput = throughput.measure(
                 parent, throughput.workloads(quick), report.rounds, quick, log

@@ -6,8 +6,10 @@ pipeline. A request *grows* if the large values multiply its time, while they ha
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
@@ -64,12 +66,24 @@ class Result:
         return self.worst > RATIO_MAX or self.grows
 
 
-def cases() -> Iterator[Case]:
+def cases(*, with_options: bool = False) -> Iterator[Case]:
+    """Yield a case for each line, and `with_options` another for each further option."""
     for line in Path(__file__).with_suffix(".txt").read_text().splitlines():
         text, _, exception = line.partition("#")
         if text.strip():
             *before, request = (part.strip() for part in text.split(";"))
-            yield Case(request, before, exception.strip())
+            for form in islice(_forms(request), None if with_options else 1):
+                yield Case(" ".join(form.split()), before, exception.strip())
+
+
+def _forms(request: str) -> Iterator[str]:
+    """Yield a request with the first option of each `<a|b>`, and then with one other option at a time."""
+    choices = [part.split("|") for part in re.split("<(.*?)>", request)]
+    firsts = [options[0] for options in choices]
+    yield "".join(firsts)
+    for at, options in enumerate(choices):
+        for option in options[1:]:
+            yield "".join([*firsts[:at], option, *firsts[at + 1 :]])
 
 
 def values_of(size: int) -> dict[str, list[Request]]:
@@ -92,6 +106,7 @@ def values_of(size: int) -> dict[str, list[Request]]:
         "list": [("RPUSH", "list", *members)],
         "set": [("SADD", "set", *members)],
         "set2": [("SADD", "set2", *others)],
+        "few": [("SADD", "few", *members[:5])],
         "zset": [("ZADD", "zset", *scored(members))],
         "zset2": [("ZADD", "zset2", *scored(others))],
         "lex": [("ZADD", "lex", *(word for each in members for word in (0, each)))],

@@ -10,7 +10,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from statistics import median
 
-from bench import busy, commands, cost, data_sets, durable, pauses, scripts, ways, workloads
+from bench import busy, commands, cost, data_sets, durable, key_sizes, pauses, scripts, ways, workloads
 from bench.collections import Collections
 from bench.connections import Crowd
 from bench.failover import Pauses
@@ -77,6 +77,7 @@ class Report:
     memory: dict[str, data_sets.Sizes] = field(default_factory=dict)
     pauses: pauses.Latencies | None = None
     commands: list[commands.Result] = field(default_factory=list)
+    key_sizes: list[key_sizes.Result] = field(default_factory=list)
     throughput: list[Cell] = field(default_factory=list)
     cost: dict[Workload, cost.Cost] = field(default_factory=dict)
     scripts: dict[str, scripts.Evals] = field(default_factory=dict)
@@ -96,6 +97,7 @@ class Report:
         """Return each target that this run has measured, with its value."""
         found = workloads.stats(self.workloads) + ways.stats(self.ways) + durable.stats(self.durable)
         found += data_sets.stats(self.memory) + commands.stats(self.commands)
+        found += key_sizes.stats(self.key_sizes)
         if self.pauses is not None:
             found += pauses.stats(self.pauses)
         cells = {cell.workload: cell for cell in self.throughput}
@@ -146,6 +148,7 @@ class Report:
             durable.answers(self.durable),
             data_sets.answers(self.memory),
             commands.answers(self.commands),
+            key_sizes.answers(self.key_sizes),
         ):
             if found:
                 parts += ["", *table(heads, found)]
@@ -207,6 +210,9 @@ class Report:
             "memory_bytes": {name: sizes._asdict() for name, sizes in self.memory.items()},
             "pauses_ms": pauses.plain(self.pauses) if self.pauses else None,
             "commands_us": {each.case.request: each.us for each in self.commands},
+            "key_sizes_us": [
+                [each.case.request, each.is_scripted, each.own, each.redis] for each in self.key_sizes
+            ],
             "throughput": [
                 {
                     "operation": cell.workload.operation,

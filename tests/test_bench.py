@@ -16,8 +16,10 @@ from bench.faults.outcomes import IRONKV, REDIS, SETUPS, Fault, Outcome, Results
 from bench.machine import ROOT, Machine
 from bench.report import Report
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
+from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.table import LOCAL, every, find
 from tests import programs
+from tests.state.commands.syntax import tokens_of
 
 DATA = {"keyspace", "string", "bitmap", "hyperloglog", "hash", "list", "set", "sortedset", "geo", "stream"}
 NOT_MEASURED = {"FLUSHALL", "FLUSHDB", "PFDEBUG", "SCRIPT|SHOW", "OBJECT|FREQ", "OBJECT|IDLETIME"}
@@ -37,6 +39,20 @@ def test_every_data_command_is_measured() -> None:
     wanted = {each.name for each in every() if each.acl_categories & DATA and each.route is not LOCAL}
     wanted = {name for name in wanted if not name.startswith("CHANGEFEED")}  # Redis has none to compare with
     assert {name for name in wanted - measured if not name.endswith("|HELP")} == NOT_MEASURED
+
+
+def test_every_option_is_measured() -> None:
+    words: dict[str, set[str]] = {}
+    for case in commands.cases(with_options=True):
+        request = [str(word).upper() for word in commands.request_of(case.request, 0, (10, 2), b"")]
+        words.setdefault(find([word.encode() for word in request]).name, set()).update(request)
+    missing = [
+        (name, token)
+        for name, measured in words.items()
+        for token in tokens_of(documentation()[name].get("syntax", ""))
+        if token.isupper() and token not in measured
+    ]
+    assert missing == []
 
 
 def test_at_most_ten_exceptions_are_allowed_and_documented() -> None:

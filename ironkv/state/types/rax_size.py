@@ -14,13 +14,17 @@ from typing import Final
 from ironkv.interruption import interruptible
 
 KEY_BYTES: Final = 16
+COUNTED_MAX: Final = 128
+"""Number of keys up to which the count is exact. Monitoring asks often, also about the longest streams."""
 _ROOT: Final = -1
 """Depth above the first branching, so that the next byte is byte 0."""
 
 
 @interruptible
 def node_count(keys: Sequence[int]) -> int:
-    """Count the nodes of a tree with these keys, which must ascend. O(keys)."""
+    """Count the nodes of a tree with these keys, which must ascend. For many keys, this is an estimate."""
+    if len(keys) > COUNTED_MAX:
+        return node_count(keys[-COUNTED_MAX:]) * len(keys) // COUNTED_MAX
     shared = [(8 * KEY_BYTES - (one ^ other).bit_length()) // 8 for one, other in pairwise(keys)]
     runs = sum(
         max(before, behind) + 1 < KEY_BYTES

@@ -187,8 +187,16 @@ def sintercard(db: Database, args: Args, now_ms: int) -> Reply:
 def sdiffcard(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the size of the difference: SDIFFCARD numkeys key [key ...] [LIMIT limit]."""
     keys, limit = parse_sintercard(args)
-    size = len(_left(_find_sets(db, keys)))
-    return min(size, limit or size)
+    sets = _find_sets(db, keys)
+    if not limit:
+        return len(_left(sets))
+    others = [other for other in sets[1:] if other is not None]
+    found = 0
+    for member in sets[0] or ():
+        found += not any(member in other for other in others)
+        if found == limit:
+            break
+    return found
 
 
 def _parse_sunioncard(args: Args) -> tuple[list[bytes], int]:
@@ -219,7 +227,10 @@ def sunioncard(db: Database, args: Args, now_ms: int) -> Reply:
     The size is exact also with APPROX.
     """
     keys, limit = _parse_sunioncard(args)
-    size = len(_all(_find_sets(db, keys)))
+    sets = _find_sets(db, keys)
+    if limit and any(len(set_ or ()) >= limit for set_ in sets):
+        return limit
+    size = len(_united(sets))
     return min(size, limit or size)
 
 
