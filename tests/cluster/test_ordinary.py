@@ -24,8 +24,6 @@ pytestmark = pytest.mark.system
 WAYS = ("leader", "follower", "proxy")
 SIZES = (10, 1_000, 100_000)
 CALLS = 2_000
-SLOW_HERE = ("all slots", "all registers")
-"""Exceptions in `bench/commands.txt` whose requests take about a millisecond on any key."""
 VISITS_ALL = re.compile(
     r"[SZ](DIFF|INTER|UNION)|GEO(RADIUS|SEARCH)|SORT|BIT(COUNT|OP)|L(INSERT|POS|REM|CS)|H(GETALL|KEYS|VALS)"
     r"|SMEMBERS|COPY|DUMP|RESTORE|KEYS|DIGEST|GET(EX)? string|.* 0 -1$"
@@ -146,11 +144,5 @@ def check_transactions(client: Client, chosen: Sequence[Case], size: int) -> Non
 @pytest.mark.nightly
 @pytest.mark.parametrize("size", SIZES)
 def test_transaction_of_each_data_command(client: Client, way: str, size: int) -> None:
-    chosen = [case for case in cases() if case.exception not in SLOW_HERE]
-    check_transactions(client, in_turn(chosen, WAYS.index(way) + SIZES.index(size), parts_in_ci=3), size)
-
-
-@pytest.mark.nightly
-@pytest.mark.xfail(reason="docs/reference/known-faults.md#long-transactions", raises=AssertionError)
-def test_transaction_of_each_command_that_is_slow_only_here(client: Client) -> None:
-    check_transactions(client, [case for case in cases() if case.exception in SLOW_HERE], 1_000)
+    chosen = in_turn([*cases()], WAYS.index(way) + SIZES.index(size), parts_in_ci=3)
+    check_transactions(client, chosen, size)

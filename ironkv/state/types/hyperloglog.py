@@ -57,7 +57,9 @@ EMPTY: Final = MAGIC + bytes((SPARSE,)) + bytes(11) + b"\x7f\xff"
 
 _runs_of = re.compile(rb"[\x40-\x7f].?|[^\x40-\x7f]", re.DOTALL).findall
 _long_runs_of = re.compile(rb"[\x40-\x7f].", re.DOTALL).findall
-_not_zero = re.compile(rb"[^\0]").finditer
+_split_at_long_runs = re.compile(rb"([\x40-\x7f].?)", re.DOTALL).split
+_ones = re.compile(b"\1").finditer
+_NOT_ZERO: Final = b"\0" + b"\1" * 255
 _LONG_STARTS: Final = bytes(range(0x40, 0x80))
 _LENGTHS: Final = bytes(
     (byte & 3) + 1 if byte >= 0x80 else byte + 1 if byte < 0x40 else 0 for byte in range(256)
@@ -65,7 +67,7 @@ _LENGTHS: Final = bytes(
 """Registers of a run of one byte; 0 for the first byte of a long run."""
 _VALUES: Final = bytes((byte >> 2 & 31) + 1 if byte >= 0x80 else 0 for byte in range(256))
 """Value of a run, by its first byte."""
-_SHORT_RUNS: Final = {bytes((byte,)): bytes((_VALUES[byte],)) * _LENGTHS[byte] for byte in range(256)}
+_SHORT_RUNS: Final = [bytes((_VALUES[byte],)) * _LENGTHS[byte] for byte in range(256)]
 """Registers of each run of one byte."""
 _LEAP_MIN: Final = 12
 _LEAP_MAX: Final = 1_000
@@ -309,9 +311,9 @@ class HyperLogLog:
         Raises CorruptHyperLogLog.
         """
         if isinstance(self._registers, Sparse):
-            present = _spread(self._registers.encoded())
+            present = registers(self.encoded())
             higher = (int.from_bytes(values) ^ int.from_bytes(present)).to_bytes(REGISTERS)
-            for match in _not_zero(higher):
+            for match in _ones(higher.translate(_NOT_ZERO)):  # much faster than a search for [^\0]
                 self.raise_to(match.start(), values[match.start()])
                 if self._header[4] == DENSE:
                     break
@@ -335,6 +337,12 @@ class HyperLogLog:
 
 def registers(value: bytes) -> bytes:
     """Return the registers of a HyperLogLog. Raises CorruptHyperLogLog."""
+    return _recent_registers(value) if len(value) <= DENSE_SIZE else _spread(value[HEADER:])
+
+
+@recent(16)
+def _recent_registers(value: bytes) -> bytes:
+    """Decode a HyperLogLog. Unions tend to share their sources, such as those of the last seven days."""
     body = value[HEADER:]
     return _unpacked(body) if value[4] == DENSE else _spread(body)
 
@@ -353,19 +361,23 @@ def runs_described(value: bytes) -> Iterator[bytes]:
             yield b"%b:%d" % (b"Z" if _is_long(run) else b"z", length)
 
 
-def greater(one: bytes, other: bytes) -> bytes:
-    """Return the higher value of each register."""
-    first = int.from_bytes(one)
-    second = int.from_bytes(other)
+def greater(first: int, second: int) -> int:
+    """Return the higher value of each register. Each byte of these numbers is a register."""
+    if not first:
+        return second
     is_first = ((first | _HIGH_BITS) - second) & _HIGH_BITS  # in each byte: whether it needed no borrow
-    return (second ^ (first ^ second) & (is_first - (is_first >> 7))).to_bytes(REGISTERS)
+    return second ^ (first ^ second) & (is_first - (is_first >> 7))
 
 
 def _spread(body: bytes) -> bytes:
-    runs = _runs_of(body)
-    if sum(map(_length, runs)) != REGISTERS:
+    """Return the registers of sparse runs. Raises CorruptHyperLogLog."""
+    parts = _split_at_long_runs(body)
+    zeros = [*map(_length, parts[1::2])]
+    if sum(zeros) + sum(b"".join(parts[::2]).translate(_LENGTHS)) != REGISTERS:
         raise CorruptHyperLogLog
-    return b"".join([_SHORT_RUNS.get(run) or bytes(_length(run)) for run in runs])
+    parts[::2] = [b"".join([_SHORT_RUNS[run] for run in runs]) for runs in parts[::2]]
+    parts[1::2] = map(bytes, zeros)
+    return b"".join(parts)
 
 
 def _unpacked(packed: bytes) -> bytes:

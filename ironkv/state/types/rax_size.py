@@ -14,7 +14,7 @@ from typing import Final
 from ironkv.interruption import interruptible
 
 KEY_BYTES: Final = 16
-COUNTED_MAX: Final = 128
+COUNTED_MAX: Final = 200
 """Number of keys up to which the count is exact. Monitoring asks often, also about the longest streams."""
 _ROOT: Final = -1
 """Depth above the first branching, so that the next byte is byte 0."""

@@ -71,7 +71,7 @@ cost_of_arguments(4_000, "GEOADD")
 cost_of_arguments(5_000, "XACK", "XDEL")
 cost_of_arguments(3 * SLOTS_NS, "FLUSHDB")
 cost_of_arguments(48 * SLOTS_NS, "FLUSHALL")
-cost_of_arguments(2 * SLOTS_NS, "SWAPDB")
+cost_of_arguments(SLOTS_NS // 2, "SWAPDB")
 
 
 # -- small forms

@@ -35,7 +35,7 @@ def _elements(db: Database, key: bytes) -> int:
     return len(value) // ELEMENT_BYTES if type(value) is bytes else len(value)
 
 
-size_hint_of("KEYS")(lambda db, args: len(db))
+size_hint_of("KEYS")(lambda db, args: db.key_count())
 size_hint_of("HGETALL", "HKEYS", "HVALS", "SMEMBERS", "SORT_RO", "DUMP")(
     lambda db, args: _elements(db, args[1])
 )

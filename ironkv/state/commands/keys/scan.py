@@ -28,7 +28,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import copy
-from itertools import compress, islice
+from itertools import islice
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError, SyntaxFault
@@ -58,10 +58,9 @@ def keys(db: Database, args: Args, now_ms: int) -> Reply:
     """Return all keys that match a pattern: KEYS pattern."""
     matches = None if args[1] == b"*" else matcher(args[1])
     found: list[bytes] = []
-    for slot, values in compress(enumerate(db.values), db.owned):
-        if values:
-            names = db.live(slot)
-            found += names if matches is None else filter(matches, names)
+    for slot in db.filled_slots():
+        names = db.live(slot)
+        found += names if matches is None else filter(matches, names)
     return found
 
 

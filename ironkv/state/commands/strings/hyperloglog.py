@@ -60,14 +60,14 @@ def _merged(db: Database, keys: list[bytes]) -> tuple[bytes, bool]:
 
     The first invalid key determines the error. Raises CommandError, ExpiryNotLogged.
     """
-    highest = bytes(hyperloglog.REGISTERS)
+    highest = 0
     has_dense = False
     for key in keys:
         value = _find(db, key)
         if value is not None:
-            highest = hyperloglog.greater(highest, hyperloglog.registers(value))
+            highest = hyperloglog.greater(highest, int.from_bytes(hyperloglog.registers(value)))
             has_dense |= value[4] == hyperloglog.DENSE
-    return highest, has_dense
+    return highest.to_bytes(hyperloglog.REGISTERS), has_dense
 
 
 @command(
