@@ -41,6 +41,8 @@ _is_hexadecimal = re.compile(
 _is_infinity = re.compile(rb"[+-]?inf(?:inity)?\Z", re.I).match
 _has_digit_but_zero = re.compile(rb"[+-]?(?:0[xX][0.]*+[1-9a-fA-F]|[0.]*+[1-9])").match
 _is_cursor = re.compile(rb"\s*+([+-]?)(?=[0-9])0*+([0-9]{0,20})\Z").match
+FOREIGN_CURSORS: Final = range((1 << 53) - (1 << 39), 1 << 53)
+"""Cursors that a relaying proxy has made of those of Redis. With one of these, a scan begins anew."""
 
 
 def integer(text: bytes) -> int:
@@ -156,6 +158,8 @@ def cursor(text: bytes) -> int:
     number = int(match[2] or b"0") if match else -1
     if match is None or number > UINT64_MAX or (0 < number <= -INT64_MIN and text == b"-%d" % number):
         raise CommandError("ERR invalid cursor")
+    if number in FOREIGN_CURSORS:
+        return 0
     return -number & UINT64_MAX if match[1] == b"-" else number
 
 

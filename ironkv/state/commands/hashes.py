@@ -273,7 +273,7 @@ def hrandfield(db: Database, args: Args, now_ms: int) -> Reply:
     return Pairs(pairs) if len(args) == 4 else [field for field, _ in pairs]
 
 
-@command("HSCAN", -3, Route.READ, "readonly @hash", keys=ONE_KEY)
+@command("HSCAN", -3, Route.READ, "readonly @hash +returns_cursor", keys=ONE_KEY)
 def hscan(db: Database, args: Args, now_ms: int) -> Reply:
     """HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]."""
     start = cursor(args[2])

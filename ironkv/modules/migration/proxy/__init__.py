@@ -7,6 +7,7 @@
     sliced_wait      lets a blocking command wait there for only a second at a time
     channels         tells the messages of a subscriber from its replies
     seen_scripts     gives the cluster the scripts that moved connections rely on
+    cursors          marks the source's SCAN cursors, so that the cluster does not take them for its own
 
 All use only `ProxyNetwork`, so they run in virtual time. See DESIGN.md, and `modules.migration.node`.
 """

@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Final
 
 from ironkv.modules.migration.proxy.channels import SourceChannels, is_confirmation
+from ironkv.modules.migration.proxy.cursors import is_scan, with_foreign_cursor
 from ironkv.modules.migration.proxy.seen_scripts import SeenScripts
 from ironkv.modules.migration.proxy.sliced_wait import SlicedWait
 from ironkv.proxy import replies
@@ -110,9 +111,9 @@ class RelayLink(LinkOwner):
                     return
                 group = [self._prepare_alone(group[0])]
         needs_look = state.transaction or state.is_monitor or self.channels or state.reply_mode != b"ON"
-        self._is_plain = handling is PLAIN and not needs_look
+        self._is_plain = handling is PLAIN and not needs_look and not any(map(is_scan, group))
         self.owed = size
-        scripts.note(group, state)
+        scripts.prepare(group, state)
         self.connection.write(encode(group))
 
     def _closes_in_place_of(self, args: Args) -> bool:
@@ -178,6 +179,8 @@ class RelayLink(LinkOwner):
             self.owed = 0
         else:
             wire = self._queue.own_reply or wire
+            if is_scan(self._queue.requests[0]):
+                wire = with_foreign_cursor(wire)
             self._observe(wire)
             if self._state.wants_reply():
                 self._socket.write(wire)
@@ -191,6 +194,8 @@ class RelayLink(LinkOwner):
         """Return False if the relay may have to read or drop the next reply, and needs it whole."""
         state = self._state
         if not self.owed or self._alone is not None or self.channels or state.reply_mode != b"ON":
+            return False
+        if is_scan(self._queue.requests[0]):
             return False
         return state.transaction is None or not state.transaction.changes_connection
 

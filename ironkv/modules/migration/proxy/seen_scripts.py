@@ -2,12 +2,16 @@
 
 Redis does not replicate its script cache. A library that has sent a script once relies on it for as long as
 the connection lasts: ioredis then sends only EVALSHA, and cannot recover from NOSCRIPT inside a transaction.
+
+Neither can redis-py, which asks SCRIPT EXISTS before each transaction. The source has usually had the script
+since before the relay began, and cannot show its text. So SCRIPT EXISTS denies the scripts that the relay has
+not seen, and the library loads them again.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections import defaultdict
-from collections.abc import Iterable
 from typing import Final
 
 from ironkv.proxy.connection_state import ConnectionState
@@ -32,6 +36,10 @@ _NAMES: Final = frozenset(
 """First words of such requests."""
 
 
+def _digest(body: bytes) -> bytes:
+    return hashlib.sha1(body, usedforsecurity=False).hexdigest().encode()
+
+
 class _ScriptLoad(LinkOwner):
     """Connection that loads the scripts of one login. After a failure, clients get NOSCRIPT."""
 
@@ -52,6 +60,8 @@ class SeenScripts:
     def __init__(self) -> None:
         self._logins: dict[bytes, bytes] = {}
         """Encoded AUTH request of each script's last sender, by the script's text. The proxy has no login."""
+        self._digests: set[bytes] = set()
+        """Names of the same scripts, as EVALSHA takes them."""
         self._bytes = 0
         self._loads: list[_ScriptLoad] = []
 
@@ -59,23 +69,29 @@ class SeenScripts:
     def is_loading(self) -> bool:
         return any(each.is_running for each in self._loads)
 
-    def note(self, requests: Iterable[Args], sender: ConnectionState) -> None:
-        """Remember the scripts among these requests."""
-        for args in requests:
+    def prepare(self, group: list[Args], sender: ConnectionState) -> None:
+        """Remember the scripts in a group for the source, and let its SCRIPT EXISTS find no unseen ones."""
+        for at, args in enumerate(group):
             if args[0] not in _NAMES or not sender.is_logged_in:
                 continue
             command = command_of(args)
-            if command is not None and HAS_SCRIPT_TEXT in command.own_traits:
+            if command is None:
+                continue
+            if HAS_SCRIPT_TEXT in command.own_traits:
                 self._add(args[2] if "|" in command.name else args[1], sender)
+            elif command.name == "SCRIPT|EXISTS":
+                group[at] = args[:2] + [each if each.lower() in self._digests else b"" for each in args[2:]]
 
     def _add(self, body: bytes, sender: ConnectionState) -> None:
         if self._logins.pop(body, None) is None:
             self._bytes += len(body)
+            self._digests.add(_digest(body))
         self._logins[body] = encode(sender.login())
         while len(self._logins) > SCRIPTS_MAX or self._bytes > BYTES_MAX:
             oldest = next(iter(self._logins))
             del self._logins[oldest]
             self._bytes -= len(oldest)
+            self._digests.discard(_digest(oldest))
 
     def load(self, network: ProxyNetwork, leader: NodeAddress) -> None:
         """Begin to load the scripts into the cluster, and forget them."""
@@ -84,4 +100,5 @@ class SeenScripts:
             by_login[login].append(body)
         self._loads = [_ScriptLoad(network, leader, login, bodies) for login, bodies in by_login.items()]
         self._logins.clear()
+        self._digests.clear()
         self._bytes = 0

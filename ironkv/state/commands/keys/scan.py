@@ -106,7 +106,7 @@ def split_flag(words: list[bytes], flag: bytes) -> tuple[list[bytes], bool]:
     return others, len(others) < len(words)
 
 
-@command("SCAN", -2, Route.READ, "readonly @keyspace +on_every_shard")
+@command("SCAN", -2, Route.READ, "readonly @keyspace +on_every_shard +returns_cursor")
 def scan(db: Database, args: Args, now_ms: int) -> Reply:
     """Return some keys and the next cursor: SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
     start = cursor(args[1])

@@ -219,7 +219,7 @@ def srandmember(db: Database, args: Args, now_ms: int) -> Reply:
     )
 
 
-@command("SSCAN", -3, Route.READ, "readonly @set", keys=ONE_KEY)
+@command("SSCAN", -3, Route.READ, "readonly @set +returns_cursor", keys=ONE_KEY)
 def sscan(db: Database, args: Args, now_ms: int) -> Reply:
     """Return some members and the next cursor: SSCAN key cursor [MATCH pattern] [COUNT count]."""
     start = cursor(args[2])

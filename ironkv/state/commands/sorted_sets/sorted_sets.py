@@ -394,7 +394,7 @@ def zrandmember(db: Database, args: Args, now_ms: int) -> Reply:
     return Pairs(chosen) if with_scores else [member for member, _ in chosen]
 
 
-@command("ZSCAN", -3, Route.READ, "readonly @sortedset", keys=ONE_KEY)
+@command("ZSCAN", -3, Route.READ, "readonly @sortedset +returns_cursor", keys=ONE_KEY)
 def zscan(db: Database, args: Args, now_ms: int) -> Reply:
     """Return some members and the next cursor: ZSCAN key cursor [MATCH pattern] [COUNT count]."""
     start = cursor(args[2])

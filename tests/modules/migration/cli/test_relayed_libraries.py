@@ -8,6 +8,7 @@ import subprocess
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -89,6 +90,34 @@ def test_replies_are_counted_as_redis_sends_them(relayed: Setup) -> None:
         assert reader.read() == [[b"s", [[b"2-1", [b"f", b"new"]]]]]
         with pytest.raises((ConnectionError, ProtocolFault)):
             subscriber.read()
+
+
+def test_scans_and_known_scripts_outlast_the_switch(relayed: Setup) -> None:
+    text = "return 1"
+    with relayed.source.connect() as direct:
+        digest = direct.call("SCRIPT", "LOAD", text)
+    client: Any = redis.Redis("127.0.0.1", relayed.port, password=PASSWORD, socket_timeout=15)
+    with client:
+        elements = {f"element {number}": 1 for number in range(1_000)}
+        client.mset(elements)
+        client.sadd("set", *elements)
+        client.hset("hash", mapping=elements)
+        client.zadd("zset", elements)
+
+        def scans() -> Iterator[Iterator[object]]:
+            yield client.scan_iter("element *", count=50)
+            yield client.sscan_iter("set", count=50)
+            yield client.hscan_iter("hash", count=50)
+            yield client.zscan_iter("zset", count=50)
+
+        assert [len({*scan}) for scan in scans()] == 4 * [1_000], "the source takes the marked cursors"
+        begun = [({*islice(scan, 400)}, scan) for scan in scans()]
+        assert client.register_script(text)(client=client.pipeline()).execute() == [1]
+        assert client.script_exists(digest) == [True]
+        succeeded(migrate(relayed.cluster, "--finish"))
+        client.set("moved", 1)
+        assert [len({*first, *rest}) for first, rest in begun] == 4 * [1_000]
+        assert client.evalsha(digest, 0) == 1
 
 
 def count(port: int, kind: str, stopping: threading.Event) -> None:
