@@ -212,10 +212,10 @@ def check_each_content_once(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogC
     known: dict[bytes, str] = {}
     check = integrity_check._damage
 
-    def damage(file: Path) -> str:
+    def damage(file: Path, report: integrity_check.Report) -> str:
         content = file.read_bytes()
         if content not in known:
-            known[content] = check(file)
+            known[content] = check(file, report)
         return known[content]
 
     monkeypatch.setattr(integrity_check, "_damage", damage)
