@@ -15,7 +15,7 @@ Every module has the same layout, and leaves out what it does not need:
     checks.py     checks of the doctor
 
 Modules are folders, not plug-ins. Every replica and every offline tool must be able to apply every entry, so
-no setting turns a module off. See docs/decisions/0067-modules.md, and the recipe in CONTRIBUTING.md.
+no setting turns a module off. See docs/decisions/0067-modules.md and docs/internals/recipes.md.
 """
 
 NAMES: tuple[str, ...] = ("json", "search", "feeds", "shards", "archive", "migration", "bloom")

@@ -28,7 +28,7 @@ ORDERED_BLOCKS: Final = 5
 EQUAL_AFTER_LOAD: Final = 5
 """Level from which HSET treats a hash that has lost all its deadlines like one that never had any."""
 LEVEL = 5
-"""The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
+"""The highest level that this version supports. docs/internals/recipes.md says when to raise it."""
 
 
 class TooOld(Fault):

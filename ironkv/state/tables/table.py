@@ -12,7 +12,7 @@ A module keeps its description in a constant, and names that in `Module.tables`:
     keyspace.tables.replace(ALIASES, {**aliases, name: key})
 
 Snapshots, digests, drafts, flushes, shards, migrations and the offline tools know no particular table. They
-loop over `registry.TABLES` and call the methods below. CONTRIBUTING.md has the recipe for a new table.
+loop over `registry.TABLES` and call the methods below. docs/internals/recipes.md shows how to add a table.
 """
 
 from __future__ import annotations
