@@ -11,7 +11,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from ironkv.state.commands.costs.allocations import STRING_EDITS
+from ironkv.state.commands.costs import allocations
 from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Allocation, Cost, stored
 from ironkv.state.commands.costs.stream_estimates import REPLY_WORD_BYTES
 from ironkv.state.commands.streams.stream_claims import parse_xautoclaim
@@ -82,8 +82,10 @@ def _little_padding(allocates: Allocation, db: Database, args: Args) -> Cost | N
     return cost if cost.memory <= PADDING_MAX else None
 
 
-for _name, _allocates in STRING_EDITS.items():
-    small_form_of(_name)(partial(_little_padding, _allocates))
+small_form_of("SETRANGE")(partial(_little_padding, allocations.of_setrange))
+small_form_of("SETBIT")(partial(_little_padding, allocations.of_setbit))
+small_form_of("BITFIELD")(partial(_little_padding, allocations.of_bitfield))
+small_form_of("APPEND")(allocations.of_append)
 
 
 @small_form_of("PFADD")
