@@ -107,8 +107,8 @@ PLANTS: Final = (
     Plant(
         "relay: a lease is granted while the switch is in flight",
         "modules/migration/node/relay_leases.py",
-        "if self._switching or now <",
-        "if now <",
+        "if self._switching or ",
+        "if ",
         RELAY,
     ),
     Plant(

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import groupby
 from typing import Final, NamedTuple, TypeVar
 
 from ironkv.admin.client.access import Access
@@ -60,9 +61,11 @@ def parse_users(lines: Sequence[bytes]) -> dict[str, ListedUser]:
 def _rules(words: Sequence[str]) -> list[str]:
     words = [word for word in words if word and word not in _WITHOUT_EFFECT]
     commands = [word for word in words if word[0] in "+-"]
-    if len({word[0] for word in commands if word != "+@all"}) == 1:
-        commands.sort()  # rules of one sign commute, and before 7.2, Redis prints them in an order of its own
-    return [*sorted(word for word in words if word[0] not in "+-"), *commands]
+    rules = sorted(word for word in words if word[0] not in "+-")
+    # Adjacent rules of one sign commute, and before 7.2, Redis prints them in an order of its own.
+    for _, adjacent in groupby(commands, key=lambda word: word[0]):
+        rules += sorted(adjacent)
+    return rules
 
 
 def _view_of(server: Access, side: str) -> ClientView:

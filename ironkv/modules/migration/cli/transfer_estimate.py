@@ -74,9 +74,6 @@ def written_bytes(before: Fields, after: Fields) -> int:
     """Estimate the bytes that a replica would have got between two replies to INFO."""
     # The offset stands still until the first replica connects. All requests count then, also the reads.
     counter = "master_repl_offset" if before.get("repl_backlog_active") == "1" else "total_net_input_bytes"
-    changes = "rdb_changes_since_last_save"
-    if counter == "total_net_input_bytes" and changes in before and before[changes] == after.get(changes):
-        return 0
     return max(int(after.get(counter, 0)) - int(before.get(counter, 0)), 0)
 
 
@@ -90,7 +87,7 @@ def advice(limit: BufferLimit | None, bytes_per_s: float, seconds: float) -> Ite
     yield (
         f"warning: the source receives {output.size(int(bytes_per_s))} a second, and may have to buffer "
         f"{output.size(needed_mib * MIB)} for this cluster. With {'its' if limit else 'the default'} "
-        f"{SETTING}, it would close the connection, and the copy would begin again. If the source has that "
+        f"{SETTING}, it could close the connection, and the copy would begin again. If the source has that "
         "much free memory, send it this command now:"
     )
     yield f'    CONFIG SET {SETTING} "replica {hard} {needed_mib}mb {present.soft_s}"'

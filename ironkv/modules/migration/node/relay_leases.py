@@ -35,6 +35,8 @@ LATE_S: Final = 0.25
 """Seconds for which leases are still withheld after a waiting switch was due to continue."""
 PREPARED_S: Final = 2.0
 """Seconds for which leases are withheld after PREPARE, so that no relayed write meets the source's fence."""
+PREPARED_MAX_S: Final = 8.0
+"""The same while the tool stays connected. Clients give up after 15 s, and must still move before that."""
 SEEN_S: Final = 3.0
 """Seconds after its last question for which INFO counts a proxy."""
 
@@ -49,6 +51,8 @@ class RelayLeases(Feature):
         self._expired_at = 0.0
         """Time from which no lease is valid."""
         self._withheld_until = 0.0
+        self._prepared: tuple[Client, float] | None = None
+        """The client that has sent the last PREPARE, and when; None after a CANCEL."""
         self._switching: list[Client] = []
         """Clients whose switch may be on its way through the log."""
         self._proxies: dict[int, tuple[float, RelayState]] = {}
@@ -70,6 +74,7 @@ class RelayLeases(Feature):
     def run_switch(self, client: Client, command: Command, args: Args, step: SwitchStep | None) -> bool:
         """Run IRONKV FOLLOW NO ONE on the leader. A switch and PREPARE wait until no lease is valid."""
         if step in (SwitchStep.CANCEL, SwitchStep.RELEASE):
+            self._prepared = None
             return self.server.writes.run(client, command, args)
         self._notice_term()
         wait_s = self._expired_at - clock.boot_s()
@@ -81,6 +86,7 @@ class RelayLeases(Feature):
             return False
         if step is SwitchStep.PREPARE:
             self._withheld_until = clock.boot_s() + PREPARED_S
+            self._prepared = client, clock.boot_s()
         self._switching = [*(each for each in self._switching if each.pending), client]
         return self.server.writes.run(client, command, args)
 
@@ -109,10 +115,17 @@ class RelayLeases(Feature):
         if state in (RelayState.SWITCHED, RelayState.REFUSED):
             return [state.value, 0, reason.encode()]
         self._switching = [each for each in self._switching if each.pending]
-        if self._switching or now < self._withheld_until:
+        if self._switching or self._is_tool_at_work(now) or now < self._withheld_until:
             return [RelayState.SWITCHING.value, 0, b""]
         self._expired_at = now + LEASE_S
         return [state.value, int(1000 * SHARE * LEASE_S), b""]
+
+    def _is_tool_at_work(self, now: float) -> bool:
+        """Return whether a tool is probably fencing the source, which takes long over a slow network."""
+        if self._prepared is None:
+            return False
+        tool, since = self._prepared
+        return not tool.closing and now < since + PREPARED_MAX_S
 
     def _state_for(self, names: Collection[str]) -> tuple[RelayState, str]:
         keyspace = self.keyspace

@@ -150,12 +150,12 @@ class Relay(Frontend, LinkOwner):
             return
         self._error = ""
         self._switched_leader = self._leader if route.state is RelayState.SWITCHED else None
+        if self._switched_leader is not None:
+            self._context.scripts.load(self._proxy.network, self._switched_leader.address)
         if route.destination is not before:
             if before is Destination.CLUSTER:
                 for client in [*self._proxy.clients]:
                     client.close()
-            elif self._switched_leader is not None:
-                self._context.scripts.load(self._proxy.network, self._switched_leader.address)
             self._wake_clients()
         self._proxy.wake()
 

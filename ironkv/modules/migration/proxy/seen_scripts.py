@@ -11,19 +11,19 @@ not seen, and the library loads them again.
 from __future__ import annotations
 
 import hashlib
-from collections import defaultdict
 from typing import Final
 
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork, encode
 from ironkv.proxy.requests import command_of
+from ironkv.proxy.restoring import is_passing
 from ironkv.state.commands.table import TABLE, Args
 from ironkv.state.commands.traits import OwnTrait
 
 SCRIPTS_MAX: Final = 500
 """Number of scripts that are kept, the newest ones. Redis keeps as many of EVAL."""
 BYTES_MAX: Final = 16 << 20
-LOAD_S: Final = 2.0
+LOAD_S: Final = 5.0
 """Maximum seconds for which the connections wait for the scripts."""
 
 HAS_SCRIPT_TEXT: Final = OwnTrait("has_script_text")
@@ -41,25 +41,54 @@ def _digest(body: bytes) -> bytes:
 
 
 class _ScriptLoad(LinkOwner):
-    """Connection that loads the scripts of one login. After a failure, clients get NOSCRIPT."""
+    """Attempts to load the scripts of one login. If they are refused for good, clients get NOSCRIPT."""
 
-    def __init__(self, network: ProxyNetwork, leader: NodeAddress, login: bytes, bodies: list[bytes]) -> None:
-        self.is_running = True
-        self._link = NodeLink(network, leader, self)
-        self._link.write(login + encode([*([b"SCRIPT", b"LOAD", body] for body in bodies), [b"QUIT"]]))
-        network.call_later(LOAD_S, lambda: self.on_lost(None))
+    def __init__(self, network: ProxyNetwork, requests: list[Args]) -> None:
+        self._network = network
+        self.requests = requests
+        """AUTH and SCRIPT LOAD; empty once the attempts have ended."""
+        self._link: NodeLink | None = None
+        self._leader: NodeAddress | None = None
+        """The node at the other end of `_link`."""
+        self._owed = 0
+        network.call_later(LOAD_S, self._end)
+
+    def try_at(self, leader: NodeAddress) -> None:
+        if not self.requests or leader == self._leader:
+            return
+        self._disconnect()
+        self._leader = leader
+        self._owed = len(self.requests)
+        self._link = NodeLink(self._network, leader, self)
+        self._link.write(encode(self.requests))
+
+    def on_reply(self, wire: bytes) -> None:
+        self._owed -= 1
+        if is_passing(wire):
+            self._disconnect()
+        elif not self._owed or wire.startswith(b"-WRONGPASS"):
+            self._end()
 
     def on_lost(self, error: Exception | None) -> None:
-        self.is_running = False
-        self._link.abort()
+        self._disconnect()
+
+    def _disconnect(self) -> None:
+        if self._link is not None:
+            self._link.abort()
+        self._link = None
+        self._leader = None
+
+    def _end(self) -> None:
+        self.requests = []
+        self._disconnect()
 
 
 class SeenScripts:
     """Scripts that the clients of one proxy have sent to the source."""
 
     def __init__(self) -> None:
-        self._logins: dict[bytes, bytes] = {}
-        """Encoded AUTH request of each script's last sender, by the script's text. The proxy has no login."""
+        self._logins: dict[bytes, list[Args]] = {}
+        """AUTH request of each script's last sender, by the script's text. The proxy has no login."""
         self._digests: set[bytes] = set()
         """Names of the same scripts, as EVALSHA takes them."""
         self._bytes = 0
@@ -67,7 +96,7 @@ class SeenScripts:
 
     @property
     def is_loading(self) -> bool:
-        return any(each.is_running for each in self._loads)
+        return any(each.requests for each in self._loads)
 
     def prepare(self, group: list[Args], sender: ConnectionState) -> None:
         """Remember the scripts in a group for the source, and let its SCRIPT EXISTS find no unseen ones."""
@@ -86,7 +115,7 @@ class SeenScripts:
         if self._logins.pop(body, None) is None:
             self._bytes += len(body)
             self._digests.add(_digest(body))
-        self._logins[body] = encode(sender.login())
+        self._logins[body] = sender.login()
         while len(self._logins) > SCRIPTS_MAX or self._bytes > BYTES_MAX:
             oldest = next(iter(self._logins))
             del self._logins[oldest]
@@ -94,11 +123,13 @@ class SeenScripts:
             self._digests.discard(_digest(oldest))
 
     def load(self, network: ProxyNetwork, leader: NodeAddress) -> None:
-        """Begin to load the scripts into the cluster, and forget them."""
-        by_login = defaultdict(list)
+        """Begin to load the scripts into the cluster, or repeat the attempts that have failed."""
+        by_login: dict[bytes, list[Args]] = {}
         for body, login in self._logins.items():
-            by_login[login].append(body)
-        self._loads = [_ScriptLoad(network, leader, login, bodies) for login, bodies in by_login.items()]
+            by_login.setdefault(encode(login), [*login]).append([b"SCRIPT", b"LOAD", body])
+        self._loads += [_ScriptLoad(network, requests) for requests in by_login.values()]
+        for each in self._loads:
+            each.try_at(leader)
         self._logins.clear()
         self._digests.clear()
         self._bytes = 0

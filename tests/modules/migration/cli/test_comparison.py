@@ -17,6 +17,7 @@ from tests.programs import Release
     ("source", "cluster", "difference"),
     [
         ("a on #1 ~x ~y resetchannels -@all +set +get", "a on sanitize-payload #2 #1 ~y ~x +get +set", ""),
+        ("a on #1 +@write +@read -keys", "a on #1 +@read +@write -keys", ""),
         ("a off #1", "b on #1", ""),
         ("a on #1", "a off #1", "cannot log in"),
         ("a on #1", "a on #2", "another password"),

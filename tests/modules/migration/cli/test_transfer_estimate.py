@@ -46,8 +46,7 @@ def test_advice(limit: BufferLimit | None, bytes_per_s: int, seconds: int, value
 def test_reads_count_only_if_the_source_cannot_tell_them_from_writes() -> None:
     before = {"master_repl_offset": "0", "total_net_input_bytes": "0", "rdb_changes_since_last_save": "0"}
     after = before | {"master_repl_offset": "10", "total_net_input_bytes": "90"}
-    assert written_bytes(before, after) == 0
-    assert written_bytes(before, after | {"rdb_changes_since_last_save": "1"}) == 90
+    assert written_bytes(before, after) == 90, "PUBLISH is replicated, although it changes no key"
     assert written_bytes(before | {"repl_backlog_active": "1"}, after) == 10
 
 

@@ -156,6 +156,20 @@ def test_the_newest_scripts_move(
     assert client.take() == [None, [0, 1, 1]]
 
 
+def test_scripts_move_although_the_leader_dies_at_the_switch(
+    cluster: Cluster, proxy: VirtualRelay, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = proxy.client()
+    client.ask("EVAL return(1) 0")
+    with monkeypatch.context() as patch:
+        patch.setattr(seen_scripts, "encode", lambda _: b"")  # nothing reaches this leader
+        switch(cluster)
+    client.send(f"EVALSHA {hashlib.sha1(b'return(1)').hexdigest()} 0")
+    proxy.fail_over()
+    cluster.advance(1_000)
+    assert client.take() == [1]
+
+
 def test_a_proxy_that_stops_cuts_no_pipeline(
     cluster: Cluster, proxy: VirtualRelay, source: ModelSource
 ) -> None:

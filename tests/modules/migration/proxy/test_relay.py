@@ -108,6 +108,22 @@ def test_a_cancelled_attempt_cannot_commit(cluster: Cluster, proxy: VirtualRelay
     assert client.take() == AT_SOURCE
 
 
+@pytest.mark.parametrize("does_tool_die", [False, True])
+def test_requests_are_held_during_a_slow_switch(
+    cluster: Cluster, proxy: VirtualRelay, does_tool_die: bool
+) -> None:
+    follow(cluster)
+    tool = cluster.leader().client().send(f"{SWITCH} PREPARE")
+    cluster.advance(1_200)
+    client = proxy.client().send("RPUSH k held")
+    cluster.advance(5_000)
+    assert not client.take(), "the write would meet the fence"
+    if does_tool_die:
+        tool.vanish()
+    cluster.advance(200 if does_tool_die else 3_200)
+    assert client.take() == AT_SOURCE
+
+
 def test_the_steps_of_the_switch_need_upgraded_members(make_cluster: Maker) -> None:
     cluster = make_cluster()
     cluster.levels["node3"] = OLDEST

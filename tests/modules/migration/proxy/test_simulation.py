@@ -183,6 +183,7 @@ def test_switch_under_faults(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, 
     lease_s = chance.choice([0.05, 0.3, 1.0] if faults == 1 else [0.05, 0.3, 1.0, 3.0])
     monkeypatch.setattr(relay_leases, "LEASE_S", lease_s)
     monkeypatch.setattr(relay_leases, "PREPARED_S", chance.choice([0.0, 2.0] if faults == 2 else [2.0]))
+    monkeypatch.setattr(relay_leases, "PREPARED_MAX_S", 4 * relay_leases.PREPARED_S)
     monkeypatch.setattr(clock, "may_stop", lambda: chance.random() < 0.2)
     monkeypatch.setattr(sliced_wait, "SLICE_MS", chance.choice([30, 1_000]))
     world = World(cluster, chance)
