@@ -45,6 +45,7 @@ LONG = (
 )  # fmt: skip
 """Parts of the names of tests that take seconds. `--quick` leaves these tests out."""
 
+LONG_RUN = (sys.executable, "-m", "tests.long_run")
 NIGHT = {
     "whole nodes in virtual time, fresh seeds": ("tools/sim", "--minutes", "120"),
     "whole nodes in virtual time, seeds that have failed": ("tools/sim", "--failed"),
@@ -62,8 +63,10 @@ NIGHT = {
     "shards that grow and shrink under kills": (sys.executable, "-m", "tests.modules.shards.campaign"),
     "shards beside a Redis Cluster": (sys.executable, "-m", "tests.redis_cluster"),
     "large keys on nodes with little memory": (sys.executable, "-m", "tests.sizes"),
-    "an upgrade, and an hour with every feature": (sys.executable, "-m", "tests.long_run"),
-    "an upgrade, and an hour with shards": (sys.executable, "-m", "tests.long_run", "--shards"),
+    "an ordinary month in an hour": LONG_RUN,
+    "an ordinary month in an hour, with a cache": (*LONG_RUN, "--cache"),
+    "the clients of that month against Redis": (*LONG_RUN, "--redis", "--cache", "--minutes", "10"),
+    "an upgrade, and an hour of outages with shards": (*LONG_RUN, "--shards", "--outage-minutes", "60"),
     "an hour of partitions, with shards": (sys.executable, "-m", "tests.partitions", "--shards"),
     "an hour of partitions, with JSON, indexes and a feed": (sys.executable, "-m", "tests.partitions"),
     "long tests, benchmarks, upgrades and time limits": ("tools/test", "-m", "nightly"),

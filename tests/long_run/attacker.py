@@ -16,9 +16,9 @@ from ironkv.admin.client.connection import Argument, Client, ErrorReply, Protoco
 from tests.long_run.clients import LIMIT_S, InDoubt, failure_of
 from tests.sim.checks import Violation, must
 
-USER: Final = "hostile"
-PASSWORD: Final = "password of the hostile client"
-PREFIX: Final = "hostile:"
+USER: Final = "careless"
+PASSWORD: Final = "password of the careless client"
+PREFIX: Final = "careless:"
 """Prefix of the attacker's keys."""
 RULES: Final = ("on", f">{PASSWORD}", f"~{PREFIX}*", "allchannels", "+@all", "-@admin")
 PIPELINE_BYTES: Final = 64 << 10

@@ -1,7 +1,7 @@
 """The table of careless requests: mistakes of an application that must end no node (SECURITY.md).
 
-The sizes are for nodes with 512 MB. The long run sends these cases as its attacks, and `test_careless` sends
-each to a new cluster. Requests that are crafted to exhaust time or memory do not belong here.
+The sizes are for nodes with 512 MB. The long run sends these cases in their own phase, and `test_careless`
+sends each to a new cluster. Requests that are crafted to exhaust time or memory do not belong here.
 
 To add a case, write a function with `@attack` and one sentence. It uses only the keys that `key` names.
 """

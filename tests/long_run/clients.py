@@ -13,8 +13,9 @@ import threading
 import time
 import traceback
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import count
 from random import Random
 from typing import Any, Final, NamedTuple
@@ -38,7 +39,7 @@ REQUESTS_PER_CONNECTION: Final = 300
 REFUSALS: Final = ("MISCONF ", "EXECABORT ", "UNBLOCKED ", "OOM ", "ERR Error running script: Script killed")
 """Beginnings of errors that mean "nothing was done", beside those after which a tool would try again.
 
-The last two come from the hostile client, which fills the memory and kills any script that is running.
+The last two come from the careless client, which fills the memory and kills any script that is running.
 """
 
 
@@ -215,7 +216,7 @@ class CheckingClient:
             yield
         except (NotDone, InDoubt) as error:
             where = self.connections.endpoint.name
-            self._recorder.event(DETAIL, f"{type(error).__name__}: {error}", key=key.name, endpoint=where)
+            self._recorder.error(self.name, f"{type(error).__name__}: {error} ({key.name} at {where})")
         except Violation as error:
             key.is_spoiled = True
             self._recorder.violation(f"{key.name} at {self.connections.endpoint.name}: {error}")
@@ -377,3 +378,16 @@ def start_thread(name: str, work: Callable[[], None], recorder: Recorder) -> thr
     thread = threading.Thread(target=guarded, name=name, daemon=True)
     thread.start()
     return thread
+
+
+@contextlib.contextmanager
+def working(tasks: Mapping[str, Callable[[threading.Event], None]], recorder: Recorder) -> Iterator[None]:
+    """Run each task in a thread. At the end of the block, set the event that it has got, and wait for it."""
+    over = threading.Event()
+    threads = [start_thread(name, partial(task, over), recorder) for name, task in tasks.items()]
+    try:
+        yield
+    finally:
+        over.set()
+    for thread in threads:  # not after an exception, because a backlog may take an hour to drain
+        thread.join()

@@ -7,8 +7,9 @@ import os
 import secrets
 import shutil
 import signal
+import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -20,7 +21,7 @@ from ironkv.admin.client import shard_status
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, info
 from ironkv.admin.local.background import BackgroundProgram
-from ironkv.admin.local.cluster import node_file
+from ironkv.admin.local.cluster import Sections, node_file
 from ironkv.admin.local.nodes import LEADER
 from ironkv.admin.local.processes import Process
 from ironkv.admin.local.proxy import accepts_connections, proxy_command_line
@@ -30,18 +31,22 @@ from ironkv.testing.workspace import Workspace
 from tests.chaos.network import Network
 from tests.long_run import containers
 from tests.long_run.clients import LIMIT_S, Endpoint
+from tests.long_run.clocks import Clocks
 from tests.long_run.recording import DETAIL, Recorder
-from tests.modules.archive.helpers import Ran, ironkv
+from tests.sim.checks import must
 from tests.sizes.campaign import MAXMEMORY, MEMORY_MB
 from tests.small_disk import small_disk
 from tests.system.test_certificates import MountedSecret
 from tests.upgrade import PREVIOUS_COMMIT
 
 FIRST: Final = "shard1"
+IRONKV: Final = (sys.executable, "-m", "ironkv.cli")
 DISK_MB: Final = 1024
-"""Room for the journal and two snapshots of a node whose memory an attack has filled."""
+"""Size of a small disk. It holds the journal and two snapshots of a node whose `MEMORY_MB` are full."""
 NODE_TIMEOUT_S: Final = 2.0
 """Seconds that a client waits for a node. This is less than most freezes, so writes also arrive late."""
+ENDS_MAX: Final = 3
+"""Number of programs that end by themselves at which the run gives up."""
 FAILOVER_TIMEOUT_S: Final = 60.0
 
 
@@ -54,17 +59,32 @@ def host_number(node_id: str) -> int:
     return int(node_id.removeprefix("node")) - 1
 
 
-class ProxyProgram(BackgroundProgram):
-    """`ironkv proxy` with TLS on both sides, on a port that it keeps across restarts."""
+def settings_for_faults(duration_s: float) -> Sections:
+    """Return the settings of a run that has only a light load, and faults for this time."""
+    # With the default thresholds, such a load would not complete one cycle of snapshots in an hour.
+    cycle_s = max(round(duration_s / 60), 30)
+    return {
+        "cluster": {"compare_every_s": cycle_s},
+        "raft": {"heartbeat_ms": 100, "election_timeout_ms": 1000},  # for a machine with other work
+        "limits": {"maxmemory": MAXMEMORY},
+        "snapshot": {"interval_s": cycle_s, "trailing_log_entries": 100},
+        "archive": {"snapshot_every_s": 15 * cycle_s},
+    }
 
-    def __init__(self, name: str, workspace: Workspace, nodes: Sequence[Node]) -> None:
+
+class ProxyProgram(BackgroundProgram):
+    """`ironkv proxy`, on a port that it keeps across restarts."""
+
+    def __init__(self, name: str, workspace: Workspace, port: int, words: Sequence[str]) -> None:
         super().__init__(name, workspace.directory, workspace.environment, workspace.process_group)
-        [self.port] = free_ports(1)
-        self._nodes = nodes
+        self.port = port
+        self._words = words
 
     def _command_line(self) -> list[str]:
-        words = proxy_command_line(self.port, self._nodes[0])
-        return [*words, "--failover-timeout", str(FAILOVER_TIMEOUT_S), *(n.address for n in self._nodes)]
+        return [*self._words]
+
+    def wait_until_listening(self) -> None:
+        wait_for(lambda: accepts_connections(self.port), f"{self.id} listens", LIMIT_S, 0.1)
 
 
 class Deployment:
@@ -72,24 +92,27 @@ class Deployment:
 
     One other thread may use `measure`.
 
-    With a `network`, each node runs on a host of its own, and this process must have entered the hub.
-    With `has_containers`, a control group limits the memory of each node, and otherwise `ulimit -d` does.
+    Beside `settings`, the nodes have a password, TLS and an archive. With a `network`, each node runs on a
+    host of its own, and this process must have entered the hub. With `container_mb`, each runs in a container
+    of that size, and may have one of the `clocks`. Otherwise `ulimit -d` limits its memory.
     """
 
     def __init__(
         self,
         stack: contextlib.ExitStack,
         recorder: Recorder,
-        duration_s: float,
+        settings: Sections,
         *,
-        is_sharded: bool,
-        has_containers: bool = False,
+        is_sharded: bool = False,
+        container_mb: int | None = None,
+        clocks: Clocks | None = None,
         network: Network | None = None,
     ) -> None:
-        self._has_containers = has_containers
+        self._container_mb = container_mb
+        self._clocks = clocks
         self._network = network
         self._recorder = recorder
-        self._duration_s = duration_s
+        self._settings = settings
         self.is_sharded = is_sharded
         self._workspace = Workspace(None, None)
         self.directory = self._workspace.directory
@@ -102,12 +125,18 @@ class Deployment:
         self._password = secrets.token_hex(16)
         self._secret = secrets.token_hex(16)
         self.archive_url = (self.directory / "archive").as_uri()
+        [self._sidecar_port] = free_ports(1)
+        self.sidecar_url = f"redis://:{self._password}@127.0.0.1:{self._sidecar_port}"
+        self._installed = self._workspace.environment
+        """Environment with the version that tools and new programs run."""
+        self.containers: dict[str, containers.Container] = {}
         self._members: dict[str, list[tuple[str, int, int]]] = {}
         self.shards: dict[str, NodeSet] = {}
         """Nodes by the name of their shard. A cluster without shards is the only one."""
         self.proxies: list[ProxyProgram] = []
         self._running: list[BackgroundProgram] = []
         """Programs that were started, and that this run has not stopped since."""
+        self._ends = 0
         self._leaders: set[Node] = set()
         self._measuring: dict[Node, Client] = {}
         """Connections of `measure`. They stay open, because TLS handshakes cost too much."""
@@ -138,12 +167,36 @@ class Deployment:
             with contextlib.suppress(OSError, ErrorReply), node.connect(NODE_TIMEOUT_S) as client:
                 client.call(*words)
 
-    def tool(self, *words: object) -> Ran:
-        """Run a command line of `ironkv` as the administrator, at the leader of the first shard."""
+    def tool(self, *words: object, at: Node | None = None, statuses: Collection[int] = (0,)) -> str:
+        """Run `ironkv` as the administrator, by default at the leader of the first shard.
+
+        Returns its output. Raises Violation for an exit status that is not one of `statuses`.
+        """
+        node = at or self.first.wait_for_leader(LIMIT_S)
+        login = (*self._tls_options(), "-a", self._password, "-h", node.host, "-p", node.port)
+        return self._run_tool((), (*words, *login), statuses)
+
+    def offline_tool(self, *words: object, host: Node | None = None) -> str:
+        """Like `tool`, for a command without a connection. It runs in the container of `host`, if given."""
+        return self._run_tool(self.containers[host.id].inside if host else (), words, (0,))
+
+    def _run_tool(self, prefix: Sequence[str], words: Sequence[object], statuses: Collection[int]) -> str:
+        command = [*prefix, *IRONKV, *map(str, words)]
+        done = subprocess.run(
+            command,
+            cwd=self.directory,
+            env=self._installed,
+            capture_output=True,
+            text=True,
+            timeout=3 * LIMIT_S,
+        )
+        complaint = f"ironkv {words[0]} has ended with status {done.returncode}: {done.stderr}{done.stdout}"
+        must(done.returncode in statuses, complaint)
+        return done.stdout
+
+    def _tls_options(self) -> list[str]:
         files = self._tls
-        tls = ("--tls", "--cacert", files.authority, "--cert", files.certificate, "--key", files.key)
-        leader = self.first.wait_for_leader(LIMIT_S)
-        return ironkv(*words, *tls, "-a", self._password, "-h", leader.host, "-p", leader.port)
+        return ["--tls", "--cacert", files.authority, "--cert", files.certificate, "--key", files.key]
 
     def sharding_status(self) -> shard_status.ShardingStatus:
         with self.first.follow_leader(LIMIT_S) as first:
@@ -153,14 +206,12 @@ class Deployment:
 
     # -- building
 
-    def _node_file(self, shard: str, node_id: str, *, has_features: bool) -> str:
+    def _node_file(self, shard: str, node_id: str) -> str:
         members = self._members[shard]
-        # With the default thresholds, this load would not complete one cycle of snapshots in an hour.
-        cycle_s = max(round(self._duration_s / 60), 30)
         settings: dict[str, dict[str, Any]] = {
             "node": {"data_dir": f"disk-of-{node_id}/data"},
             "server": {"requirepass": self._password},
-            "cluster": {"name": shard, "secret": self._secret, "compare_every_s": cycle_s},
+            "cluster": {"name": shard, "secret": self._secret},
             "tls": {
                 "port": next(port for name, port, _ in members if name == node_id),
                 "cert_file": self._tls.certificate,
@@ -168,13 +219,11 @@ class Deployment:
                 "ca_cert_file": self._tls.authority,
                 "cluster": True,
             },
-            "raft": {"heartbeat_ms": 100, "election_timeout_ms": 1000},  # for a machine with other work
-            "limits": {"maxmemory": MAXMEMORY},
-            "snapshot": {"interval_s": cycle_s, "trailing_log_entries": 100},
+            "archive": {"url": self.archive_url},
         }
-        if has_features:
-            settings["archive"] = {"url": self.archive_url, "snapshot_every_s": 15 * cycle_s}
-        if has_features and self.is_sharded:
+        for section, values in self._settings.items():
+            settings.setdefault(section, {}).update(values)
+        if self.is_sharded:
             settings["server"]["on_follower_write"] = "redirect"
             settings["cluster"]["sharded"] = True
         if self._network is None:
@@ -188,32 +237,24 @@ class Deployment:
             )
         return text
 
-    def start_shard(self, name: str, *, is_previous_version: bool) -> NodeSet:
+    def start_shard(self, name: str) -> NodeSet:
         """Start a new cluster of three nodes. Clients learn of them only by `announce`."""
         workspace = self._workspace
         ids = [f"node{len(self.nodes) + number}" for number in (1, 2, 3)]
         self._members[name] = [(node_id, *free_ports(2)) for node_id in ids]
-        environment = dict(workspace.environment)
-        if is_previous_version:  # the rest of the path still supplies `tests`
-            previous_code = self.directory / "previous"
-            if not history.extract(PREVIOUS_COMMIT, previous_code):
-                raise CannotRun(f"this clone lacks the commit {PREVIOUS_COMMIT} (git fetch --unshallow)")
-            environment["PYTHONPATH"] = f"{previous_code}{os.pathsep}{environment['PYTHONPATH']}"
         nodes = []
         for node_id in ids:
-            text = self._node_file(name, node_id, has_features=not is_previous_version)
+            text = self._node_file(name, node_id)
             prefix = self._network.inside(host_number(node_id)) if self._network else ()
             node = Node(
                 workspace.configure(node_id, text),
                 workspace.directory,
                 command=(*prefix, *self._limited_command(node_id)),
-                environment=environment,
+                environment=self._installed,
                 process_group=workspace.process_group,
             )
             node.log_path = self._recorder.directory / f"{node_id}.log"
-            if self._has_containers:
-                self._disks.enter_context(containers.disk(self.disk_of(node), DISK_MB))
-            else:
+            if self._container_mb is None:
                 self._disks.enter_context(small_disk(self.disk_of(node), DISK_MB << 10))
             nodes.append(node)
         self.shards[name] = NodeSet(nodes)
@@ -223,38 +264,81 @@ class Deployment:
         return self.shards[name]
 
     def _limited_command(self, node_id: str) -> tuple[str, ...]:
-        """Return the command of a node that has `MEMORY_MB`. Raises NoContainer."""
-        if not self._has_containers:
+        """Return the command of a node with limited memory. Raises NoContainer."""
+        if self._container_mb is None:
             return sys.executable, "-m", "tests.cluster.limited_node", f"memory={MEMORY_MB}"
-        inside = self._disks.enter_context(containers.control_group(node_id, MEMORY_MB))
-        return *inside, sys.executable, "-m", "ironkv"
+        container = containers.Container(self._disks, node_id, self._container_mb)
+        self.containers[node_id] = container
+        if self._clocks is None:
+            return *container.inside, sys.executable, "-m", "ironkv"
+        return *container.inside, *self._clocks.add(node_id, self.directory)
+
+    def move_to_small_machines(self) -> None:
+        """Restart the nodes in turn with `MEMORY_MB`, and with a disk that can be filled.
+
+        Until then, containers use the machine's disk, because a flush of a loop device takes much longer.
+        """
+        for name, shard in self.shards.items():
+            for node in shard.nodes:
+                self.stop(node, signal.SIGTERM)
+                self.offline_tool("compact", node.data_dir, host=node)
+                aside = node.data_dir.rename(self.directory / "moving")
+                self._disks.enter_context(containers.disk(self.disk_of(node), DISK_MB))
+                shutil.move(aside, node.data_dir)
+                self.containers[node.id].limit_memory(MEMORY_MB)
+                self.start(node)
+                self.settle(name)
 
     def announce(self, shard: NodeSet) -> None:
         self.node_endpoints += [
             Endpoint(node.id, node.port, NODE_TIMEOUT_S, node.host) for node in shard.nodes
         ]
 
-    def upgrade(self, node: Node) -> None:
-        """Restart a node of the first shard with the present version, and the same settings."""
-        self.stop(node, signal.SIGTERM)
-        node.environment = self._workspace.environment
-        self.start(node)
-        self.settle(FIRST)
-
-    def switch_features_on(self, node: Node) -> None:
-        """Restart a node of the first shard with an archive, and with the settings of a shard if wanted."""
-        self.stop(node, signal.SIGTERM)
-        self._workspace.configure(node.id, self._node_file(FIRST, node.id, has_features=True))
-        self.start(node)
-        self.settle(FIRST)
-
     def start_proxy(self) -> None:
-        proxy = ProxyProgram(f"proxy{len(self.proxies) + 1}", self._workspace, self.first.nodes)
-        proxy.log_path = self._recorder.directory / f"{proxy.id}.log"
-        self.proxies.append(proxy)
+        """Start a proxy for the clients that check exact replies. It has TLS on both sides."""
+        [port] = free_ports(1)
+        name = f"proxy{len(self.proxy_endpoints) + 1}"
+        words = [*proxy_command_line(port, self.nodes[0]), "--failover-timeout", str(FAILOVER_TIMEOUT_S)]
+        self.proxies.append(self._start_proxy(name, port, words))
+        self.proxy_endpoints.append(Endpoint(name, port, 2 * FAILOVER_TIMEOUT_S))
+
+    def start_sidecar(self) -> None:
+        """Start the proxy of `sidecar_url`, with default settings."""
+        words = [*IRONKV, "proxy", "--port", str(self._sidecar_port), *self._tls_options()]
+        self.proxies.insert(0, self._start_proxy("proxy0", self._sidecar_port, words))  # faults hit the last
+
+    def _start_proxy(self, name: str, port: int, words: list[str]) -> ProxyProgram:
+        addresses = [node.address for node in self.first.nodes]
+        proxy = ProxyProgram(name, self._workspace, port, words + addresses)
+        proxy.environment = self._installed
+        proxy.log_path = self._recorder.directory / f"{name}.log"
         self.start(proxy)
-        wait_for(lambda: accepts_connections(proxy.port), f"{proxy.id} listens", LIMIT_S, 0.1)
-        self.proxy_endpoints.append(Endpoint(proxy.id, proxy.port, 2 * FAILOVER_TIMEOUT_S))
+        proxy.wait_until_listening()
+        return proxy
+
+    # -- versions
+
+    def install_previous_version(self) -> None:
+        """Use the previous version for tools and for new programs. Raises CannotRun."""
+        code = self.directory / "previous"
+        if not history.extract(PREVIOUS_COMMIT, code):
+            raise CannotRun(f"this clone lacks the commit {PREVIOUS_COMMIT} (git fetch --unshallow)")
+        present = self._workspace.environment  # its path still supplies `tests`
+        self._installed = {**present, "PYTHONPATH": f"{code}{os.pathsep}{present['PYTHONPATH']}"}
+
+    def install_present_version(self) -> None:
+        self._installed = self._workspace.environment
+
+    def upgrade(self, program: BackgroundProgram) -> None:
+        """Restart a program with the installed version, and the same settings."""
+        self.stop(program, signal.SIGTERM)
+        program.environment = self._installed
+        self.start(program)
+
+    def upgrade_proxies(self) -> None:
+        for proxy in self.proxies:
+            self.upgrade(proxy)
+            proxy.wait_until_listening()
 
     # -- starting and stopping
 
@@ -275,6 +359,8 @@ class Deployment:
                     f"{program.id} has ended by itself, with status {program.last_status}:\n"
                     f"{program.log_tail()}"
                 )
+                self._ends += 1
+                must(self._ends < ENDS_MAX, "programs keep ending")
                 program.start()
 
     def settle(self, name: str) -> Node:
@@ -292,6 +378,8 @@ class Deployment:
             (own,) = leading
             goal = goal or own.commit
             if any(each.leader != own.leader or each.recovering or each.applied < goal for each in facts):
+                return None
+            if any(each.warm_up for each in facts):
                 return None
             self._recorder.event(DETAIL, f"the leader of {name}", info=own.all)
             return shard[own.all["raft_leader"]]
@@ -337,7 +425,7 @@ class Deployment:
         if not isinstance(program, Node):
             return {**found, "role": "proxy"}
         disk = sum(512 * path.stat().st_blocks for path in program.data_dir.rglob("*"))
-        # Files never shrink, so their size alone would show the largest attack so far.
+        # Files never shrink, so their size alone would show the peak so far.
         fields = self._info_of(program)
         disk -= sum(int(fields.get(f"ironkv_{part}_bytes_free", 0)) for part in ("journal", "snapshot"))
         role = "leader" if program in self._leaders else "follower"

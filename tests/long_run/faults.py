@@ -1,7 +1,7 @@
-"""Kills, freezes and full disks, one after the other, and the slot moves that they meet.
+"""Outages, in which clients may get errors: kills, freezes, full disks, and the slot moves that they meet.
 
 A kill also ends any leak of its process. So the first node of each shard is killed only in the first quarter
-of the run, and the first proxy never. That node is still frozen, gets a full disk, and leads in its turn.
+of the run, and the first proxy never. That node is still frozen, and leads in its turn.
 """
 
 from __future__ import annotations
@@ -54,11 +54,21 @@ class Faults:
         for name, fault in zip(cycle(deployment.shards), self._dealt()):
             if time.monotonic() > began + duration_s or cut_short.is_set():
                 return
-            fault(deployment.shards[name], deployment.settle(name))
-            deployment.settle(name)
-            if len(deployment.shards) > 1:
-                wait_for(lambda: deployment.sharding_status().is_settled, "the move ends", LIMIT_S, 0.5)
+            self._inflict(fault, name)
             time.sleep(self._chance.uniform(0.5, 1.5) * calm_s)
+
+    def fill_disks(self) -> None:
+        """Fill the disk of each shard's leader for some seconds, and then all its disks."""
+        for name in self._deployment.shards:
+            self._inflict(self._fill_disk_of_leader, name)
+            self._inflict(self._fill_all_disks, name)
+
+    def _inflict(self, fault: Fault, name: str) -> None:
+        deployment = self._deployment
+        fault(deployment.shards[name], deployment.settle(name))
+        deployment.settle(name)
+        if len(deployment.shards) > 1:
+            wait_for(lambda: deployment.sharding_status().is_settled, "the move ends", LIMIT_S, 0.5)
 
     def _dealt(self) -> Iterator[Fault]:
         """Yield all faults in a random order, again and again. So each quarter has the same mix."""
@@ -70,7 +80,7 @@ class Faults:
         return [
             self._kill_leader, self._kill_leader, self._kill_majority, self._kill_follower_for_long,
             self._freeze_leader, self._freeze_leader, self._freeze_follower,
-            self._fill_disk_of_leader, self._fill_all_disks, self._kill_proxy, self._freeze_proxy,
+            self._kill_proxy, self._freeze_proxy,
         ]  # fmt: skip
 
     def _begin(self, family: str, victims: Sequence[BackgroundProgram], leader: Node) -> None:

@@ -1,12 +1,10 @@
-"""The rule that memory, open files and disk use do not grow in the second half of a run.
+"""The rule that memory, open files and disk use do not grow in the second half of the outages.
 
 For each program, the median of the last quarter may exceed the 90th percentile of the third quarter only by
 a tolerance. That percentile lies near the top of the cycle of snapshots, but ignores single peaks. A steady
 leak shows with six tenths of what it adds in a quarter. A leader has more connections than a follower, so
 only samples with the same role are compared. The exception is the memory of a node that is never killed: its
 caches outlast a change of role, and the top of their cycle may fall into a time in which the node leads.
-
-Samples from the time of an attack are left out, because their peaks would hide a leak.
 
 For a program that is killed now and then, the rule finds only growth that survives a restart. The others show
 leaks of the process itself, so `Trend.processes` says which kind a program is.
@@ -70,8 +68,6 @@ def trends(recording: Recording) -> list[Trend]:
         for program, found in sample["programs"].items():
             pids[program].add(found["pid"])
     for sample in second_half:
-        if sample.get("attack"):
-            continue
         is_last_quarter = sample["at"] >= ended - quarter_s
         for program, found in sample["programs"].items():
             for measure in TOLERANCES.keys() & found.keys():

@@ -11,7 +11,7 @@ from typing import Any, Final
 from bench.plot import WIDTH, label
 from tests.long_run.faults import FREEZE, FULL_DISK, KILL
 from tests.long_run.growth import MB
-from tests.long_run.recording import FAULT, FAULTS_BEGIN, FAULTS_END, MOVE, Recording
+from tests.long_run.recording import FAULT, FAULTS_BEGIN, MONTH_BEGINS, MOVE, Recording
 
 LEFT: Final = 70
 RIGHT: Final = WIDTH - 16
@@ -19,7 +19,7 @@ POINTS: Final = 360
 """Maximum number of points of a line. Each stands for all samples of its time."""
 GREY: Final = "#64748b"
 MARKS: Final = {KILL: "#dc2626", FREEZE: "#2563eb", FULL_DISK: "#ca8a04", MOVE: "#16a34a"}
-SPARED_NODE: Final = ("node that is spared from kills", "#c2410c")
+FIRST_NODE: Final = ("first node", "#c2410c")
 OTHER_NODE: Final = ("other nodes", "#94a3b8")
 PROXY: Final = ("proxies", "#0f766e")
 """Name and color of each group of programs."""
@@ -67,13 +67,13 @@ class _Chart:
 
     def faults(self) -> None:
         events = self._recording.of_kind(FAULT) + self._recording.of_kind(MOVE)
-        for family, color in MARKS.items():
+        for family in sorted({event.get("family", MOVE) for event in events}):
+            color = MARKS.get(family, GREY)
             times = [event["at"] for event in events if event.get("family", MOVE) == family]
-            if times:
-                self.bottom += 14
-                ticks = "".join(f"M{self._x(at_s):.1f} {self.bottom - 9}v10" for at_s in times)
-                self.parts.append(f'<path d="{ticks}" stroke="{color}" stroke-width="1.5"/>')
-                self.parts.append(label(LEFT - 8, self.bottom, family, anchor="end", size=11, color=color))
+            self.bottom += 14
+            ticks = "".join(f"M{self._x(at_s):.1f} {self.bottom - 9}v10" for at_s in times)
+            self.parts.append(f'<path d="{ticks}" stroke="{color}" stroke-width="1.5"/>')
+            self.parts.append(label(LEFT - 8, self.bottom, family, anchor="end", size=11, color=color))
 
     def latency(self) -> None:
         lines = {("slowest", "#c2410c"): max, ("median", "#475569"): median}
@@ -102,9 +102,7 @@ class _Chart:
                 if measure in found:
                     highest[program] = max(highest[program], found[measure] / unit)
         groups = {program: _group_of(program) for program in highest}
-        self._heading(
-            title, [group for group in (SPARED_NODE, OTHER_NODE, PROXY) if group in groups.values()]
-        )
+        self._heading(title, [group for group in (FIRST_NODE, OTHER_NODE, PROXY) if group in groups.values()])
         self.bottom += height
         step = 5 * max(ceil(max(highest.values(), default=0) / 20), 1)
         for value in range(0, 5 * step, step):
@@ -120,10 +118,8 @@ class _Chart:
             self._line(y_of, groups[program][1])
 
     def time_axis(self) -> None:
-        began = self._recording.time_of(FAULTS_BEGIN)
-        middle = (began + self._recording.time_of(FAULTS_END)) / 2
-        for at_s, text in ((began, "the upgrade is over, and all features are on"), (middle, "second half")):
-            x = self._x(at_s)
+        for text in filter(self._recording.has_reached, (MONTH_BEGINS, FAULTS_BEGIN)):
+            x = self._x(self._recording.time_of(text))
             self.parts.insert(
                 0, f'<path d="M{x:.1f} 54V{self.bottom + 38}" stroke="{GREY}" stroke-dasharray="4"/>'
             )
@@ -139,7 +135,7 @@ def _group_of(program: str) -> tuple[str, str]:
     if program.startswith("proxy"):
         return PROXY
     is_first_of_shard = int(program.removeprefix("node")) % 3 == 1
-    return SPARED_NODE if is_first_of_shard else OTHER_NODE
+    return FIRST_NODE if is_first_of_shard else OTHER_NODE
 
 
 def draw(recording: Recording) -> str:
@@ -155,7 +151,7 @@ def draw(recording: Recording) -> str:
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {size}" font-family="sans-serif">',
         '<rect width="100%" height="100%" fill="white"/>',
-        label(16, 26, "A long run under faults", size=17),
+        label(16, 26, "A long run", size=17),
         label(16, 44, recording.events[0]["text"], color=GREY, size=11),
         *chart.parts,
         "</svg>",

@@ -5,10 +5,14 @@ Each line is written at once, so a run that is killed can still be analysed and 
 
 from __future__ import annotations
 
+import contextlib
 import json
+import re
 import sys
 import threading
 import time
+from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -24,13 +28,14 @@ NOTE: Final = "note"
 VIOLATION: Final = "violation"
 DETAIL: Final = "detail"
 """Kind of the events that are not printed, such as the errors that clients may get."""
-ATTACK: Final = "attack"
-"""Kind of the event at the end of each attack, which is not printed either."""
 
-FAULTS_BEGIN: Final = "the faults begin"
-FAULTS_END: Final = "the faults end"
-QUIET_END: Final = "the time without faults ends"
+MONTH_BEGINS: Final = "the ordinary month begins"
+FAULTS_BEGIN: Final = "the outages begin"
+FAULTS_END: Final = "the outages end"
 COMPLETE: Final = "all checks are done"
+
+LONG_SCRIPT: Final = re.compile(r"\bBUSY \w+ is busy running a script")
+"""The one error that Redis, too, gives to these clients."""
 
 
 class Recorder:
@@ -39,6 +44,10 @@ class Recorder:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.violations = 0
+        self.is_strict = False
+        """Whether an error of a client is a violation."""
+        self._forbidden_errors: Counter[str] = Counter()
+        (directory / SAMPLES).touch()
         self._began = clock.boot_s()
         self._lock = threading.Lock()
         self._out = sys.stdout  # a command line that runs in this process redirects `sys.stdout` meanwhile
@@ -52,11 +61,30 @@ class Recorder:
         with self._lock:
             self.violations += kind == VIOLATION
             self._append(EVENTS, {"kind": kind, "text": text, **more})
-            if kind not in (DETAIL, ATTACK):
+            if kind != DETAIL:
                 print(f"{self.now_s:7.1f}  {kind}: {text[:1000]}", file=self._out, flush=True)
 
     def violation(self, text: str) -> None:
         self.event(VIOLATION, text)
+
+    @contextlib.contextmanager
+    def strict(self) -> Iterator[None]:
+        """Allow no error but `LONG_SCRIPT` during the block."""
+        self.is_strict = True
+        try:
+            yield
+        finally:
+            self.is_strict = False
+
+    def error(self, client: str, text: str) -> None:
+        """Record an error that a client has got. Of its forbidden ones, only the first five are printed."""
+        kind = DETAIL
+        if self.is_strict and not LONG_SCRIPT.search(text):
+            self._forbidden_errors[client] += 1
+            if self._forbidden_errors[client] <= 5:
+                kind = VIOLATION
+        last_line = text.strip().rpartition("\n")[2]
+        self.event(kind, f"{client} has got an error: {last_line}", error=text, is_strict=self.is_strict)
 
     def sample(self, **measurements: Any) -> None:
         with self._lock:

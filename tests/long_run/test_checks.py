@@ -15,10 +15,10 @@ from tests.long_run import growth, plot
 from tests.long_run.clients import CheckingClient, Endpoint, FeedChecker, InDoubt
 from tests.long_run.growth import MB
 from tests.long_run.recording import FAULT, FAULTS_BEGIN, FAULTS_END, STAGE, Recorder, Recording
-from tests.long_run.values import FEED_PREFIX, NEW_KINDS, OLD_KINDS, Command, Counters, ValueKind, keys_of
+from tests.long_run.values import FEED_PREFIX, KINDS, Command, Counters, ValueKind, keys_of
 from tests.state.commands.local import Local
 
-EACH_KIND = pytest.mark.parametrize("kind", OLD_KINDS + NEW_KINDS, ids=lambda kind: kind.name)
+EACH_KIND = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.name)
 
 
 class WholeReply(ReplyReader):
@@ -137,14 +137,6 @@ def test_growth_is_told_from_cycles_and_roles(leak_per_hour: int, growing: list[
     trends = growth.trends(recording_of_an_hour(leak_per_hour))
     assert len(trends) == 3
     assert [trend.measure for trend in trends if trend.is_growth] == growing
-
-
-def test_peaks_of_attacks_hide_no_leak() -> None:
-    recording = recording_of_an_hour(50 * MB)
-    for sample in recording.samples[::5]:
-        sample["attack"] = "huge_pop"
-        sample["programs"]["node1"]["memory"] += 200 * MB
-    assert [trend.measure for trend in growth.trends(recording) if trend.is_growth] == ["memory"]
 
 
 def test_a_cycle_of_memory_is_no_growth_if_the_node_leads_at_its_top() -> None:

@@ -326,9 +326,9 @@ class BloomFilters(ValueKind):
         return [number for number, is_present in enumerate(reply) if is_present]
 
 
-OLD_KINDS: Final = (Counters(), Strings(), Lists(), Sets(), SortedSets(), Streams(), Hashes(), Documents())
-"""Kinds that the previous version has."""
-NEW_KINDS: Final = (BloomFilters(),)
+CORE_KINDS: Final = (Counters(), Strings(), Lists(), Sets(), SortedSets(), Streams(), Hashes())
+"""Kinds that a Redis without modules has."""
+KINDS: Final = (*CORE_KINDS, Documents(), BloomFilters())
 INDEXES: Final = (
     "FT.CREATE hashes ON HASH PREFIX 1 app: SCHEMA owner TAG newest NUMERIC words TEXT",
     "FT.CREATE documents ON JSON PREFIX 1 app: SCHEMA "

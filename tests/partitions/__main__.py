@@ -10,8 +10,8 @@ import argparse
 import contextlib
 import signal
 import sys
+import threading
 import time
-import traceback
 from collections import Counter
 from pathlib import Path
 
@@ -32,7 +32,6 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--keys", type=int, default=10, help="of each type, for each of four clients (10)")
     parser.add_argument("--seed", type=int, default=int(time.time()), help="of the faults and the requests")
     parser.add_argument("--into", type=Path, help="new folder for the recording (below build/long-run)")
-    parser.set_defaults(containers=False)
     return parser
 
 
@@ -41,15 +40,9 @@ def _record(recorder: Recorder, options: argparse.Namespace) -> None:
     with contextlib.ExitStack() as stack:
         network = stack.enter_context(Network(6 if options.shards else 3))
         network.enter()
-        run = PartitionRun(stack, recorder, options, network)
-        signal.signal(signal.SIGUSR1, lambda *_: run.cut_short.set())
-        try:
-            run.run()
-        except Exception:
-            recorder.violation(f"the run cannot go on: {traceback.format_exc()}")
-        run.check_logs()
-        if recorder.violations:
-            run.deployment.keep_data()
+        cut_short = threading.Event()
+        signal.signal(signal.SIGUSR1, lambda *_: cut_short.set())
+        PartitionRun(stack, recorder, options, cut_short, network).run()
 
 
 def main() -> int:

@@ -4,32 +4,40 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import threading
 from collections import Counter
 from functools import partial
 from random import Random
 
-from ironkv import __version__
 from ironkv.admin.client.connection import Client
-from ironkv.modules.shards import client as shards
-from ironkv.state.tables import feature_level
 from tests.chaos.network import Network
-from tests.long_run.clients import LIMIT_S, Endpoint, start_thread
-from tests.long_run.deployment import FIRST
-from tests.long_run.recording import COMPLETE, FAULTS_BEGIN, FAULTS_END, Recorder
-from tests.long_run.run import PASSWORD, USER, LongRun
+from tests.long_run.checked_run import PASSWORD, USER, CheckedRun
+from tests.long_run.clients import Endpoint, start_thread
+from tests.long_run.deployment import Deployment, settings_for_faults
+from tests.long_run.recording import FAULTS_BEGIN, FAULTS_END, Recorder
 from tests.partitions import applications
 from tests.partitions.applications import Application, Caller
 from tests.partitions.faults import PartitionFaults
 from tests.sim.checks import Violation
 
 
-class PartitionRun(LongRun):
+class PartitionRun(CheckedRun):
     """A long run without the upgrade, and with applications and partitions."""
 
     def __init__(
-        self, stack: contextlib.ExitStack, recorder: Recorder, options: argparse.Namespace, network: Network
+        self,
+        stack: contextlib.ExitStack,
+        recorder: Recorder,
+        options: argparse.Namespace,
+        cut_short: threading.Event,
+        network: Network,
     ) -> None:
-        super().__init__(stack, recorder, options, network)
+        settings = settings_for_faults(60 * options.minutes)
+        deployment = Deployment(stack, recorder, settings, is_sharded=options.shards, network=network)
+        super().__init__(deployment, recorder, options, cut_short)
+        self._threads: list[threading.Thread] = []
+        self._over = threading.Event()
+        stack.callback(self._over.set)
         self._network = network
         self._applications: list[Application] = [
             applications.Transfers(),
@@ -41,28 +49,21 @@ class PartitionRun(LongRun):
             applications.Scans(),
         ]
 
-    def run(self) -> None:
+    def _run(self) -> None:
         deployment = self.deployment
-        self._stage("three nodes start")
-        first = deployment.start_shard(FIRST, is_previous_version=False)
-        self._wait_for_version(__version__, feature_level.LEVEL)
-        if self._options.shards:  # an empty cluster with `cluster.sharded` serves no slot before that
-            with first.follow_leader(LIMIT_S) as leader:
-                shards.found(leader)
-        self._start_clients(first)
-        first.write("ACL", "SETUSER", USER, "&app:*", "+keys")
-        self._use_all_features()
-        self._start_applications()
-        self._stage(FAULTS_BEGIN)
+        self._start_cluster()
+        deployment.first.write("ACL", "SETUSER", USER, "&app:*", "+keys")
         connect = partial(self._connect, deployment.proxy_endpoints[0])
         faults = PartitionFaults(deployment, self._recorder, self._chance, self._network, connect)
-        faults.run(60 * self._options.minutes, self.cut_short)
-        self._stage(FAULTS_END)
-        self._stop_clients()
+        with self._checking_replies():
+            self._start_applications()
+            self._stage(FAULTS_BEGIN)
+            faults.run(60 * self._options.minutes, self._cut_short)
+            self._stage(FAULTS_END)
+            self._over.set()
+            for thread in self._threads:
+                thread.join()
         self._check_applications()
-        self._check_keys()
-        self._check_restore()
-        self._stage(COMPLETE)
 
     def _connect(self, endpoint: Endpoint) -> Client:
         return endpoint.connect(self.deployment.login(USER, PASSWORD))

@@ -1,0 +1,57 @@
+"""The check that `ironkv doctor` is right: it names each problem that the run has caused, and no other."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from typing import Any, Final
+
+from ironkv.testing import Node
+from tests.long_run.deployment import Deployment
+from tests.long_run.recording import DETAIL, Recorder
+
+PATIENCE_S: Final = 60.0
+"""Seconds within which the doctor must notice a change."""
+TRUE_OF_THE_RUN: Final = {
+    "elections", "restarts",  # a month's changes of leader happen within minutes
+    "commits", "disk speed", "event loop",  # the nodes share one machine with all clients, and are throttled
+    "disk", "kernel", "leases", "limits",  # that machine may not be set up for production
+}  # fmt: skip
+"""Subjects of the problems that a healthy cluster of this run may have."""
+
+Problems = list[dict[str, Any]]
+
+
+class Doctor:
+    """Each method waits until the doctor agrees, and records a violation if it never does."""
+
+    def __init__(self, deployment: Deployment, recorder: Recorder) -> None:
+        self._deployment = deployment
+        self._recorder = recorder
+
+    def expect_health(self) -> None:
+        self._expect(lambda problems: not problems, "the cluster is healthy")
+
+    def expect_problem(self, subject: str, node: Node, level: str) -> None:
+        def is_named(problems: Problems) -> bool:
+            texts = [
+                each["text"] for each in problems if (each["level"], each["subject"]) == (level, subject)
+            ]
+            return any(node.id in text for text in texts)
+
+        self._expect(is_named, f"{node.id} has a problem with the subject {subject}")
+
+    def _expect(self, is_right: Callable[[Problems], bool], truth: str) -> None:
+        deadline = time.monotonic() + PATIENCE_S
+        while not is_right(problems := self._ask()):
+            if time.monotonic() > deadline:
+                self._recorder.violation(f"{truth}, but the doctor reports {problems or 'nothing'}")
+                return
+            time.sleep(1)
+
+    def _ask(self) -> Problems:
+        findings = json.loads(self._deployment.tool("doctor", "--json", statuses=(0, 1, 2)))
+        problems = [each for each in findings if each["level"] in ("warning", "error")]
+        self._recorder.event(DETAIL, "the doctor", problems=problems)
+        return [each for each in problems if each["subject"] not in TRUE_OF_THE_RUN]

@@ -1,0 +1,57 @@
+"""The Python side of the protocol that `__init__` describes."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from typing import Any
+
+_lock = threading.Lock()
+_output = os.fdopen(os.dup(1), "w")
+os.dup2(2, 1)  # the libraries print banners
+
+
+def _say(**message: Any) -> None:
+    with _lock:
+        print(json.dumps(message), file=_output, flush=True)
+
+
+class _ErrorHandler(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        _say(error=self.format(record))
+
+
+def carry_out(payload: str) -> int:
+    """Do the work of a job."""
+    _say(done=payload)
+    return len(payload)
+
+
+def _end_with_input() -> None:
+    os.read(0, 1)
+    os._exit(1)
+
+
+def main(submit: Callable[[list[str]], None], work: Callable[[], None]) -> None:
+    """Act as the producer or as a worker of a queue."""
+    logging.getLogger().addHandler(_ErrorHandler(logging.WARNING))
+    if sys.argv[1] == "worker":
+        threading.Thread(target=_end_with_input, daemon=True).start()
+        try:
+            work()
+        except Exception:
+            _say(error=traceback.format_exc())
+        return
+    for line in sys.stdin:
+        _, payloads = json.loads(line)
+        try:
+            submit(payloads)
+        except Exception:
+            _say(failure=traceback.format_exc())
+        else:
+            _say(reply=None)

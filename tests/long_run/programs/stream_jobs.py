@@ -1,0 +1,47 @@
+"""A stream with a consumer group. The consumer acknowledges only when it has caught up."""
+
+import signal
+import sys
+import threading
+
+import redis
+
+from tests.long_run.programs import TIMEOUT_S, protocol
+
+STREAM = "events"
+GROUP = "billing"
+BATCH = 100
+
+connection = redis.from_url(sys.argv[2], socket_timeout=TIMEOUT_S, protocol=2)
+
+
+def submit(payloads: list[str]) -> None:
+    with connection.pipeline(transaction=False) as pipeline:
+        for payload in payloads:
+            pipeline.xadd(STREAM, {"payload": payload})
+        pipeline.execute()
+
+
+def read(after: str) -> list[tuple[bytes, dict[bytes, bytes]]]:
+    """Return new entries for `>`, and pending ones for `0`."""
+    streams = connection.xreadgroup(GROUP, "consumer", {STREAM: after}, count=BATCH, block=1_000)
+    return streams[0][1] if streams else []
+
+
+def work() -> None:
+    stopping = threading.Event()
+    signal.signal(signal.SIGTERM, lambda *_: stopping.set())
+    if not connection.exists(STREAM) or not connection.xinfo_groups(STREAM):
+        connection.xgroup_create(STREAM, GROUP, 0, mkstream=True)
+    while not stopping.is_set():
+        if len(read(">")) == BATCH:
+            continue
+        while pending := dict(read("0")):
+            for fields in pending.values():
+                protocol.carry_out(fields[b"payload"].decode())
+            acknowledged = connection.xack(STREAM, GROUP, *pending)
+            assert acknowledged == len(pending)
+            connection.xtrim(STREAM, minid=next(iter(pending)))
+
+
+protocol.main(submit, work)

@@ -1,0 +1,223 @@
+"""Job queues whose backlogs grow and drain. Each accepted job must be carried out once, with its payload."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Iterator
+from random import Random
+from typing import Any, Final, NamedTuple
+
+from ironkv.testing import wait_for
+from tests.long_run.clients import LIMIT_S, InDoubt
+from tests.long_run.library import LibraryProcess
+from tests.long_run.recording import NOTE, Recorder
+
+BATCH: Final = 100
+REST_S: Final = 0.5
+"""Seconds between two jobs, beside those of a backlog."""
+LOST_AFTER_S: Final = 90.0
+"""Seconds without progress after which waiting jobs count as lost. BullMQ finds a stalled job within 60."""
+KEPT_JOBS: Final = 100
+"""Completed jobs that BullMQ keeps when it removes the others."""
+
+
+class QueueLibrary(NamedTuple):
+    name: str
+    file: str
+    workers: int
+    in_hand: int
+    """Most jobs that one error of a worker can affect."""
+    drops_jobs: bool = False
+    """Whether a worker that gets an error such as BUSY can drop the job in its hand, on Redis as well."""
+    keeps_completed: bool = False
+
+
+LIBRARIES: Final = (
+    QueueLibrary("BullMQ", "bullmq_jobs.cjs", workers=1, in_hand=1, keeps_completed=True),
+    QueueLibrary("RQ", "rq_jobs.py", workers=8, in_hand=1, drops_jobs=True),
+    QueueLibrary("Celery", "celery_jobs.py", workers=4, in_hand=4, drops_jobs=True),
+    QueueLibrary("the stream", "stream_jobs.py", workers=1, in_hand=100),
+)
+
+
+def payload_of(number: int) -> str:
+    """Return the text of a job. Most have about 150 bytes, 1 % have 5 kB, and 0.1 % have 100 kB."""
+    chance = Random(number)
+    size = chance.randrange(20, 300)
+    if number % 1_000 == 250:
+        size = 100_000
+    elif number % 100 == 10:
+        size = 5_000
+    return f"{number} {chance.randbytes(size).hex()[:size]}"
+
+
+class JobLedger:
+    """The fate of each job of one queue. Any thread may use it."""
+
+    def __init__(self, library: QueueLibrary, recorder: Recorder) -> None:
+        self._library = library
+        self._recorder = recorder
+        self._lock = threading.Lock()
+        self._is_done: list[bool] = []
+        self._excused = 0
+        """Jobs that were in the hand of a worker when it got an error."""
+        self.waiting: set[int] = set()
+        """Numbers of the accepted jobs that no worker has reported yet."""
+        self.done = 0
+
+    @contextlib.contextmanager
+    def submitting(self, count: int) -> Iterator[list[str]]:
+        """Yield the payloads of new jobs. If the block raises an error, each of them may run or not."""
+        numbers = range(len(self._is_done), len(self._is_done) + count)
+        self._is_done += [False] * count
+        yield [*map(payload_of, numbers)]
+        with self._lock:
+            self.waiting.update(number for number in numbers if not self._is_done[number])
+
+    def note_done(self, payload: str) -> None:
+        name = self._library.name
+        number = int(payload.partition(" ")[0])
+        with self._lock:
+            if number >= len(self._is_done) or payload != payload_of(number):
+                self._recorder.violation(f"{name} has run a job that nobody has sent: {payload:.100}")
+            elif self._is_done[number]:
+                self._report(f"{name} has run job {number} twice", 1, may_be_excused=True)
+            else:
+                self._is_done[number] = True
+                self.waiting.discard(number)
+                self.done += 1
+
+    def note_error_of_worker(self) -> None:
+        with self._lock:
+            self._excused += self._library.in_hand
+
+    def close_backlog(self) -> None:
+        """Report the jobs that still wait as lost."""
+        with self._lock:
+            if lost := sorted(self.waiting):
+                text = f"{self._library.name} has lost {len(lost)} jobs, such as {lost[:10]}"
+                self._report(text, len(lost), may_be_excused=self._library.drops_jobs)
+            self.waiting.clear()
+
+    def _report(self, text: str, jobs: int, *, may_be_excused: bool) -> None:
+        if may_be_excused and jobs <= self._excused:
+            self._excused -= jobs
+            self._recorder.event(NOTE, f"{text}, after an error of its worker")
+        else:
+            self._recorder.violation(text)
+
+
+class JobQueue:
+    """The producer and the workers of one library. One thread at a time uses it."""
+
+    def __init__(self, library: QueueLibrary, url: str, recorder: Recorder, backlog: int) -> None:
+        self.name = library.name
+        self.ledger = JobLedger(library, recorder)
+        self.has_drained = False
+        """Whether a backlog of the full size has come and gone."""
+        self._library = library
+        self._url = url
+        self._recorder = recorder
+        self._backlog = backlog
+        self._workers: list[LibraryProcess] = []
+
+    def run_steadily(self, over: threading.Event) -> None:
+        """Send single jobs to running workers until `over` is set, and wait until they are done."""
+        with self._producer() as producer, self._running_workers(1):
+            self._trickle(producer, over)
+
+    def run_with_backlog(self, maintenance: threading.Lock, over: threading.Event) -> None:
+        """Let a backlog grow while the workers are down, let it drain, and then go on with single jobs.
+
+        A long script takes `maintenance`, because together with a slow or absent node it may cause errors.
+        """
+        workers = min(self._library.workers, 3 + self._backlog // 1_000)
+        with self._producer() as producer:
+            self._grow(producer, self._backlog, over)
+            with self._running_workers(workers):
+                self._drain()
+                self._recorder.event(NOTE, f"the backlog of {self.name} has drained")
+                if self._library.keeps_completed:
+                    with maintenance:
+                        self._trim(producer)
+                self.has_drained = True
+                self._trickle(producer, over)
+
+    def leave_jobs(self) -> None:
+        """Send some jobs, which wait until the queue runs again."""
+        with self._producer() as producer:
+            self._submit(producer, 20)
+
+    def _producer(self) -> contextlib.closing[LibraryProcess]:
+        return contextlib.closing(LibraryProcess(self._library.file, "producer", self._url, self._recorder))
+
+    def _submit(self, producer: LibraryProcess, count: int, function: str = "submit", *more: Any) -> None:
+        try:
+            with self.ledger.submitting(count) as payloads:
+                producer.call(function, payloads, *more)
+        except InDoubt as error:
+            self._recorder.error(producer.name, str(error))
+            time.sleep(REST_S)
+
+    def _grow(self, producer: LibraryProcess, size: int, over: threading.Event) -> None:
+        while len(self.ledger.waiting) < size and not over.wait(0.1):
+            self._submit(producer, BATCH)
+        self._recorder.event(NOTE, f"{self.name} has a backlog of {len(self.ledger.waiting):,} jobs")
+
+    def _trickle(self, producer: LibraryProcess, over: threading.Event) -> None:
+        while not over.wait(REST_S):
+            if len(self.ledger.waiting) < 10:  # a worker of RQ needs 20 round trips for a job
+                self._submit(producer, 1)
+            self._restart_ended_workers()
+        self._drain()
+
+    def _drain(self) -> None:
+        ledger = self.ledger
+        deadline = time.monotonic() + LOST_AFTER_S
+        while ledger.waiting and time.monotonic() < deadline:
+            done = ledger.done
+            time.sleep(REST_S)
+            self._restart_ended_workers()
+            if ledger.done > done:
+                deadline = time.monotonic() + LOST_AFTER_S
+        ledger.close_backlog()
+
+    def _trim(self, producer: LibraryProcess) -> None:
+        """Let BullMQ remove nearly all completed jobs, which it does in one script."""
+
+        def is_trimmed() -> bool:
+            try:
+                return producer.call("countCompleted") < 2 * KEPT_JOBS
+            except InDoubt as error:
+                self._recorder.error(producer.name, str(error))
+                return False
+
+        self._submit(producer, 1, "submitAndTrim", KEPT_JOBS)
+        wait_for(is_trimmed, f"{self.name} removes its completed jobs", LIMIT_S, 0.2)
+        self._recorder.event(NOTE, f"{self.name} has removed its completed jobs")
+
+    # -- workers
+
+    def _start_worker(self) -> LibraryProcess:
+        callbacks = self.ledger.note_done, self.ledger.note_error_of_worker
+        return LibraryProcess(self._library.file, "worker", self._url, self._recorder, *callbacks)
+
+    @contextlib.contextmanager
+    def _running_workers(self, count: int) -> Iterator[None]:
+        self._workers = [self._start_worker() for _ in range(count)]
+        try:
+            yield
+        finally:
+            for worker in self._workers:
+                worker.close()
+
+    def _restart_ended_workers(self) -> None:
+        """Do what a supervisor does. RQ and Celery end a worker that gets an error, also BUSY."""
+        for place, worker in enumerate(self._workers):
+            if worker.has_ended:
+                if not worker.has_had_error:
+                    self._recorder.violation(f"{worker.name} has ended by itself")
+                worker.close()
+                self._workers[place] = self._start_worker()

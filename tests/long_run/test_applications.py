@@ -1,0 +1,142 @@
+"""The checks of the ordinary month notice errors, lost jobs and keys that go early. No server runs here."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+from random import Random
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from ironkv.system import clock
+from tests.long_run.applications import DriftingCache, Sessions
+from tests.long_run.clients import InDoubt
+from tests.long_run.clocks import STEP_S, Clocks
+from tests.long_run.queues import LIBRARIES, JobLedger
+from tests.long_run.recording import Recorder
+from tests.sim.checks import Violation
+
+BULLMQ, RQ, *_ = LIBRARIES
+
+
+@pytest.fixture
+def recorder(tmp_path: Path) -> Recorder:
+    return Recorder(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("error", "violations"),
+    [
+        ("ResponseError: BUSY Redis is busy running a script. You can only call SCRIPT KILL", 0),
+        ("BUSY a script is running", 1),
+        ("CLUSTERDOWN no leader", 1),
+        ("OOM command not allowed", 1),
+        ("Timeout reading from socket", 1),
+    ],
+)
+def test_the_month_allows_only_busy(recorder: Recorder, error: str, violations: int) -> None:
+    with recorder.strict():
+        recorder.error("a client", error)
+    recorder.error("a client", error)
+    assert recorder.violations == violations
+
+
+@pytest.mark.parametrize(
+    ("library", "errors", "runs", "violations"),
+    [
+        (RQ, 0, [2, 0, 1], 0),
+        (RQ, 0, [0, 1], 1),
+        (RQ, 0, [0, 1, 1, 2], 1),
+        (RQ, 1, [0, 1], 0),
+        (RQ, 1, [0], 1),
+        (BULLMQ, 1, [0, 1, 1, 2], 0),
+        (BULLMQ, 1, [0, 1], 1),
+    ],
+)
+def test_each_job_runs_once_unless_an_error_hits_it(
+    recorder: Recorder, library: Any, errors: int, runs: list[int], violations: int
+) -> None:
+    ledger = JobLedger(library, recorder)
+    with ledger.submitting(3) as payloads:
+        ledger.note_done(payloads[runs[0]])  # a worker can be faster than the reply to the producer
+    for _ in range(errors):
+        ledger.note_error_of_worker()
+    for number in runs[1:]:
+        ledger.note_done(payloads[number])
+    ledger.close_backlog()
+    assert recorder.violations == violations
+
+
+def test_a_job_in_doubt_may_run_or_not_but_only_with_its_payload(recorder: Recorder) -> None:
+    ledger = JobLedger(RQ, recorder)
+    with contextlib.suppress(InDoubt), ledger.submitting(2) as payloads:
+        raise InDoubt
+    ledger.note_done(payloads[0])
+    ledger.close_backlog()
+    assert recorder.violations == 0
+    ledger.note_done(payloads[1][:-1])
+    assert recorder.violations == 1
+
+
+class SessionStore:
+    """Stands for connect-redis and its server, whose time can step."""
+
+    def __init__(self, recorder: Recorder) -> None:
+        self.now_s = 0.0
+        self.ahead_s = 0.0
+        self.clocks = Clocks()
+        self._saved: dict[str, tuple[float, Any]] = {}
+        self._sessions = Sessions("", recorder, self.clocks, Random(1))
+
+    def call(self, function: str, name: str, session: Any = None) -> Any:
+        if function == "save":
+            self._saved[name] = self.now_s + self.ahead_s + session["seconds"], session
+        deadline_s, session = self._saved[name]
+        return session if self.now_s + self.ahead_s < deadline_s else None
+
+    def run(self, seconds: int) -> None:
+        for _ in range(4 * seconds):
+            self.now_s += 0.25
+            self._sessions.take_turn(self)
+
+
+@pytest.fixture
+def store(recorder: Recorder) -> Iterator[SessionStore]:
+    store = SessionStore(recorder)
+    with clock.injected(clock.SYSTEM._replace(boot_s=lambda: store.now_s)):
+        store.run(20)
+        yield store
+
+
+def test_a_step_of_the_clocks_may_expire_sessions(store: SessionStore) -> None:
+    store.clocks.correct()
+    store.ahead_s += STEP_S
+    store.run(40)
+
+
+def test_a_step_that_only_the_next_leader_takes_is_reported(store: SessionStore) -> None:
+    store.clocks.correct()
+    store.run(5)
+    store.ahead_s += STEP_S
+    with pytest.raises(Violation, match="is gone"):
+        store.run(40)
+
+
+def test_a_session_that_stays_is_reported(store: SessionStore) -> None:
+    store.ahead_s -= STEP_S
+    with pytest.raises(Violation, match="has outlived"):
+        store.run(40)
+
+
+def test_only_a_full_cache_may_lose_keys(recorder: Recorder) -> None:
+    cache = DriftingCache("", recorder, Clocks(), Random(1))
+    client = mock.Mock(mget=lambda keys: [None] * len(keys), dbsize=lambda: 1)
+    client.info.return_value = {"used_memory": 95, "maxmemory": 100}
+    cache.take_turn(client)
+    assert cache.evicted > 0
+    client.info.return_value = {"used_memory": 30, "maxmemory": 100}
+    with pytest.raises(Violation, match="keys have gone"):
+        cache.take_turn(client)

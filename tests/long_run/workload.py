@@ -1,0 +1,85 @@
+"""All applications of a run. They are the same for IronKV and for Redis."""
+
+from __future__ import annotations
+
+import threading
+from contextlib import AbstractContextManager
+from functools import partial
+from random import Random
+from typing import Final
+
+from tests.long_run.applications import PARTS, DriftingCache
+from tests.long_run.clients import working
+from tests.long_run.clocks import Clocks
+from tests.long_run.queues import LIBRARIES, JobQueue
+from tests.long_run.recording import Recorder
+
+MAIN_DB: Final = 1
+"""Database of the queues and the web application. The keys with exact replies are in database 0."""
+CACHE_DB: Final = 2
+
+
+def memory_mb_for(backlog: int) -> int:
+    """Return the size of a container whose default `maxmemory` holds all backlogs at once."""
+    return 512 + 64 * (backlog // 4_000)
+
+
+class Workload:
+    """The applications. They connect anew in each block, and at its end all accepted jobs are done."""
+
+    def __init__(
+        self,
+        url: str,
+        cache_url: str | None,
+        backlog: int,
+        recorder: Recorder,
+        clocks: Clocks,
+        chance: Random,
+    ) -> None:
+        """Prepare the applications. The URLs name no database. Without `cache_url`, there is no cache."""
+        self._recorder = recorder
+        url = f"{url}/{MAIN_DB}"
+        self._parts = [part(url, recorder, clocks, Random(chance.random())) for part in PARTS]
+        self._queues = [JobQueue(library, url, recorder, backlog) for library in LIBRARIES]
+        self._caches = []
+        if cache_url is not None:
+            self._caches = [
+                DriftingCache(f"{cache_url}/{CACHE_DB}", recorder, clocks, Random(chance.random()))
+            ]
+        self.maintenance = threading.Lock()
+        """Held during each operation on the cluster, and while BullMQ removes a whole backlog."""
+
+    def without_queues(self) -> AbstractContextManager[None]:
+        """Run only the web application, while some jobs wait. After an error, a worker might drop its job."""
+        for queue in self._queues:
+            queue.leave_jobs()
+        return working({part.name: part.run for part in self._parts}, self._recorder)
+
+    def light(self) -> AbstractContextManager[None]:
+        """Run the web application, and queues whose workers keep up."""
+        tasks = {part.name: part.run for part in self._parts}
+        tasks |= {queue.name: queue.run_steadily for queue in self._queues}
+        return working(tasks, self._recorder)
+
+    def full(self) -> AbstractContextManager[None]:
+        """Run the web application, the cache, and queues with backlogs."""
+        tasks = {part.name: part.run for part in (*self._parts, *self._caches)}
+        tasks |= {queue.name: partial(queue.run_with_backlog, self.maintenance) for queue in self._queues}
+        return working(tasks, self._recorder)
+
+    @property
+    def has_started(self) -> bool:
+        return all(part.turns for part in self._parts) and all(queue.ledger.done for queue in self._queues)
+
+    @property
+    def needs_more_time(self) -> bool:
+        """Whether a backlog has yet to drain, or the cache to fill. A violation ends the wait."""
+        has_drained = all(queue.has_drained for queue in self._queues)
+        has_evicted = all(cache.evicted for cache in self._caches)
+        return not (has_drained and has_evicted) and not self._recorder.violations
+
+    def counts(self) -> dict[str, int]:
+        """Return the numbers of jobs, of turns and of evicted keys."""
+        counts = {queue.name: queue.ledger.done for queue in self._queues}
+        counts |= {part.name: part.turns for part in (*self._parts, *self._caches)}
+        return {**counts, "evicted": sum(cache.evicted for cache in self._caches)}
