@@ -30,6 +30,10 @@ class ReadLacksMemory(ReadInterrupted):
     """Ends a read that has taken the free memory of the machine."""
 
 
+class ReadEnded(CommandError):
+    """Reply to a read that has exceeded a limit of time or memory."""
+
+
 class ReadTimer:
     """Time that reads have taken since the last turn of the Raft timer, or in one transaction."""
 
@@ -80,13 +84,13 @@ class ReadTimer:
         self._spent_by.clear()
         self.is_up = False
 
-    def error(self, end: ReadInterrupted | None = None) -> CommandError:
+    def error(self, end: ReadInterrupted | None = None) -> ReadEnded:
         """Return the reply to a read that was refused, or ended by `end`."""
         if isinstance(end, ReadLacksMemory):
-            return CommandError(
+            return ReadEnded(
                 "OOM the node has too little free memory for this read: ask for fewer or smaller values"
             )
-        return CommandError(
+        return ReadEnded(
             f"ERR this read was ended because reads may block the node for {self.limit_s:g} s only: "
             "ask for less at a time, for example with SCAN or a range, or raise limits.max_read_work_ms"
         )

@@ -94,7 +94,7 @@ def test_every_node_ends_a_long_read(any_node: VirtualNode, monkeypatch: pytest.
     client = any_node.client()
     assert ask(client, "SCARD slow", "GET a") == ["ended", None]
     assert ask(client, "MULTI", "SCARD slow", "EXEC")[-1] == ["ended"]
-    assert ask(client, "EVAL_RO return{redis.pcall('SMEMBERS','slow')} 0") == [["ended"]]
+    assert ask(client, "EVAL_RO return{redis.pcall('SMEMBERS','slow')} 0") == ["ended"]
 
 
 @pytest.mark.parametrize("limit_ms", [20_000, 0])
@@ -133,26 +133,27 @@ def test_every_node_ends_a_read_that_takes_the_last_memory(
     assert str(reply).startswith("-OOM the node has too little free memory" if growth and free else "1")
 
 
-@pytest.mark.parametrize("name", ["EVAL", "EVAL_RO"])
-def test_a_long_read_of_a_script_is_an_error_of_its_call(
+@pytest.mark.parametrize("name", ["call", "pcall"])
+def test_a_script_whose_read_is_ended_changes_nothing(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
     leader.client().ask("SADD slow a")
     slow_down(monkeypatch, leader, b"slow", READ_LIMIT_S)
-    assert ask(leader.client(), f"{name} return{{redis.pcall('SMEMBERS','slow'),1}} 0") == [["ended", 1]]
+    script = f"return{{redis.call('INCR','a'),redis.{name}('SMEMBERS','slow')}}"
+    assert ask(leader.client(), f"EVAL {script} 0", "GET a") == ["ended", None]
 
 
 @pytest.mark.parametrize(
-    "lines",
+    ("lines", "reply"),
     [
-        ["EVAL return{redis.pcall('SMEMBERS','slow'),1} 0"],
-        ["MULTI", "SMEMBERS slow", "EVAL return(1) 0", "EXEC"],
+        (["EVAL return{redis.pcall('SMEMBERS','slow'),1} 0"], "ended"),
+        (["MULTI", "SMEMBERS slow", "EVAL return(1) 0", "EXEC"], ["ended", 1]),
     ],
     ids=["script", "transaction"],
 )
 def test_a_read_in_the_script_thread_is_ended_too(
-    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, lines: list[str]
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, lines: list[str], reply: object
 ) -> None:
     monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
     runner = leader.features.scripts.runner
@@ -164,7 +165,7 @@ def test_a_read_in_the_script_thread_is_ended_too(
         return 0
 
     monkeypatch.setattr(TABLE[b"SMEMBERS"], "handler", interruptible(endless))
-    assert ask(leader.client(), *lines)[-1] == ["ended", 1]
+    assert ask(leader.client(), *lines)[-1] == reply
 
 
 def test_a_script_leaves_the_event_loop_amid_a_long_read(

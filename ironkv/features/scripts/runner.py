@@ -31,7 +31,7 @@ from ironkv.replication.events import Event
 from ironkv.resp.replies import Reply, size_of
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
-from ironkv.server.read_timer import ReadTimer
+from ironkv.server.read_timer import ReadEnded, ReadTimer
 from ironkv.server.server import Server
 from ironkv.server.trials import MeteredRequest
 from ironkv.state.commands.costs.model import Cost
@@ -65,6 +65,8 @@ LONG_ARGUMENTS: Final = 1 << 20
 """Bytes of a script's arguments from which their copies may exceed the memory that a node keeps free."""
 ARGUMENT_COPIES: Final = 8
 """Copies of an argument that a script passes to a write: in Lua, back from it, on the draft, as an effect."""
+
+_LONG_REPLY: Final = "OOM this reply exceeds maxmemory-clients, and nothing was done: raise the setting"
 
 
 class TakesLong(ScriptInterrupt):
@@ -392,7 +394,12 @@ class Runner:
             self.context = None
             encoding_limits.active = encoding_limits.DEFAULT
         ns = clock.stopwatch_ns() - began
-        return ScriptResult(self, call, value, context, encoded, ns)
+        result = ScriptResult(self, call, value, context, encoded, ns)
+        # Such a reply would disconnect the client, which would lose what the script has popped for it.
+        is_too_long = result.reply_bytes > self._admission.limits.reply_bytes
+        if is_too_long and call.command.runs_lua and not call.client.no_evict:
+            return ScriptResult(self, call, CommandError(_LONG_REPLY), context, None, ns)
+        return result
 
     def deliver(self, result: ScriptResult) -> Reply:
         """Return the reply of a script call after its effects are committed.
@@ -489,7 +496,11 @@ class Runner:
     def limited_read(
         self, client: Client, command: Command, handler: Callable[[], Reply], is_long: bool
     ) -> Reply:
-        return self._run_read(partial(self._server.reads.call_limited, client, command, handler), is_long)
+        read = partial(self._server.reads.call_limited, client, command, handler)
+        try:
+            return self._run_read(read, is_long)
+        except ReadEnded as error:  # Redis has no such limit, so no script expects to stop halfway
+            raise Refused(error.as_reply()) from None
 
     def queued_read(
         self, client: Client, command: Command, read: Callable[[], Reply], is_long: bool

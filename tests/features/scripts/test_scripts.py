@@ -175,6 +175,25 @@ def test_a_script_that_exceeds_the_memory_of_lua_changes_nothing(
     assert client.ask("LLEN jobs") == [1]
 
 
+def test_a_script_whose_reply_would_disconnect_its_client_changes_nothing(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    client = leader.client()
+    client.ask("CONFIG SET maxmemory-clients 1mb", "SETRANGE a 2000000 x", "SETRANGE b 500000 x")
+    cluster.advance(200)
+    client.take()
+
+    def pop(key: str) -> object:
+        send_script(client, f"return redis.call('GETDEL', '{key}')")
+        cluster.advance(500)
+        return client.take()[0]
+
+    assert str(pop("a"))[:50].startswith("-OOM this reply exceeds maxmemory-clients")
+    assert pop("b") == bytes(500_000) + b"x"
+    client.ask("CLIENT NO-EVICT on")
+    assert pop("a") == bytes(2_000_000) + b"x"
+
+
 def test_a_delete_is_logged_without_its_missing_keys(cluster: Cluster, leader: VirtualNode) -> None:
     client = leader.client()
     client.ask("MSET a 1 b 1")

@@ -124,7 +124,10 @@ class ScriptEnv(Protocol):
     def limited_read(
         self, client: Any, command: Command, handler: Callable[[], Reply], is_long: bool
     ) -> Reply:
-        """Call the bound handler of a script's read so that it can be ended. Raises CommandError."""
+        """Call the bound handler of a script's read so that it can be ended.
+
+        Raises the handler's CommandError, or Refused if the read was ended.
+        """
 
     def queued_read(self, client: Any, command: Command, read: Callable[[], Reply], is_long: bool) -> Reply:
         """Run a read of a transaction. Raises CommandError if its reads take too long."""
