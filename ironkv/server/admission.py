@@ -15,7 +15,7 @@ Admission estimates the cost of a write from the request, and never predicts wha
 
     SET k v            is `+plain`: the cost follows from the arguments. The write is charged and logged.
     SUNIONSTORE d a b  is short, but the sets may be huge. The write is charged, and its batch gets a trial.
-    SETBIT k 7 1       may pad the string. It gets a trial only if it adds much, or if memory is short.
+    SETBIT k 7 1       may pad the string. It gets a trial if it adds much, or if a new string may not fit.
     SET k <100 MB>     may not fit into the memory. If so, the write is tried alone, and is then logged,
                        refused, or made to wait for an eviction.
     HSET h f v         is plain, but may unpack the hash for good. So the number in flight is limited.
@@ -54,6 +54,7 @@ from ironkv.resp.replies import LARGE
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.state.commands.costs.meter import Limits, TooCostly
 from ironkv.state.commands.costs.model import (
+    BYTE_NS,
     ELEMENT_NS,
     FREE,
     UNKNOWN,
@@ -348,6 +349,8 @@ class Admission:
                 # other writes are refused here, and not one by one with a draft each.
                 if cost.needs_trial and (owner.pending or len(requests) > 1):
                     return Undecided.WAIT
+            elif cost.enlarging:
+                cost = self._with_enlarging(cost, cost.enlarging)
             return cost
         # The requests are too large together. One by one, each gets its own verdict.
         if len(requests) > 1:
@@ -381,28 +384,41 @@ class Admission:
         if command.takes_memory:
             memory = sum(map(len, words)) + WORD_BYTES * len(words) + command.key_bytes * count
         needs_trial = longest >= command.tried_from and any(map(command.needs_trial, requests))
+        enlarging = 0
         if needs_trial:
-            extra = self._memory_if_small(zip(repeat(command), requests, repeat(index)), memory)
+            extra = self._cost_if_small(zip(repeat(command), requests, repeat(index)), memory)
             if extra is None:
                 work += count * self._trial_ns
             else:
-                memory += extra
+                memory += extra.memory
+                enlarging = extra.enlarging
                 needs_trial = False
-        cost = Cost(work, memory, 0, needs_trial)
+        cost = Cost(work, memory, 0, needs_trial, enlarging)
         for surcharge in self.surcharges:
             cost += surcharge.bound(command, requests)
         return cost
 
-    def _memory_if_small(self, writes: Iterable[tuple[Command, Args, int]], memory: int) -> int | None:
-        """Return the bytes that tried writes need beyond their charge `memory`, if all have a small form.
+    def _cost_if_small(
+        self, writes: Iterable[tuple[Command, Args, int]], memory: int, others: int = 0
+    ) -> Cost | None:
+        """Return what tried writes need beyond their charge `memory`, if all have a small form.
 
         Return None if they need their trial. A small form sees only the applied value, so it does not count
         behind writes that add much. In a transaction of 100,000 LINSERTs into a short list, for example, the
         last ones would search a long one.
+
+        Nor does a small form see that an earlier write takes its string away. In a pipeline of SETBIT and
+        RENAME in turns, each SETBIT builds a whole bitmap. So there must be time for that, and the caller
+        must check the room for it (`_with_enlarging`). It can happen to each key once, and again after each
+        of the `others`, which are the further commands between these writes.
         """
+        enlarging = 0
         for batch in self._proposals.unresolved():
             memory += batch.memory
+            enlarging += batch.enlarging
         extra = 0
+        worst = 0
+        sizes: dict[tuple[int, bytes], int] = {}
         for command, args, index in writes:
             if command.small_form is None or len(args) >= LONG_REQUEST:
                 return None
@@ -412,10 +428,17 @@ class Admission:
                 return None
             if cost is None or memory + extra + cost.memory > GROWTH_MAX:
                 return None
-            if cost.scratch > GROWTH_MAX and cost.scratch > self._room.machine:
-                return None
             extra += cost.memory
-        return extra
+            worst += cost.scratch
+            key = index, args[1]
+            if key not in sizes or cost.scratch > sizes[key]:
+                sizes[key] = cost.scratch
+        if worst > sizes[key]:
+            worst = min(worst, (1 + others) * sum(sizes.values()))
+        count = worst // UNPACKED_BYTES
+        if count and BYTE_NS * UNPACKED_BYTES * (enlarging + count) > self.limits.write_ns:
+            return None
+        return Cost(0, extra, enlarging=count)
 
     def _has_credit(self, cost: Cost) -> bool:
         """Return whether a cost that exceeds the credit needs no memory, or fits into a new credit."""
@@ -433,12 +456,12 @@ class Admission:
         if cost.needs_trial or not count:
             return cost
         worst = cost.memory + (self._enlarging + count) * UNPACKED_BYTES
-        if worst > self._proposals.credit and not self._holds_unpacked(self._enlarging + count, cost.memory):
+        if worst > self._proposals.credit and not self.fits(Cost(0, worst)):
             # If the batch has a trial anyway, a measurement for each of its writes would gain nothing.
             if not self._proposals.open_batch.needs_trial:
                 self._measure()
             if not self._holds_unpacked(self._enlarging + count, cost.memory):
-                return cost + Cost(self._trial_ns, needs_trial=True)
+                return Cost(cost.work + self._trial_ns, cost.memory, cost.scratch, needs_trial=True)
         self._enlarging += count
         return Cost(cost.work, cost.memory, cost.scratch, False, count)
 
@@ -519,12 +542,10 @@ class Admission:
         # is refused only if the arguments alone exceed the limit. Otherwise a trial shows the cost.
         if cost.work > self.limits.write_ns:
             return self.refusal_for_length((command, args) for command, args, _ in commands)
-        extra = self._memory_if_small(tried, cost.memory) if tried else 0
-        read_work = self.work_of_reads(reads) if reads else 0
-        # If a transaction changes a long string and returns it in turns, each reply holds a copy of its own.
-        needs_trial = extra is None or (read_work >= ENTRY_WORK_NS and bool(tried))
-        if extra:
-            cost += Cost(0, extra)
+        extra = self._cost_if_small(tried, cost.memory, len(commands) - len(tried)) if tried else FREE
+        needs_trial = extra is None
+        if tried and extra is not None:
+            cost += extra
         if not self._has_room(cost):
             return None
         if enlarging and self._room.table != UNKNOWN and not needs_trial:
@@ -533,7 +554,10 @@ class Admission:
         # Any plain write may take longer than its estimate. So transactions fill an entry with no more writes
         # than a pipeline does.
         work = max(cost.work, writes * ENTRY_WORK_NS // ENTRY_COMMANDS)
-        work += needs_trial * self._trial_ns + read_work
+        work += needs_trial * self._trial_ns
+        if reads:
+            work += self.work_of_reads(reads)
+        enlarging += cost.enlarging
         return self._with_enlarging(Cost(work, cost.memory, cost.scratch, needs_trial), enlarging)
 
     def _has_room(self, cost: Cost) -> bool:

@@ -123,6 +123,19 @@ def bits_at_huge_offsets(client: Attacker) -> None:
 
 
 @attack
+def bitmaps_built_under_one_name(client: Attacker) -> None:
+    """Build many large bitmaps under a temporary name that exists already, and rename each."""
+    bit: Request = ["SETBIT", *keys(1), 80 * MB, 1]
+    client.prepare(bit)
+    writes: list[Request] = []
+    for name in keys(100)[1:]:
+        writes += bit, ["RENAME", *keys(1), name]
+    client.send(*transaction(*writes))
+    client.send(*writes)
+    client.prepare(["DEL", *keys(100)])
+
+
+@attack
 def set_that_grows_for_ever(client: Attacker) -> None:
     """Add members to a set until they are refused. Its table would have to double, by 168 MB at once."""
     for request in in_steps(["SADD", KEY], 6_000_000, lambda number: [number]):

@@ -2556,7 +2556,7 @@ PLANTS: Final = (
     Plant(
         "writes that may unpack values for good get no trial",
         "server/admission.py",
-        "return cost + Cost(self._trial_ns, needs_trial=True)",
+        "return Cost(cost.work + self._trial_ns, cost.memory, cost.scratch, needs_trial=True)",
         "return cost",
         MANY_WRITES,
     ),
@@ -2597,6 +2597,13 @@ PLANTS: Final = (
         ("tests/state/types/test_fork.py",),
     ),
     # -- long strings
+    Plant(
+        "a string that an earlier write removes is built anew without a trial",
+        "server/admission.py",
+        "worst += cost.scratch",
+        "worst = cost.scratch",
+        ("tests/server/test_small_writes.py",),
+    ),
     Plant(
         "a snapshot does not learn that a long string is changed in place",
         "state/keyspace/database.py",

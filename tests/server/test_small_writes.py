@@ -63,6 +63,30 @@ def test_value_that_an_earlier_entry_makes_large_is_not_small(
     assert tried_among(client, "SETBIT k 30000000 1", "SETBIT k 1 1", "SETBIT k 2 1") == 3
 
 
+@pytest.mark.parametrize("way", ["{}", "MULTI; {}; EXEC"])
+@pytest.mark.parametrize("lacking", ["nothing", "memory", "time"])
+def test_string_that_each_write_may_build_anew_needs_time_and_room(
+    client: Client, monkeypatch: pytest.MonkeyPatch, way: str, lacking: str
+) -> None:
+    if lacking == "memory":
+        client.ask("CONFIG SET maxmemory 100gb")
+        monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 10_000_000)
+    elif lacking == "time":
+        client.node.server.admission.limits.write_ns = 12_000_000
+    client.node.server.admission.forget()
+    pairs = "; ".join(["SETBIT large 1500000 1; DEL large"] * 60)
+    assert bool(tried_among(client, *way.format(pairs).split("; "))) is (lacking != "nothing")
+
+
+@pytest.mark.parametrize("way", ["{}", "MULTI; {}; EXPIRE large 99; EXEC"])
+def test_consecutive_edits_need_room_for_few_copies(
+    client: Client, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 10_000_000)
+    client.node.server.admission.forget()
+    assert not tried_among(client, *way.format("; ".join(["SETBIT large 1 1"] * 100)).split("; "))
+
+
 def test_padding_of_short_strings_needs_room(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 500_000)
     client.node.server.admission.forget()
