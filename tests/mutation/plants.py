@@ -2598,6 +2598,13 @@ PLANTS: Final = (
     ),
     # -- long strings
     Plant(
+        "a snapshot keeps long strings for whose copies there is no room",
+        "state/keyspace/database.py",
+        "self.keyspace.before_string_copy(length)",
+        "pass",
+        ("tests/features/memory/test_pressure.py",),
+    ),
+    Plant(
         "a string that an earlier write removes is built anew without a trial",
         "server/admission.py",
         "worst += cost.scratch",

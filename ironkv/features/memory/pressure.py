@@ -38,6 +38,12 @@ class MemoryPressure:
         """Size of the process at the last measurement."""
         group.machine.report_holding(self._before_entry)
         group.persistence.limit_snapshots(_has_room_for_snapshot)
+        group.keyspace.before_string_copy = self._before_string_copy
+
+    def _before_string_copy(self, size: int) -> None:
+        """Give up a snapshot amid an entry: with one bit in each bitmap, a short one can double the data."""
+        if not _has_room_for_snapshot(size):
+            self._persistence.give_up_snapshot()
 
     def _before_entry(self) -> None:
         if abs(process_memory.own_bytes() - self._measured_size) >= UNMEASURED_BYTES:

@@ -73,6 +73,28 @@ def test_a_follower_gives_up_its_snapshot_for_an_entry(
     assert_next_snapshot_is_complete(cluster, follower)
 
 
+@pytest.mark.parametrize("fits", [True, False])
+def test_a_snapshot_gives_way_before_a_write_copies_a_long_string(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, fits: bool
+) -> None:
+    monkeypatch.setattr(encoder, "QUEUED_MAX", 0)  # the snapshot stays in progress
+    client = leader.client()
+    follower = cluster.followers()[0]
+    client.ask("SETRANGE k 100000 x")
+    cluster.advance(100)
+    address = id(follower.keyspace.database(0).look_at(b"k"))
+    assert follower.persistence.begin()
+    for bit, free in enumerate((PLENTY if fits else 50_000, 50_000)):  # the second write needs no copy
+        monkeypatch.setattr(machine_memory, "free_for_query", lambda free=free: free)
+        assert client.ask(f"SETBIT k {bit} 1") == [0]
+        cluster.advance(100)
+    assert bool(follower.keyspace.captures) is fits
+    assert (id(follower.keyspace.database(0).look_at(b"k")) != address) is fits
+    monkeypatch.undo()
+    cluster.advance(500)
+    assert_next_snapshot_is_complete(cluster, follower)
+
+
 @pytest.mark.parametrize(
     ("policy", "grows", "ends"),
     [("allkeys-lru", True, True), ("allkeys-lru", False, False), ("noeviction", True, False)],
