@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from sortedcontainers import SortedList
 
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -168,6 +169,27 @@ def test_pending_entries_of_a_fork_are_those_of_a_set(base: set[int], toggled: l
         assert [*consumer.ids.irange(2, 5)] == sorted(model & {2, 3, 4, 5})
         assert not model or fork.pending.ends() == (min(model), max(model))
     assert [*group.consumers[b"c"].ids] == sorted(base)
+
+
+def test_draining_the_pending_entries_of_a_fork_is_linear(monkeypatch: pytest.MonkeyPatch) -> None:
+    visited = 0
+    irange = SortedList.irange
+
+    def counted(*args: Any) -> Iterator[Any]:
+        nonlocal visited
+        for key in irange(*args):
+            visited += 1
+            yield key
+
+    monkeypatch.setattr(SortedList, "irange", counted)
+    group = ConsumerGroup(0, 0)
+    group.add_consumer(b"c", 0)
+    group.hold_all((id_, b"c", 0, 1) for id_ in range(200))
+    fork = group.fork()
+    for id_ in range(200):
+        assert next(fork.pending.irange(0)) == next(fork.consumers[b"c"].ids.irange(0)) == id_
+        fork.release(id_)
+    assert visited <= 20 * 200
 
 
 def test_mutable_elements_are_copied_on_access() -> None:
