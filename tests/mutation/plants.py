@@ -3532,8 +3532,8 @@ PLANTS: Final = (
     Plant(
         "pressure: a snapshot keeps old values on a full node",
         "features/memory/pressure.py",
-        "self._persistence.give_up_snapshot()",
-        "pass",
+        "self._persistence.give_up_snapshot()\n            keyspace",
+        "keyspace",
         PRESSURE,
     ),
     Plant(
