@@ -116,6 +116,26 @@ def test_states_are_compared_with_one_load_of_each_directory(
     load = create_autospec(SnapshotStore.load, side_effect=SnapshotStore.load)
     monkeypatch.setattr(SnapshotStore, "load", load)
     assert main(["verify", *paths, "--json"]) == 1
-    (difference,) = json.loads(capsys.readouterr().out)["disagreements"]
-    assert "n3: their states at entry" in difference
+    differences = json.loads(capsys.readouterr().out)["disagreements"]
+    assert ["n3: their states at entry" in each for each in differences] == [True, True]
     assert load.call_count == 3
+
+
+def test_directory_that_is_far_behind_neither_agrees_nor_hides_a_difference(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    paths = []
+    for name in ("n1", "n2", "n3"):
+        builder = Builder(tmp_path / name, name, ("n1", "n2", "n3"))
+        builder.write(f"SET early {name}")
+        if name != "n1":
+            fill(builder)
+        paths.append(str(builder.stop()))
+    assert main(["verify", *paths[:2]]) == 1
+    shown = capsys.readouterr().out
+    assert f"not compared: {paths[0]} " in shown
+    assert "directories agree" not in shown
+    assert main(["verify", *paths, "--json"]) == 1
+    document = json.loads(capsys.readouterr().out)
+    assert document["not_compared"] == paths[:1]
+    assert len(document["disagreements"]) == 1

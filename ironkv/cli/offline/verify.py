@@ -7,6 +7,7 @@ import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import combinations
 from pathlib import Path
 
 from rich.text import Text
@@ -25,9 +26,9 @@ examples:
   ironkv verify data/node1                          # check checksums, order, snapshots and state
   ironkv verify data/node1 data/node2 data/node3    # also check that the three agree
 
-The tool reads every record. It compares several directories of one cluster up to the last entry that all of
-them know to be committed. It reports the first entry that differs. The nodes must be stopped. The tool
-changes nothing. The exit status is 1 if it finds damage or a difference."""
+The tool reads every record. It compares each pair of directories up to the last entry that both know to be
+committed, and reports the first entry that differs. The nodes must be stopped. The tool changes nothing.
+The exit status is 1 if it finds damage or a difference, or if a directory is too far behind to compare."""
 
 
 @dataclass(slots=True)
@@ -62,24 +63,24 @@ def run(options: argparse.Namespace) -> int:
     directories: list[Path] = options.directories
     if len({os.path.realpath(each) for each in directories}) < len(directories):
         raise WrongUsage("a directory is named twice")
-    found: list[Findings] = []
+    committed = [*map(_committed, directories)] if len(directories) > 1 else []
     differences: list[str] = []
+    behind: list[str] = []
     with output.progress(options.quiet) as report:
-        first, *others = directories
-        found.append(check(first, report, [*map(_committed, others)]))
-        found += [check(directory, report, [found[0].committed]) for directory in others]
+        found = [check(directory, report, committed) for directory in directories]
         if len(found) > 1 and not any(each.problems for each in found):
             differences = compare(found)
-    ok = not differences and not any(each.problems for each in found)
+            behind = _too_far_behind(found)
+    ok = not differences and not behind and not any(each.problems for each in found)
     if options.json:
         plain = [{name: getattr(each, name) for name in Findings.__slots__} for each in found]
-        as_json({"ok": ok, "directories": plain, "disagreements": differences})
+        as_json({"ok": ok, "directories": plain, "disagreements": differences, "not_compared": behind})
     else:
-        _print(found, differences)
+        _print(found, differences, behind)
     return 0 if ok else 1
 
 
-def _print(found: Sequence[Findings], differences: Sequence[str]) -> None:
+def _print(found: Sequence[Findings], differences: Sequence[str], behind: Sequence[str]) -> None:
     for each in found:
         verdict = ("DAMAGED", "red") if each.problems else ("ok", "green")
         of = f"  node {each.node}, cluster {each.cluster}, {each.checked_entries:,} entries, "
@@ -95,7 +96,13 @@ def _print(found: Sequence[Findings], differences: Sequence[str]) -> None:
     if len(found) > 1:
         for difference in differences:
             out.print(styled("the directories differ:", f" {difference}", "red"), soft_wrap=True)
-        if not differences and not any(each.problems for each in found):
+        for directory in behind:
+            why = (
+                f" {directory} is so far behind that the later directories no longer have its state. "
+                "Let its node catch up, or leave it out"
+            )
+            out.print(styled("not compared:", why, "yellow"), soft_wrap=True)
+        if not differences and not behind and not any(each.problems for each in found):
             common = min(each.committed for each in found)
             out.print(styled("the directories agree", f" up to entry {common:,}", "green"))
 
@@ -217,16 +224,25 @@ def _check_older_snapshots(node: OfflineNode, found: Findings, report: Report) -
 
 
 def compare(found: Sequence[Findings]) -> list[str]:
-    """Return the first difference of each directory from the first one."""
+    """Return the first difference of each pair of directories."""
     clusters = {each.cluster for each in found}
     if len(clusters) > 1:
         return [f"they are of different clusters: {', '.join(sorted(clusters))}"]
     differences: list[str] = []
-    first, *others = found
-    for other in others:
+    for first, other in combinations(found, 2):
         if (difference := _first_difference(first, other)) is not None:
             differences.append(f"{first.directory} and {other.directory}: {difference}")
     return differences
+
+
+def _too_far_behind(found: Sequence[Findings]) -> list[str]:
+    """Return the directories whose last committed state none of the later ones of their cluster has."""
+    behind = []
+    for one in found:
+        later = [each for each in found if each.cluster == one.cluster and each.committed > one.committed]
+        if later and not any(one.committed in each.digests for each in later):
+            behind.append(one.directory)
+    return behind
 
 
 def _first_difference(first: Findings, second: Findings) -> str | None:
