@@ -58,6 +58,7 @@ class ReplicaComparison(ReplyReceiver):
     def __init__(self, group: Group) -> None:
         super().__init__()
         self._group = group
+        self._hasher = group.persistence.hasher
         self._me: str = group.settings.node.id
         self._reports: dict[str, tuple[int, bytes]] = {}
         """Newest (index, digest) of this node and, on the leader, of the other members."""
@@ -100,7 +101,11 @@ class ReplicaComparison(ReplyReceiver):
     @property
     def left_out(self) -> list[str]:
         """Reachable voters that the recent comparisons have not included. Only the leader knows them."""
-        return sorted(name for name, missed in self._missed.items() if len(missed) == MISSED_MAX)
+        names = {name for name, missed in self._missed.items() if len(missed) == MISSED_MAX}
+        # If all nodes lack the memory for a check, there is no comparison that any of them could miss.
+        if self._group.leading and self._hasher.failures >= MISSED_MAX:
+            names.add(self._me)
+        return sorted(names)
 
     # -- events
 
@@ -161,7 +166,10 @@ class ReplicaComparison(ReplyReceiver):
         group = self._group
         match content:
             case [transfer.DIGEST, bytes(version), int(index), bytes(digest)] if version == VERSION:
-                self._reports[peer] = index, digest
+                # A busy leader may still be hashing the entry of the member's last digest, and would then
+                # find nothing to compare its own with. The member will send the new one again.
+                if peer not in self._reports or self._reports[peer][0] != self._hasher.index:
+                    self._reports[peer] = index, digest
                 self._compare()
             case [transfer.DIGEST, bytes(), int(), bytes()] if group.is_member(peer):
                 self._stop_if_suspect(peer)
@@ -257,7 +265,7 @@ class ReplicaComparison(ReplyReceiver):
         if self.pending or failed_at > applied:
             return
         if failed_at <= self._requested_at:
-            if now < self._retry_at or group.persistence.is_hashing or self._have_all_reported(failed_at):
+            if now < self._retry_at or self._hasher.active or self._have_all_reported(failed_at):
                 return
             self._retry_ms *= 2
         self._requested_at = applied

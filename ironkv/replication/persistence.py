@@ -139,7 +139,7 @@ class Persistence:
         self.on_hashed: Callable[[int, bytes], None] = lambda index, digest: None
         """Called with the index and the digest of the state after each check."""
         self._trim_limits: list[Callable[[], int]] = []
-        self._hasher = StateHasher(self, machine, self._hashed)
+        self.hasher = StateHasher(self, machine, self._hashed)
         self._snapshotting = SnapshotWriter(self, machine, self.snapshots, self._finished)
         self._snapshotting.keep = settings.snapshot.retain
         self.compaction = SnapshotPolicy(settings.snapshot, env.steady_ms())
@@ -237,13 +237,13 @@ class Persistence:
     def limit_snapshots(self, has_room: Callable[[int], bool]) -> None:
         """Let snapshots and checks ask a function before they take some bytes beside the state."""
         self._snapshotting.has_room = has_room
-        self._hasher.has_room = has_room
+        self.hasher.has_room = has_room
         self._receiving.has_room = has_room
 
     def give_up_snapshot(self) -> None:
         """End a snapshot or a check that holds old values, to free their memory. It is repeated later."""
         self._snapshotting.give_up()
-        self._hasher.give_up()
+        self.hasher.give_up()
 
     def begin(self) -> bool:
         """Begin a snapshot now. Return False if one is in progress or there are no new entries."""
@@ -271,24 +271,19 @@ class Persistence:
         if self._receiving.active or self.refetching.active or not (self.other_voters or is_requested):
             return
         if is_requested:
-            self._hasher.abandon()
+            self.hasher.abandon()
             self._is_awaited = True
-        self._hasher.begin()
+        self.hasher.begin()
         self._arm()
 
     def _hashed(self, index: int, digest: bytes) -> None:
-        self._machine.check_every_ms = 1000 * self._settings.cluster.compare_every_s * self._hasher.intervals
+        self._machine.check_every_ms = 1000 * self._settings.cluster.compare_every_s * self.hasher.intervals
         self.on_hashed(index, digest)
-
-    @property
-    def is_hashing(self) -> bool:
-        """Whether a check is in progress."""
-        return self._hasher.active
 
     def reload(self) -> None:
         """Encode and decode the state, as a restart from a snapshot would (DEBUG RELOAD)."""
         self._snapshotting.abandon()
-        self._hasher.abandon()
+        self.hasher.abandon()
         keyspace = self._machine.keyspace
         keyspace.adopt(slot_codec.reread(keyspace), Cause.RELOAD)
 
@@ -385,9 +380,9 @@ class Persistence:
         """Do a slice of the snapshot and of the check, and continue later while either is in progress."""
         slice_ms = pacer.begin_slice()
         self._snapshotting.step(slice_ms)
-        self._hasher.step(slice_ms)
-        self._is_awaited = self._is_awaited and self._hasher.active
-        self._armed = self._snapshotting.active or self._hasher.active
+        self.hasher.step(slice_ms)
+        self._is_awaited = self._is_awaited and self.hasher.active
+        self._armed = self._snapshotting.active or self.hasher.active
         if self._armed:
             self.run_later(pacer.end_slice(self._longest_pause_ms()), partial(self._step, pacer))
 
@@ -480,7 +475,7 @@ class Persistence:
     def _before_replacing(self) -> None:
         """Abandon the current snapshot and check, because the state is about to be replaced."""
         self._snapshotting.abandon()
-        self._hasher.abandon()
+        self.hasher.abandon()
         self._reply_waiting(CommandError(RECEIVING))
 
     def continue_from(self, manifest: Manifest) -> None:
@@ -569,7 +564,7 @@ class Persistence:
     def close(self) -> None:
         """Close all files. No other method may be called afterwards."""
         self._snapshotting.abandon()
-        self._hasher.abandon()
+        self.hasher.abandon()
         self._worker.close()
         self.writer.close()
         self.snapshots.close()

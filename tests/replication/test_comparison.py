@@ -98,6 +98,38 @@ def test_a_voter_that_is_left_out_is_reported_and_not_called_equal(make_cluster:
     assert not comparison.left_out
 
 
+def test_checks_that_fail_on_all_nodes_are_reported(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = founded(make_cluster)
+    comparison = cluster.leader().features.comparison
+    with monkeypatch.context() as patch:
+        patch.setattr(CaptureEncoder, "step", lambda encoder, slice_ms: encoder.give_up())
+        for _ in range(MISSED_MAX):
+            assert not comparison.left_out
+            begin_check(cluster)
+            cluster.advance(100)
+    assert comparison.left_out == ["node1"]
+    assert_equal(cluster)
+    assert not comparison.left_out
+
+
+def test_a_leader_whose_check_outlasts_the_interval_is_compared(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = founded(make_cluster)
+    leader = cluster.leader()
+    plant(leader)
+    with monkeypatch.context() as patch:
+        patch.setattr(leader.persistence.hasher, "step", lambda slice_ms: None)
+        for _ in range(2):
+            begin_check(cluster)
+            cluster.advance(200)
+    until(cluster, lambda: leader.group.is_suspect, 1_000)
+    until(cluster, lambda: not leader.group.is_suspect)
+    assert_equal(cluster)
+
+
 def test_a_node_is_compared_during_its_snapshot(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = founded(make_cluster)
     persistence = cluster.leader().persistence
@@ -116,12 +148,12 @@ def test_a_due_snapshot_does_not_wait_for_a_check(
 ) -> None:
     cluster = founded(make_cluster)
     leader = cluster.leader()
-    monkeypatch.setattr(leader.persistence._hasher, "step", lambda slice_ms: None)
+    monkeypatch.setattr(leader.persistence.hasher, "step", lambda slice_ms: None)
     begin_check(cluster)
     leader.settings.snapshot.after_entries = 1
     cluster.advance(500)
     assert leader.persistence.snapshots.newest is not None
-    assert leader.persistence.is_hashing
+    assert leader.persistence.hasher.active
 
 
 def test_costly_checks_are_rare_and_replicas_of_different_speed_still_meet(

@@ -32,12 +32,19 @@ class StateHasher:
         self._index = 0
         self._work_ms = 0.0
         """Processor time in ms of the last complete check."""
+        self.failures = 0
+        """Number of checks that have failed since then."""
         self.has_room: Callable[[int], bool] = lambda size: True
         """Function that tells whether the machine can spare some bytes for a copy."""
 
     @property
     def active(self) -> bool:
         return self._encoder is not None
+
+    @property
+    def index(self) -> int | None:
+        """Entry of the check in progress, if there is one."""
+        return self._index if self.active else None
 
     @property
     def intervals(self) -> int:
@@ -77,10 +84,12 @@ class StateHasher:
         encoder.step(slice_ms)
         if encoder.error is not None:
             log.error("the state at entry %d could not be hashed: %s", self._index, encoder.error)
+            self.failures += 1
             self.abandon()
         elif encoder.is_complete:
             self._encoder = None
             self._work_ms = encoder.work_ms
+            self.failures = 0
             capture = encoder.capture
             digest = slot_codec.digest_of_state(encoder.digests.by_group, capture.extras, capture.stamp_ms)
             self._hashed(self._index, digest)
