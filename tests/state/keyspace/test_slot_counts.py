@@ -89,17 +89,21 @@ def test_unchanged_slots_are_not_visited_again() -> None:
         each.keyspace.swap(0, 1)
 
 
-def test_scan_of_a_huge_slot_takes_few_calls() -> None:
+@pytest.mark.parametrize("deletes", [False, True])
+def test_scan_of_a_huge_slot_takes_few_calls(deletes: bool) -> None:
     database = Keyspace().database(0)
     keys = [b"{queue}%d" % number for number in range(100_000)]
     database.values[slot_of(keys[0])].update(dict.fromkeys(keys, b"v"))
     cursor, found = walk(database, 0, 10)
     assert len(found) == 10
     calls = 1
+    more = found
     while cursor:
+        if deletes:
+            database.remove_all(more)
         cursor, more = walk(database, cursor, 10)
         found += more
         calls += 1
         assert len(more) <= ENLARGED_MAX
-        assert calls < 1_100
+        assert calls < 1_200
     assert found == keys[::-1]

@@ -10,8 +10,9 @@ When a key is removed, the keys after it move one place towards the start. So SC
 but it skips none. A new key takes its place at the end, which the walk has already passed. So SCAN returns
 every key that exists from the first call to the last, and the server remembers nothing between calls.
 
-Each call must count through the slot up to its cursor. With a million keys under one hash tag, that would
-make a scan quadratic. So a call that has counted far returns more keys than COUNT, which is only a hint.
+Each call must count through the slot up to its cursor, and also passes the places of the keys that the client
+has deleted meanwhile. With a million keys under one hash tag, that would make a scan quadratic. So a call
+that continues within a large slot returns a share of it, even if that exceeds COUNT, which is only a hint.
 
 In front of shards, the proxy sends a cursor to the owner of its slot. That node answers with `ROUTED_SCAN`,
 which stops at the first slot that the shard does not serve. A move changes the order within a slot, because
@@ -45,10 +46,10 @@ MARK_SHIFT: Final = 40
 MARKS: Final = 8_191
 """Number of different marks. They have 13 bits, and none is 0."""
 COUNT_DEFAULT: Final = 10
-SKIPPED_FREE: Final = 2_048
-"""Keys that a call can skip in about the time that any request takes."""
-SKIPPED_PER_KEY: Final = 48
-"""Further skipped keys for each of which a call returns at least one."""
+SMALL_SLOT: Final = 4_096
+"""Keys of a slot through which a call can count in about the time that any request takes."""
+SLOT_PAGES: Final = 128
+"""Number of calls among which the further keys of a larger slot are divided."""
 ENLARGED_MAX: Final = 5_000
 """Most keys that a call returns for that reason. Scripts pass them to `unpack`, which takes 8,000."""
 
@@ -172,8 +173,7 @@ def walk(db: Database, start: int, maximum: int, end: int = SLOTS) -> tuple[int,
         if size and owned[slot]:
             left = min(remaining or size, size)
             if remaining:
-                skipped = min(left, size - left)
-                maximum = max(maximum, min((skipped - SKIPPED_FREE) // SKIPPED_PER_KEY, ENLARGED_MAX))
+                maximum = max(maximum, min((size - SMALL_SLOT) // SLOT_PAGES, ENLARGED_MAX))
             take = min(left, maximum - len(found))
             found += keys_between(values, left - take, left)
             if left > take:
