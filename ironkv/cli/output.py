@@ -53,6 +53,7 @@ class _ProgressDisplay:
     def __init__(self, bars: Progress) -> None:
         self._bars = bars
         self._stage = ""
+        self._done = 0.0
         self._task = bars.add_task("", visible=False)
         self._began = time.monotonic()
         self._next = self._began + (LINE_S if bars.disable else 0)
@@ -60,7 +61,9 @@ class _ProgressDisplay:
     def __call__(self, doing: str, done: float | None) -> None:
         now = time.monotonic()
         stage = doing.partition(":")[0]
-        if stage != self._stage:
+        has_restarted = done is not None and done < self._done
+        self._done = done or 0.0
+        if stage != self._stage or has_restarted:
             self._bars.remove_task(self._task)
             self._task = self._bars.add_task(doing, total=None if done is None else 1.0)
             self._stage = stage
