@@ -26,7 +26,7 @@ def simulate(*words: str, hash_seed: str = "0") -> str:
 
 
 def test_each_drawn_constant_exists() -> None:
-    for path in cluster.OF_SHARDS:
+    for path in (*cluster.OF_SHARDS, *cluster.OF_SCANS):
         assert knobs.holders(path)
 
 

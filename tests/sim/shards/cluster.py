@@ -83,6 +83,8 @@ OF_SHARDS: Final[Table] = {
     "modules.shards.node.unjoined.LOOK_S": (0.0,),
 }
 """Thresholds of shards. A seed replaces most of them, and a few of those that `OF_NODES` selects."""
+OF_SCANS: Final[Table] = {"state.commands.keys.scan.SMALL_SLOT": (-512, -2_000)}
+"""Threshold with which a SCAN that continues within any slot returns at least 4 or 15 keys."""
 OF_NODES: Final = (
     "server.budget.SLICE", "replication.proposals.", "replication.preparation.",
     "state.machine.state_machine.",
@@ -114,6 +116,7 @@ class Thresholds(Knobs):
             {name: CONSTANTS[name] for name in CONSTANTS if name.startswith(OF_NODES)}, 0.15
         )
         self.constants |= self._draw(OF_SHARDS, 0.65)
+        self.constants |= self._draw(OF_SCANS, 0.2)
         if seed in WITHOUT_NEW_USERS:
             self.constants.pop("proxy.link_keeper.USERS_SPREAD_S", None)
         # Otherwise no journal would be trimmed, and no snapshot sent, while a move lasts.
