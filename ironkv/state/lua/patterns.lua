@@ -8,7 +8,7 @@ local S = ...
 local checked, is_text, strings = S.checked, S.is_text, S.strings
 local byte, char, find, sub = string.byte, string.char, string.find, string.sub
 local concat, max, min, modf = table.concat, math.max, math.min, math.modf
-local error, pcall, select, type, unpack = error, pcall, select, type, unpack
+local error, pcall, select, setmetatable, type, unpack = error, pcall, select, setmetatable, type, unpack
 local raw = { find = string.find, match = string.match, gmatch = string.gmatch, gsub = string.gsub }
 
 local FEW = 50000 -- steps that C may take without a poll: half a millisecond
@@ -36,6 +36,15 @@ end
 
 -- -- the matcher
 
+-- Metatable for the set of bytes that an item matches. Trying all 256 in advance takes longer than a usual match.
+local ON_DEMAND = {
+  __index = function(set, code)
+    if not code then return false end -- the end of the text
+    set[code] = find(char(code), set.item) ~= nil
+    return set[code]
+  end,
+}
+
 local function new_matcher(text, pattern)
   pattern = raw.match(pattern, "^%Z*") -- C stops there
   local items, level, starts, lengths = {}, 0, {}, {}
@@ -54,7 +63,7 @@ local function new_matcher(text, pattern)
     if #item == 1 and item ~= "." then
       set[byte(item)] = true
     else
-      for code = 0, 255 do set[code] = find(char(code), item) ~= nil end
+      set = setmetatable({ item = item }, ON_DEMAND)
     end
     items[p] = { set = set, stop = last + 1, sign = raw.match(pattern, "^[*+?-]", last + 1) }
     return items[p]
