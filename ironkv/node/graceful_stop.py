@@ -13,7 +13,6 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from ironkv.errors import NotAvailable
 from ironkv.server.connection import Connection
 
 if TYPE_CHECKING:
@@ -25,14 +24,14 @@ log = logging.getLogger(__name__)
 
 DRAIN_S: Final = 2.0
 """Maximum seconds that a stop waits for each kind of work in progress."""
-SETTLE_S: Final = 0.25
-"""Maximum seconds before a transfer for answering forwarded requests. The others are resumed afterwards."""
 FINISH_S: Final = 5.0
 """Maximum seconds in which the last pipelines of clients arrive and run."""
 FAREWELL_S: Final = 0.5
 """Maximum seconds for clients to take their last replies and to close their side."""
 REDIRECT_S: Final = 0.1
 """Seconds in which a node redirects its clients before it closes their connections."""
+RESIGN_EVERY_MS: Final = 10.0
+"""Time between two checks whether a stopping node leads."""
 
 
 async def hand_over(server: Server, features: Features) -> None:
@@ -40,32 +39,50 @@ async def hand_over(server: Server, features: Features) -> None:
     group = server.group
     features.recent.note_stop()
     features.priority.leave()
-    if group.leading and group.links.peers:
-        await _transfer(group, features)
+    resignation = _Resignation(group)
+    if resignation.is_pending:
+        await wait_until(group, lambda: not (resignation.is_pending or features.pause.is_transferring))
+        # A client that was just answered may send again. It needs the new leader's address.
+        await asyncio.sleep(REDIRECT_S)
     if features.announcements.send_away():
         await asyncio.sleep(REDIRECT_S)
     await _close_clients(server, features)
+    await wait_until(group, lambda: not resignation.is_pending)
     _cancel_rest(server)
     features.forwarded.leave()  # not earlier: if all nodes stop at once, one of them must serve the others
     await wait_until(group, lambda: group.proposals.idle and features.forwarded.idle)
 
 
-async def _transfer(group: Group, features: Features) -> None:
-    """Let another node lead, if one can."""
-    driver = group.driver
-    forwarded = features.forwarded
-    forwarded.leave()
-    await wait_until(group, lambda: forwarded.settled, SETTLE_S)
-    await wait_until(group, lambda: not driver.transferring)  # an operator's transfer, which may fail
-    if driver.leading:
-        try:
-            driver.transfer()
-        except NotAvailable as error:
-            log.info("%s", str(error).removeprefix("ERR "))
-            return
-    await wait_until(group, lambda: not features.pause.is_transferring)
-    # A client that was just answered may send again. It needs the new leader's address.
-    await asyncio.sleep(REDIRECT_S)
+class _Resignation:
+    """Transfers of a stopping node, whenever it leads. They begin with its creation.
+
+    Its client ports are closed, so proxies cannot reach it as a leader. But a transfer may fail, and a
+    follower may be elected while it stops. Each follower is asked only once: nodes that stop together would
+    otherwise pass the leadership back and forth, and none of them would serve the last requests.
+    """
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._asked: set[str] = set()
+        self._check()
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether this node leads, and may still find a successor."""
+        return self._group.leading and (self._group.driver.transferring or bool(self._successors()))
+
+    def _successors(self) -> list[str]:
+        core = self._group.driver.core
+        successors = core.successors(self._group.scheduler.steady_ms())
+        return [peer for peer in successors if peer not in self._asked]
+
+    def _check(self) -> None:
+        self._group.scheduler.run_later(RESIGN_EVERY_MS, self._check)
+        driver = self._group.driver
+        if not driver.transferring and (successors := self._successors()):
+            is_first = not self._asked
+            self._asked.add(successors[0])
+            driver.transfer(successors[0], drains=is_first)
 
 
 async def _close_clients(server: Server, features: Features) -> None:
@@ -75,23 +92,23 @@ async def _close_clients(server: Server, features: Features) -> None:
     # A proxy resumes its requests itself, and could take the early end of one link for a CLIENT KILL.
     links = [each for each in connections if each.is_proxied]
     applications = [each for each in connections if not each.is_proxied]
-    for link in links:
-        link.pause_reading("stopping")
     for application in applications:
         application.wind_down()
+    ends_ms = group.scheduler.steady_ms() + 1000 * FINISH_S
 
-    def is_over() -> bool:
-        if features.shutdown.abandons_script:
-            return True
-        is_link_busy = any(link.busy and not (link.blocked or link.lost) for link in links)
-        return not is_link_busy and all(each.has_sent_all for each in applications)
+    async def finish(is_done: Callable[[], bool]) -> None:
+        left_s = (ends_ms - group.scheduler.steady_ms()) / 1000
+        await wait_until(group, lambda: is_done() or features.shutdown.abandons_script, left_s)
 
-    await wait_until(group, is_over, FINISH_S)
+    await finish(lambda: all(each.has_sent_all for each in applications))
     if late := [each for each in applications if not each.has_sent_all]:
         log.warning("closing %d clients with unfinished requests, such as %s", len(late), late[0].address)
     for application in late:
         application.close_after_replies()
     await wait_until(group, lambda: not any(each.is_listed for each in applications), FAREWELL_S)
+    for link in links:  # only now, or one slow application would stall the proxies
+        link.pause_reading("stopping")
+    await finish(lambda: not any(link.busy and not (link.blocked or link.lost) for link in links))
 
 
 def _cancel_rest(server: Server) -> None:

@@ -262,6 +262,10 @@ class RaftCore:
             raise NotLeader(self.leader)
         return self._lead.successor(target, now)
 
+    def successors(self, now: float) -> list[str]:
+        """Return the nodes that `successor` accepts, the best one first. Only a leader has any."""
+        return [] if self._lead is None else self._lead.successors(now)
+
     def transfer(self, target: str | None, now: float) -> None:
         """Hand leadership to `successor`. Raises what `successor` raises."""
         if self._lead is None:

@@ -476,16 +476,22 @@ class Leader:
         deadline = now + self._config.election_timeout_ms
         self.transfer = Transfer(target, deadline, self.rounds.number + TRANSFER_ROUNDS)
 
+    def successors(self, now: float) -> list[str]:
+        """Return the connected voters: first those that have answered recently, then by their logs."""
+        followers = self.followers
+        voters = [
+            peer
+            for peer, progress in followers.items()
+            if not (progress.lost or progress.recovering_since) and peer in self._members.current.voters
+        ]
+        return sorted(voters, key=lambda peer: (not self._has_answered(peer, now), -followers[peer].match))
+
     def best_successor(self, now: float) -> str | None:
         """Return the connected voter with the most complete log that has answered recently, or None."""
-        alive = [
-            peer
-            for peer, progress in self.followers.items()
-            if not (progress.lost or progress.recovering_since)
-            and peer in self._members.current.voters
-            and now - progress.heard < self._config.election_timeout_ms
-        ]
-        return max(alive, key=lambda peer: self.followers[peer].match, default=None)
+        return next((peer for peer in self.successors(now) if self._has_answered(peer, now)), None)
+
+    def _has_answered(self, peer: str, now: float) -> bool:
+        return now - self.followers[peer].heard < self._config.election_timeout_ms
 
     def has_all(self, peer: str) -> bool:
         """Return whether the follower has the whole log on its disk."""

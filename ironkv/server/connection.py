@@ -331,12 +331,13 @@ class Connection(Client, asyncio.Protocol):
         if not self.blocked:
             return
         begun = self.pipelined - self.queued
+        is_overdue = scheduler.steady_ms() >= until_ms
         if self.future is None:  # the first queued request waits at a gate
-            if not begun:
+            if is_overdue and not begun:
                 self.close_while_blocked()
         elif begun == 1 and self.future.interrupt is not None:
             self.eof_received()
-        elif scheduler.steady_ms() >= until_ms:
+        elif is_overdue:
             self.unblock(NULL_ARRAY)
 
     @property

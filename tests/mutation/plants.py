@@ -1792,9 +1792,16 @@ PLANTS: Final = (
     Plant(
         "a stopping leader closes clients with paused writes without a reply",
         "node/graceful_stop.py",
-        "lambda: not features.pause.is_transferring",
+        "lambda: not (resignation.is_pending or features.pause.is_transferring)",
         "lambda: True",
         ("tests/node/test_handing_over.py",),
+    ),
+    Plant(
+        "stopping nodes pass the leadership back and forth",
+        "node/graceful_stop.py",
+        "self._asked.add(successors[0])",
+        "pass",
+        ("tests/proxy/test_orderly_stop.py",),
     ),
     Plant(
         "a stop ends a script before the hand-over",

@@ -8,7 +8,7 @@ from typing import Any, Final
 import pytest
 
 from tests.node.stopping import VirtualStop
-from tests.node.virtual import Client, Cluster, Maker
+from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 from tests.proxy.virtual import Application, VirtualProxy
 
 LONG_SCRIPT: Final = (
@@ -202,6 +202,81 @@ def test_paused_client_does_not_delay_the_stop(cluster: Cluster) -> None:
     client.ask("CLIENT PAUSE 60000 WRITE")
     client.ask("INCR n")
     stop = VirtualStop(node)
-    cluster.advance(1_000)
+    cluster.advance(2_000)
     assert stop.is_over
     assert _ask(cluster, "GET n") is None
+
+
+# -- the rest of the cluster during a slow stop
+
+
+def _stop_slowly(node: VirtualNode) -> VirtualStop:
+    """Begin a stop that waits for one client until its deadline."""
+    node.confirmed_client().connection.suspend("a long request")
+    return VirtualStop(node)
+
+
+def test_stopping_follower_that_is_elected_hands_over_again(cluster: Cluster) -> None:
+    client, _ = _connect(cluster, "proxy")
+    stop = _stop_slowly(cluster.nodes["node1"])
+    cluster.advance(300)
+    assert _ask(cluster, "RAFT TRANSFER node1") == b"OK"
+    client.send("INCR n")
+    cluster.advance(300)
+    assert cluster.leader().id != "node1"
+    assert client.take() == [1]
+    assert not stop.is_over
+
+
+@pytest.mark.parametrize("frozen", ["node1", "node3"])
+def test_stop_tries_another_follower_after_a_failed_transfer(cluster: Cluster, frozen: str) -> None:
+    client, _ = _connect(cluster, "proxy")
+    old = cluster.leader()
+    cluster.nodes[frozen].pause()
+    _stop_slowly(old)
+    client.send("INCR n")
+    cluster.advance(600)
+    assert not old.leading
+    assert client.take() == [1]
+
+
+def test_stopping_nodes_do_not_keep_the_leadership_among_themselves(make_cluster: Maker) -> None:
+    cluster = make_cluster(5, on_follower_write="forward").boot()
+    stopping = [cluster.nodes["node2"], cluster.elect("node1")]
+    for node in stopping:
+        _stop_slowly(node)
+    cluster.advance(300)
+    assert cluster.leader() not in stopping
+
+
+def test_one_node_serves_the_others_if_all_stop(cluster: Cluster) -> None:
+    clients = [node.confirmed_client() for node in cluster.nodes.values()]
+    for node in cluster.nodes.values():
+        _stop_slowly(node)
+    for client in clients:
+        client.send("INCR n")
+    cluster.advance(1_000)
+    assert sorted(client.take() for client in clients) == [[1], [2], [3]]
+
+
+def test_leader_without_a_successor_serves_proxies_until_its_clients_are_closed(make_cluster: Maker) -> None:
+    cluster = make_cluster(1).boot()
+    node = cluster.elect()
+    client, _ = _connect(cluster, "proxy")
+    assert client.ask("INCR n") == [1]
+    _stop_slowly(node)
+    cluster.advance(1_000)
+    assert client.ask("INCR n") == [2]
+
+
+@pytest.mark.parametrize("place", ["follower", "proxy"])
+@pytest.mark.parametrize("paused", ["node1", "node2"])
+def test_short_pause_of_writes_cuts_no_pipeline(cluster: Cluster, place: str, paused: str) -> None:
+    """Each transfer is such a pause. The first INCR has its reply before the rest of its pipeline arrives."""
+    client, stop = _connect(cluster, place)
+    assert client.ask("INCR n") == [1]
+    cluster.nodes[paused].client().ask("CLIENT PAUSE 600 WRITE")
+    stop()
+    client.send("INCR n")
+    cluster.advance(1_000)
+    assert client.take() == [2]

@@ -491,12 +491,6 @@ class RemoteConnections(Feature):
             self.group.channel.send(peer, [LEAVING, 0])
 
     @property
-    def settled(self) -> bool:
-        """Whether all requests are answered after `leave`, except for blocked ones."""
-        running = any(remote.serial and not remote.blocked for remote in self._remotes.values())
-        return not (self._notified or running)
-
-    @property
     def idle(self) -> bool:
         """Whether all requests are answered after `leave` and no more can arrive."""
         return not (self._notified or any(remote.serial for remote in self._remotes.values()))
