@@ -15,7 +15,7 @@ from tests.applications import campaign, catalog
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.applications", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(catalog.ALL)} (all)")
-    parser.add_argument("--kills", type=int, default=20, help="two of three hit the leader (20)")
+    parser.add_argument("--kills", type=int, default=40, help="with stops and transfers (40)")
     parser.add_argument("--interval", type=float, default=0.1, help="seconds between two jobs (0.1)")
     parser.add_argument("--seed", type=int, default=int(time.time()))
     asked = parser.parse_args()

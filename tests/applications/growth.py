@@ -254,7 +254,7 @@ def _kind_of(trip: RoundTrip, kills: Sequence[Kill]) -> str:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.applications.growth", description=__doc__)
-    parser.add_argument("--kills", type=int, default=20, help="four of five hit a leader (20)")
+    parser.add_argument("--kills", type=int, default=40, help="with stops and transfers (40)")
     parser.add_argument("--interval", type=float, default=0.3, help="seconds between two jobs (0.3)")
     parser.add_argument("--seed", type=int, default=int(time.time()))
     parser.add_argument(

@@ -126,7 +126,7 @@ class Product:
         worker = threads.submit(work)
         try:
             wait_for_a_whole_job()
-            for way in leader_loss.WAYS:
+            for way in (*leader_loss.WAYS, leader_loss.KILL):
                 leader_loss.depose(self._cluster.wait_for_leader(), way)
                 wait_for_a_whole_job()
                 self._cluster.start()

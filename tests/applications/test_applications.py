@@ -17,5 +17,5 @@ pytestmark = pytest.mark.system
 def test_job_queues_behind_the_proxy_notice_no_kill(tmp_path: Path) -> None:
     NODE.require()
     with Cluster(parent=tmp_path, settings={"raft": {"election_timeout_ms": 600}}) as cluster:
-        verdicts = campaign.run(catalog.IN_SUITE, cluster, kills=scaled(3, in_ci=1), seed=1, interval_s=0.3)
+        verdicts = campaign.run(catalog.IN_SUITE, cluster, kills=scaled(5, in_ci=1), seed=1, interval_s=0.3)
     assert {name: each.problems for name, each in verdicts.items() if each.problems} == {}

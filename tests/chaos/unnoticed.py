@@ -292,7 +292,7 @@ def _run(hosts: Hosts, options: argparse.Namespace) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.unnoticed", description=__doc__)
-    parser.add_argument("--faults", type=int, default=200, help="(200)")
+    parser.add_argument("--faults", type=int, default=240, help="(240)")
     parser.add_argument("--pause", type=float, default=0.02, help="mean seconds between requests (0.02)")
     parser.add_argument("--seed", type=int, default=int(time.time()), help="of the faults and operations")
     options = parser.parse_args(arguments)

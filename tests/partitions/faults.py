@@ -38,7 +38,8 @@ class PartitionFaults(Faults):
     def _deck(self) -> list[Fault]:
         return [
             self._kill_leader, self._kill_majority, self._kill_follower_for_long, self._kill_all_nodes,
-            self._freeze_leader, self._freeze_follower, self._terminate_leader, self._transfer_lead,
+            self._freeze_leader, self._freeze_follower,
+            self._kill_leader, self._terminate_leader, self._transfer_lead,
             self._kill_proxy, self._freeze_proxy, self._restart_proxy,
             self._cut_leader_from_peers, self._cut_leader_from_all, self._cut_leader_from_proxies,
             self._cut_one_direction, self._cut_one_link, self._cut_at_random,

@@ -126,7 +126,7 @@ def endurance(path: Path, s3: S3Server, scale: float) -> Result:
         states = []
         kills = {"leader": 0, "uploader": 0}
 
-        def kill_leader() -> None:
+        def depose_leader() -> None:
             leader = cluster.wait_for_leader()
             leader_loss.depose(leader, leader_loss.way_of(kills["leader"]))
             leader_loss.bring_back(leader)
@@ -140,7 +140,7 @@ def endurance(path: Path, s3: S3Server, scale: float) -> Result:
         def note_state() -> None:
             states.append(state_of(random.choice(cluster.nodes)))
 
-        troubles = [kill_leader, kill_uploader] * max(round(20 * scale), 4)
+        troubles = [depose_leader, depose_leader, kill_uploader] * max(round(20 * scale), 4)
         events = [(random.uniform(0, seconds), each) for each in (*troubles, *[note_state] * 20)]
         outage = threading.Timer(away_s, s3.start)
         events += [(seconds / 2, s3.stop), (seconds / 2, outage.start), (seconds, outage.join)]
@@ -164,8 +164,8 @@ def endurance(path: Path, s3: S3Server, scale: float) -> Result:
         shutil.rmtree(path / "point")
     is_refused = "inside a gap" in restore(url, path / "point", "--at", inside).err
     return not facts["gaps"] and right == 20 and is_refused, (
-        f"{took_s:.0f} s, {load.count / 1000:,.0f} MB, {kills['leader']} kills of the leader and "
-        f"{kills['uploader']} of the uploader, bucket away for {away_s:.0f} s: {len(facts['gaps'])} gaps, "
+        f"{took_s:.0f} s, {load.count / 1000:,.0f} MB, {kills['leader']} changes of leader and "
+        f"{kills['uploader']} uploader kills, bucket away for {away_s:.0f} s: {len(facts['gaps'])} gaps, "
         f"{facts['objects']} objects, {right} of 20 digests right; a point in a later gap is "
         f"{'refused' if is_refused else 'NOT refused'}"
     )

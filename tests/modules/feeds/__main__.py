@@ -10,7 +10,7 @@ from pathlib import Path
 from tests.modules.feeds import campaign
 
 parser = argparse.ArgumentParser(prog="python -m tests.modules.feeds", description=campaign.__doc__)
-parser.add_argument("--kills", type=int, default=50, metavar="N", help="leaders to kill (%(default)s)")
+parser.add_argument("--kills", type=int, default=100, metavar="N", help="leaders to depose (%(default)s)")
 parser.add_argument("--timers", type=int, default=100_000, metavar="N", help="keys that expire (%(default)s)")
 
 if __name__ == "__main__":

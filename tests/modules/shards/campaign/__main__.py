@@ -25,7 +25,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.modules.shards.campaign", description=__doc__)
     parser.add_argument("row", nargs="?", choices=ROWS)
     parser.add_argument("--keys", type=int)
-    parser.add_argument("--kills", type=int, default=20, help="growth: leaders to kill during moves (20)")
+    parser.add_argument("--kills", type=int, default=40, help="growth: leaders to depose during moves (40)")
     parser.add_argument("--rate", type=int, default=2_000, help="growth: maximum writes per second (2000)")
     parser.add_argument("--nodes", type=int, default=1, help="cost: nodes of each shard (1)")
     parser.add_argument("--rounds", type=int, default=9, help="cost: runs of each load (9)")

@@ -195,7 +195,8 @@ class Run:
         with self._killing:
             for name in ("shard2", "shard3"):
                 self._clusters[name].wait_until_level(LIMIT_S)
-                self._shards("add", self._clusters[name].nodes[0].address)
+                # The first shard begins as a plain cluster, which has not checked its clients' requests.
+                self._shards("add", self._clusters[name].nodes[0].address, "--force")
                 self._ports += {node.port for node in self._clusters[name].nodes} - {*self._ports}
         self._shards("rebalance", "--quiet")
         self._shards("remove", "shard3", "--quiet")
