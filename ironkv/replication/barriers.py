@@ -47,6 +47,8 @@ class Barriers:
         """Open questions by their number."""
         self._applied: dict[str, int] = {}
         """For each peer, an index that it has applied according to its answers on the current link."""
+        self._lagging: set[str] = set()
+        """Peers for which `at_peers` does not wait."""
         self.answered: Event[[]] = Event()
         """This node has told another one that it has applied all that was committed."""
         self._last_number = random.SystemRandom().getrandbits(60)
@@ -86,8 +88,24 @@ class Barriers:
         self._group.confirm(lambda is_current: work(), patience_ms=self._group.timeout_ms)
 
     def at_peers(self, work: Callable[[], None]) -> None:
-        """Call `work` once the connected nodes have applied all that is committed, or after a timeout."""
-        self._ask(set(self._group.reachable()), work)
+        """Call `work` once the connected nodes have all committed entries and this node's published messages.
+
+        A node that does not answer within `Group.timeout_ms` is left out until it answers again. Otherwise a
+        node that is frozen or catches up would delay every call.
+        """
+        unanswered = set(self._group.reachable()) - self._lagging
+
+        def ended() -> None:
+            for peer in sorted(unanswered - self._lagging):
+                self._lagging.add(peer)
+                self._ask_while_lagging(peer)
+            work()
+
+        self._ask(unanswered, ended)
+
+    def _ask_while_lagging(self, peer: str) -> None:
+        if peer in self._lagging:
+            self._ask({peer}, partial(self._ask_while_lagging, peer))
 
     def everywhere(self, future: ReplyFuture) -> ReplyFuture:
         """Return a future for the same reply, resolved once all connected nodes have applied the change.
@@ -102,7 +120,7 @@ class Barriers:
             if isinstance(reply, Exception):
                 held.resolve(reply)
             else:
-                self.at_peers(lambda: held.resolve(reply))
+                self._ask(set(self._group.reachable()), lambda: held.resolve(reply))
 
         future.then(settled)
         return held
@@ -121,6 +139,7 @@ class Barriers:
         return False
 
     def _ask(self, peers: set[str], work: Callable[[], None]) -> None:
+        """Call `work` after the last answer or a timeout. `peers` then holds the nodes that are silent."""
         group = self._group
         if not peers:
             work()
@@ -161,5 +180,6 @@ class Barriers:
     def _stop_waiting(self, peer: str, number: int) -> None:
         peers = self._asked[number].peers
         peers.discard(peer)
+        self._lagging.discard(peer)
         if not peers:
             self._end(number)

@@ -37,6 +37,7 @@ from ironkv.features.forwarding.requests import (
     QueuedReplies,
     Selection,
 )
+from ironkv.features.pubsub.subscriptions import DirectMessage, ForwardedMessage
 from ironkv.features.tracking.tracked_client import ForwardedReads, TrackedClient
 from ironkv.features.transactions.parts import LocalCommand, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
@@ -124,7 +125,15 @@ class _SendsToLeader(Feature):
         if request_group.blocks:
             future.interrupt = partial(self.forwarder.unblock, forwarded, request_group)
         client.suspend(future)
-        self.forwarder.begin(forwarded, request_group)
+        if later and client.state(ForwardedMessage) is not None and client.state(DirectMessage) is not None:
+            client.leave(DirectMessage)
+            self.server.barriers.at_peers(partial(self._begin_late, forwarded, request_group))
+        else:
+            self.forwarder.begin(forwarded, request_group)
+
+    def _begin_late(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
+        if forwarded.client.state(ForwardedClient) is forwarded:  # or the client has gone meanwhile
+            self.forwarder.begin(forwarded, request_group)
 
 
 class ReplicaForwarding(_SendsToLeader):

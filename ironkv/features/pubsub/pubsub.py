@@ -22,6 +22,7 @@ from typing import Final, TypeAlias
 from ironkv.features.pubsub.exchange import MessageExchange
 from ironkv.features.pubsub.subscriber_counts import SubscriberCounts
 from ironkv.features.pubsub.subscriptions import (
+    DirectMessage,
     ForwardedMessage,
     RequestLinkState,
     Subscriber,
@@ -253,13 +254,15 @@ class PubSub(Feature, Observer):
         if client.in_session and client.next_reply_is_kept:
             self.server.writes.submit_for_draft(client, command, args)
             return True
+        if client.state(ForwardedMessage) is not None:
+            client.leave(ForwardedMessage)
+            client.suspend("earlier messages")
+            self.server.barriers.at_peers(client.resume)
+            return False
+        if client.state(DirectMessage) is None:
+            client.enter(DirectMessage())
         loop = self.server.loop
         if not client.pending:
-            if client.state(ForwardedMessage) is not None:
-                client.leave(ForwardedMessage)
-                client.suspend("earlier messages")
-                self.server.barriers.at_peers(client.resume)
-                return False
             return loop.run_local(client, command, args)
         # All deferred messages of a batch are published in one go, and each is compared with every pattern.
         # Unless that work is charged to the batch, a long pipeline could stall the node.

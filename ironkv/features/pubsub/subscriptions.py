@@ -152,3 +152,14 @@ class ForwardedMessage(State):
     __slots__ = ()
 
     survives_reset = True
+
+
+class DirectMessage(State):
+    """State of a client whose last PUBLISH has gone straight to the other nodes.
+
+    Likewise, its next forwarded PUBLISH first waits until they have that message.
+    """
+
+    __slots__ = ()
+
+    survives_reset = True

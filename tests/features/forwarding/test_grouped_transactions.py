@@ -126,6 +126,42 @@ def test_a_message_does_not_overtake_a_forwarded_one_at_a_node_that_lags(cluster
     assert [message[2] for message in subscriber.take()] == [b"1", b"2"]
 
 
+def test_a_forwarded_message_does_not_overtake_an_earlier_one_on_a_slow_link(cluster: Cluster) -> None:
+    subscriber = cluster.nodes["node3"].client()
+    subscriber.ask("SUBSCRIBE c")
+    client = _client(cluster)
+    cluster.cut.add(("node2", "node3"))
+    client.send("PUBLISH c 1", "INCR n", "PUBLISH c 2")
+    cluster.advance(200).heal()
+    cluster.advance(200)
+    assert client.take() == [1, 1, 1]
+    assert [message[2] for message in subscriber.take()] == [b"1", b"2"]
+
+
+def test_a_client_may_leave_while_its_message_waits(cluster: Cluster) -> None:
+    client = _client(cluster)
+    cluster.cut.add(("node2", "node3"))
+    assert client.ask("PUBLISH c 1", "INCR n", "PUBLISH c 2") == [0]
+    client.vanish()
+    cluster.advance(200).heal()
+    cluster.advance(200)
+    assert len(cluster.leader().features.forwarded) == 0
+
+
+def test_a_frozen_node_delays_messages_only_once(cluster: Cluster) -> None:
+    client = _client(cluster)
+    for _ in range(2):  # a node that has recovered is awaited again
+        cluster.nodes["node3"].pause()
+        client.ask("SET a 1", "PUBLISH c 1")
+        assert client.ask("PUBLISH c 2") == []
+        cluster.advance(5_000)
+        assert client.take()[-1] == 0
+        assert client.ask("SET a 1", "PUBLISH c 3") == [b"OK", 0]
+        assert client.ask("PUBLISH c 4") == [0]
+        cluster.nodes["node3"].resume()
+        cluster.advance(500)
+
+
 def test_gates_that_remember_see_each_request_in_its_order(cluster: Cluster) -> None:
     """CLIENT CACHING before MULTI concerns that transaction, and none behind it."""
     client = _client(cluster)
