@@ -994,6 +994,13 @@ PLANTS: Final = (
         SESSIONS,
     ),
     Plant(
+        "a forwarded PUBLISH overtakes the direct message of its client",
+        "features/pubsub/pubsub.py",
+        "client.enter(DirectMessage())",
+        "pass",
+        GROUPED[:1],
+    ),
+    Plant(
         "a PUBLISH overtakes the logged message of its client",
         "features/pubsub/pubsub.py",
         "self.server.barriers.at_peers(client.resume)",

@@ -240,6 +240,18 @@ def test_stop_tries_another_follower_after_a_failed_transfer(cluster: Cluster, f
     assert client.take() == [1]
 
 
+@pytest.mark.parametrize("node", ["node1", "node2", "node3"])
+def test_subscriber_of_a_proxy_does_not_wait_for_a_stopping_node(cluster: Cluster, node: str) -> None:
+    client, _ = _connect(cluster, "proxy")
+    client.ask("SUBSCRIBE a")
+    _stop_slowly(cluster.nodes[node])
+    cluster.advance(1_000)
+    client.take()
+    client.send("SUBSCRIBE b")
+    cluster.advance(100)
+    assert client.take() == [[b"subscribe", b"b", 2]]
+
+
 def test_stopping_nodes_do_not_keep_the_leadership_among_themselves(make_cluster: Maker) -> None:
     cluster = make_cluster(5, on_follower_write="forward").boot()
     stopping = [cluster.nodes["node2"], cluster.elect("node1")]

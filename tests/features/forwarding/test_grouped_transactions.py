@@ -139,13 +139,14 @@ def test_a_forwarded_message_does_not_overtake_an_earlier_one_on_a_slow_link(clu
 
 
 def test_a_client_may_leave_while_its_message_waits(cluster: Cluster) -> None:
+    before = len(cluster.leader().features.forwarded)
     client = _client(cluster)
     cluster.cut.add(("node2", "node3"))
     assert client.ask("PUBLISH c 1", "INCR n", "PUBLISH c 2") == [0]
     client.vanish()
     cluster.advance(200).heal()
     cluster.advance(200)
-    assert len(cluster.leader().features.forwarded) == 0
+    assert len(cluster.leader().features.forwarded) == before
 
 
 def test_a_frozen_node_delays_messages_only_once(cluster: Cluster) -> None:
