@@ -55,7 +55,10 @@ def run_control(recorder: Recorder, options: argparse.Namespace, cut_short: thre
         client = CheckingClient("client", connections, recorder, chance)
         client.adopt(values.keys_of(client.name, values.CORE_KINDS, "app:", options.keys))
         end = time.monotonic() + 60 * options.minutes
-        with working({client.name: partial(client.run, 1 / options.rate)}, recorder), workload.full():
+        with (
+            working({client.name: partial(client.run, 1 / options.rate)}, recorder),
+            workload.full(60 * options.minutes),
+        ):
             while (time.monotonic() < end or workload.needs_more_time) and not cut_short.is_set():
                 time.sleep(1)
         for phase in (workload.without_queues, workload.light):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import threading
 import time
 from collections.abc import Iterator
@@ -32,11 +33,13 @@ class QueueLibrary(NamedTuple):
     drops_jobs: bool = False
     """Whether a worker that gets an error such as BUSY can drop the job in its hand, on Redis as well."""
     keeps_completed: bool = False
+    is_slow: bool = False
+    """Whether the workers may need more than the run for a backlog. Those of RQ make 20 round trips a job."""
 
 
 LIBRARIES: Final = (
     QueueLibrary("BullMQ", "bullmq_jobs.cjs", workers=1, in_hand=1, keeps_completed=True),
-    QueueLibrary("RQ", "rq_jobs.py", workers=8, in_hand=1, drops_jobs=True),
+    QueueLibrary("RQ", "rq_jobs.py", workers=8, in_hand=1, drops_jobs=True, is_slow=True),
     QueueLibrary("Celery", "celery_jobs.py", workers=4, in_hand=4, drops_jobs=True),
     QueueLibrary("the stream", "stream_jobs.py", workers=1, in_hand=100),
 )
@@ -128,18 +131,25 @@ class JobQueue:
         with self._producer() as producer, self._running_workers(1):
             self._trickle(producer, over)
 
-    def run_with_backlog(self, maintenance: threading.Lock, over: threading.Event) -> None:
+    def run_with_backlog(self, maintenance: threading.Lock, duration_s: float, over: threading.Event) -> None:
         """Let a backlog grow while the workers are down, let it drain, and then go on with single jobs.
 
         A long script takes `maintenance`, because together with a slow or absent node it may cause errors.
         """
-        workers = min(self._library.workers, 3 + self._backlog // 1_000)
+        library = self._library
+        hurry_at = time.monotonic() + 0.9 * duration_s if library.is_slow else math.inf
         with self._producer() as producer:
             self._grow(producer, self._backlog, over)
-            with self._running_workers(workers):
-                self._drain()
-                self._recorder.event(NOTE, f"the backlog of {self.name} has drained")
-                if self._library.keeps_completed:
+            with self._running_workers(min(library.workers, 3 + self._backlog // 1_000)):
+                self._drain(hurry_at)
+            if left := len(self.ledger.waiting):
+                with maintenance:
+                    self._recorder.event(NOTE, f"{self.name} finishes {left:,} jobs in bulk")
+                    producer.call("finish_in_bulk")
+                self.ledger.close_backlog()
+            self._recorder.event(NOTE, f"the backlog of {self.name} has drained")
+            with self._running_workers(1):
+                if library.keeps_completed:
                     with maintenance:
                         self._trim(producer)
                 self.has_drained = True
@@ -151,7 +161,10 @@ class JobQueue:
             self._submit(producer, 20)
 
     def _producer(self) -> contextlib.closing[LibraryProcess]:
-        return contextlib.closing(LibraryProcess(self._library.file, "producer", self._url, self._recorder))
+        process = LibraryProcess(
+            self._library.file, "producer", self._url, self._recorder, self.ledger.note_done
+        )
+        return contextlib.closing(process)
 
     def _submit(self, producer: LibraryProcess, count: int, function: str = "submit", *more: Any) -> None:
         try:
@@ -168,16 +181,20 @@ class JobQueue:
 
     def _trickle(self, producer: LibraryProcess, over: threading.Event) -> None:
         while not over.wait(REST_S):
-            if len(self.ledger.waiting) < 10:  # a worker of RQ needs 20 round trips for a job
+            if len(self.ledger.waiting) < 10:
                 self._submit(producer, 1)
             self._restart_ended_workers()
         self._drain()
 
-    def _drain(self) -> None:
+    def _drain(self, hurry_at: float = math.inf) -> None:
+        """Wait until all jobs are done or lost. From the time `hurry_at` on, one batch of them is enough."""
         ledger = self.ledger
+        enough = ledger.done + BATCH
         deadline = time.monotonic() + LOST_AFTER_S
         while ledger.waiting and time.monotonic() < deadline:
             done = ledger.done
+            if done >= enough and time.monotonic() > hurry_at:
+                return
             time.sleep(REST_S)
             self._restart_ended_workers()
             if ledger.done > done:

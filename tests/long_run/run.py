@@ -131,7 +131,7 @@ class OrdinaryRun(UpgradedRun):
             self._upgrade_nodes()
         self._stage("the applications restart with their proxies")
         self.deployment.upgrade_proxies()
-        with self._recorder.strict(), self._checking_replies(), workload.full():
+        with self._recorder.strict(), self._checking_replies(), workload.full(60 * self._options.minutes):
             self._live_through_a_month()
         self._stage("the ordinary month ends")
         self._empty_cache()

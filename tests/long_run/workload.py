@@ -61,10 +61,13 @@ class Workload:
         tasks |= {queue.name: queue.run_steadily for queue in self._queues}
         return working(tasks, self._recorder)
 
-    def full(self) -> AbstractContextManager[None]:
-        """Run the web application, the cache, and queues with backlogs."""
+    def full(self, duration_s: float) -> AbstractContextManager[None]:
+        """Run the web application, the cache, and queues with backlogs that should drain in this time."""
         tasks = {part.name: part.run for part in (*self._parts, *self._caches)}
-        tasks |= {queue.name: partial(queue.run_with_backlog, self.maintenance) for queue in self._queues}
+        tasks |= {
+            queue.name: partial(queue.run_with_backlog, self.maintenance, duration_s)
+            for queue in self._queues
+        }
         return working(tasks, self._recorder)
 
     @property

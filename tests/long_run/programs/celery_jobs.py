@@ -34,4 +34,4 @@ def work() -> None:
     app.worker_main(["worker", "--pool", "solo", "--without-mingle", "--without-gossip"])
 
 
-protocol.main(submit, work)
+protocol.main(work, submit)

@@ -37,8 +37,8 @@ def _end_with_input() -> None:
     os._exit(1)
 
 
-def main(submit: Callable[[list[str]], None], work: Callable[[], None]) -> None:
-    """Act as the producer or as a worker of a queue."""
+def main(work: Callable[[], None], *functions: Callable[..., None]) -> None:
+    """Act as a worker of a queue, or as its producer, which has these functions."""
     logging.getLogger().addHandler(_ErrorHandler(logging.WARNING))
     if sys.argv[1] == "worker":
         threading.Thread(target=_end_with_input, daemon=True).start()
@@ -47,10 +47,11 @@ def main(submit: Callable[[list[str]], None], work: Callable[[], None]) -> None:
         except Exception:
             _say(error=traceback.format_exc())
         return
+    by_name = {function.__name__: function for function in functions}
     for line in sys.stdin:
-        _, payloads = json.loads(line)
+        name, *arguments = json.loads(line)
         try:
-            submit(payloads)
+            by_name[name](*arguments)
         except Exception:
             _say(failure=traceback.format_exc())
         else:

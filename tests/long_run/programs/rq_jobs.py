@@ -4,6 +4,7 @@ import sys
 
 import redis
 from rq import Queue, SimpleWorker
+from rq.job import Job
 
 from tests.long_run.programs import RESULT_S, TIMEOUT_S, protocol
 
@@ -16,8 +17,18 @@ def submit(payloads: list[str]) -> None:
     queue.enqueue_many(jobs)
 
 
+def finish_in_bulk() -> None:
+    """Carry out the waiting jobs without a worker, and empty the queue, which RQ does in one script."""
+    ids = queue.get_job_ids()
+    for start in range(0, len(ids), 500):
+        for job in filter(None, Job.fetch_many(ids[start : start + 500], connection)):
+            protocol.carry_out(*job.args)
+    removed = queue.empty()
+    assert removed == len(ids)
+
+
 def work() -> None:
     SimpleWorker([queue], connection=connection).work(logging_level="WARNING")
 
 
-protocol.main(submit, work)
+protocol.main(work, submit, finish_in_bulk)

@@ -44,4 +44,4 @@ def work() -> None:
             connection.xtrim(STREAM, minid=next(iter(pending)))
 
 
-protocol.main(submit, work)
+protocol.main(work, submit)
