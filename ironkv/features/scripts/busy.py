@@ -38,6 +38,8 @@ class BusyScript(Gate):
         """Identifier of the thread, once the call has begun there."""
         self.looks = 0
         """Number of times that the event loop has looked at the thread."""
+        self.process_bytes = 0
+        """Size of the process when the call began, or when the free memory was last checked."""
         self.refuses = False
         """Whether `busy-reply-threshold` has passed, so that clients get BUSY instead of waiting."""
 

@@ -34,6 +34,7 @@ from ironkv.server.client import Client
 from ironkv.server.read_timer import ReadEnded, ReadTimer
 from ironkv.server.server import Server
 from ironkv.server.trials import MeteredRequest
+from ironkv.state.commands.costs.meter import HELD_FREE
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.costs.write_meter import Interrupted, LacksMemory, Refused
 from ironkv.state.commands.scripting import redis_call
@@ -240,6 +241,7 @@ class Runner:
         busy = self.running = BusyScript(call.command, call.request)
         context = busy.context = self._context(call, busy.poll, busy.calls)
         context.is_in_thread = True
+        busy.process_bytes = self._admission.process_bytes()
         db = draft.database(database)
         self._queued_reads.restart()
 
@@ -274,6 +276,7 @@ class Runner:
         if busy.context is None or busy.context.meter is None:
             return
         busy.looks += 1  # ends a read (`_run_read`)
+        self._watch_memory(busy)
         scheduler = self._group.scheduler
         now_ms = scheduler.steady_ms()
         scheduler.call_later(WATCH_S, partial(self._watch, busy, now_ms))
@@ -281,6 +284,17 @@ class Runner:
         elapsed_s = min((now_ms - since_ms) / 1000, 5 * WATCH_S)
         must_end = partial(busy.context.meter.must_end_in_thread, elapsed_s, busy.end)
         interrupt_thread(busy.thread, must_end, Interrupted)
+
+    def _watch_memory(self, busy: BusyScript) -> None:
+        """End the call in the thread if it is taking the last free memory.
+
+        Lua's values and the effects may each stay within their limit, and yet not fit together.
+        """
+        size = self._admission.process_bytes()
+        if size > busy.process_bytes + HELD_FREE:  # a full machine must still run scripts that need little
+            busy.process_bytes = size
+            if machine_memory.free_for_query() < 0:
+                self.cancel(MACHINE_IS_FULL)
 
     def cancel(self, reply: CommandError | NotAvailable) -> None:
         """End the call in the thread, if there is one, and discard its effects."""

@@ -194,6 +194,23 @@ def test_a_script_whose_reply_would_disconnect_its_client_changes_nothing(
     assert pop("a") == bytes(2_000_000) + b"x"
 
 
+@pytest.mark.parametrize(
+    ("growth", "free", "is_ended"), [(20 << 20, -1, True), (20 << 20, 1, False), (1 << 20, -1, False)]
+)
+def test_a_long_script_is_ended_when_it_takes_the_last_memory(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, growth: int, free: int, is_ended: bool
+) -> None:
+    monkeypatch.setattr(machine_memory, "free_for_query", lambda: free)
+    monkeypatch.setattr("ironkv.server.admission.Admission.process_bytes", lambda self: 0)
+    leader.script_ms = 1000
+    client = leader.client()
+    assert run(client, f"redis.call('SET', 'a', 1) {LONG} return 1") is None
+    monkeypatch.setattr("ironkv.server.admission.Admission.process_bytes", lambda self: growth)
+    leader.cluster.advance(1_500)
+    assert str(client.take()[0]).startswith("-OOM" if is_ended else "1")
+    assert client.ask("GET a") == [None if is_ended else b"1"]
+
+
 def test_a_delete_is_logged_without_its_missing_keys(cluster: Cluster, leader: VirtualNode) -> None:
     client = leader.client()
     client.ask("MSET a 1 b 1")
