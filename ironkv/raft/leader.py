@@ -484,13 +484,13 @@ class Leader:
             for peer, progress in followers.items()
             if not (progress.lost or progress.recovering_since) and peer in self._members.current.voters
         ]
-        return sorted(voters, key=lambda peer: (not self._has_answered(peer, now), -followers[peer].match))
+        return sorted(voters, key=lambda peer: (not self._is_responsive(peer, now), -followers[peer].match))
 
     def best_successor(self, now: float) -> str | None:
         """Return the connected voter with the most complete log that has answered recently, or None."""
-        return next((peer for peer in self.successors(now) if self._has_answered(peer, now)), None)
+        return next((peer for peer in self.successors(now) if self._is_responsive(peer, now)), None)
 
-    def _has_answered(self, peer: str, now: float) -> bool:
+    def _is_responsive(self, peer: str, now: float) -> bool:
         return now - self.followers[peer].heard < self._config.election_timeout_ms
 
     def has_all(self, peer: str) -> bool:
