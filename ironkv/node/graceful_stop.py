@@ -30,8 +30,8 @@ FAREWELL_S: Final = 0.5
 """Maximum seconds for clients to take their last replies and to close their side."""
 REDIRECT_S: Final = 0.1
 """Seconds in which a node redirects its clients before it closes their connections."""
-RESIGN_EVERY_MS: Final = 10.0
-"""Time between two checks whether a stopping node leads."""
+RESIGN_EVERY_S: Final = 0.01
+"""Seconds between two checks whether a stopping node leads."""
 
 
 async def hand_over(server: Server, features: Features) -> None:
@@ -77,7 +77,7 @@ class _Resignation:
         return [peer for peer in successors if peer not in self._asked]
 
     def _check(self) -> None:
-        self._group.scheduler.run_later(RESIGN_EVERY_MS, self._check)
+        self._group.scheduler.call_later(RESIGN_EVERY_S, self._check)
         driver = self._group.driver
         if not driver.transferring and (successors := self._successors()):
             is_first = not self._asked
