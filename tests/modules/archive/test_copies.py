@@ -47,6 +47,10 @@ class LeaderClient:
     def wait_while(self, *arguments: object) -> None:
         pass
 
+    @contextmanager
+    def polling(self, *arguments: object) -> Iterator[None]:
+        yield
+
 
 class LeaderSource(Source):
     def __init__(self, cluster: Cluster) -> None:
