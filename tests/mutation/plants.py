@@ -1686,8 +1686,8 @@ PLANTS: Final = (
     Plant(
         "a script that exceeds Lua's memory keeps its earlier writes",
         "features/scripts/runner.py",
-        "raise Refused(error.as_reply()) from None",
-        "return error.as_reply()",
+        "    except LuaOutOfMemory as error:",
+        "    except LuaOutOfMemory as error:\n        return error.as_reply()",
         ("tests/features/scripts/test_scripts.py",),
     ),
     # -- time
@@ -2614,7 +2614,7 @@ PLANTS: Final = (
     Plant(
         "a snapshot keeps long strings for whose copies there is no room",
         "state/keyspace/database.py",
-        "self.keyspace.before_string_copy(length)",
+        "self.keyspace.observers.before_string_copy(length)",
         "pass",
         ("tests/features/memory/test_pressure.py",),
     ),

@@ -57,7 +57,7 @@ def apply_to_key(machine: StateMachine, entry: Entry, key: bytes) -> None:
     except CommandError as error:  # an unknown or malformed write
         raise NeedsAllKeys from error
     machine.apply(Entry(entry.index, entry.term, BATCH, entry_codec.encode(stamp_ms, reduced)))
-    if keyspace.has_used_rng:  # the writes of an entry share one sequence of random numbers
+    if keyspace.has_used_rng():  # the writes of an entry share one sequence of random numbers
         raise NeedsAllKeys
 
 

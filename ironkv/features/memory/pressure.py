@@ -38,7 +38,7 @@ class MemoryPressure:
         """Size of the process at the last measurement."""
         group.machine.report_holding(self._before_entry)
         group.persistence.limit_snapshots(_has_room_for_snapshot)
-        group.keyspace.before_string_copy = self._before_string_copy
+        group.keyspace.observers.report_string_copies(self._before_string_copy)
 
     def _before_string_copy(self, size: int) -> None:
         """Give up a snapshot amid an entry: with one bit in each bitmap, a short one can double the data."""

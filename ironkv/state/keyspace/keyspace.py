@@ -62,7 +62,7 @@ class Keyspace:
     """The replicated state, and what this node needs in order to run commands on it."""
 
     __slots__ = (
-        "_make_accesses", "_seeded_rng", "applied_index", "applying", "before_string_copy", "captures",
+        "_make_accesses", "_seeded_rng", "applied_index", "applying", "captures",
         "check_deadline", "counters", "databases", "for_others", "garbage", "limits", "logged_form", "now_ms",
         "observers", "outdated_members", "packing_due", "read_rng", "scripted", "stamp_ms", "tables",
         "unpacked",
@@ -107,8 +107,6 @@ class Keyspace:
         self.counters = KeyspaceCounters()
         self.captures: tuple[Callable[[dict[bytes, Value]], None], ...] = ()
         """Callbacks of the snapshot and the check in progress. They get a slot's values before a change."""
-        self.before_string_copy: Callable[[int], None] = lambda size: None
-        """Callback with the length of a long string that a write is about to copy during a capture."""
 
         # -- the memory of this node
         self.unpacked: OrderedDict[tuple[int, bytes], None] = OrderedDict()
@@ -146,9 +144,8 @@ class Keyspace:
             self._seeded_rng = self.applied_index, random.Random(self.applied_index)
         return self._seeded_rng[1]
 
-    @property
     def has_used_rng(self) -> bool:
-        """Whether a write has made a random choice since this object was created."""
+        """Return whether a write has made a random choice since this object was created."""
         return self._seeded_rng is not None
 
     @contextmanager

@@ -156,7 +156,16 @@ O = TypeVar("O", bound=Observer)  # noqa: E741
 class Observers:
     """The observers of one keyspace. Its reporting methods have the names of those of `Observer`."""
 
-    __slots__ = ("_keys_of", "_tables_of", "derived", "key_changed", "keys", "want_drafts", "want_keys")
+    __slots__ = (
+        "_keys_of",
+        "_tables_of",
+        "before_string_copy",
+        "derived",
+        "key_changed",
+        "keys",
+        "want_drafts",
+        "want_keys",
+    )
 
     def __init__(self) -> None:
         self.derived: list[DerivedData] = []
@@ -172,6 +181,14 @@ class Observers:
         self.key_changed: Callable[[Database, bytes, bytes], None] = _NOBODY.key_changed
         self.want_drafts: tuple[Observer, ...] = ()
         """The observers that have asked for drafts."""
+        self.before_string_copy: Callable[[int], None] = lambda size: None
+
+    def report_string_copies(self, make_room: Callable[[int], None]) -> None:
+        """Call a function with the length of each long string that a write is about to copy for a capture.
+
+        Unlike an `Observer` (O2), it acts at once, because the copy may not fit. It must not raise.
+        """
+        self.before_string_copy = make_room
 
     def add(
         self,
