@@ -104,6 +104,7 @@ class Barriers:
         self._ask(unanswered, ended)
 
     def _ask_while_lagging(self, peer: str) -> None:
+        self._lagging.intersection_update(self._group.reachable())  # a removed node never answers
         if peer in self._lagging:
             self._ask({peer}, partial(self._ask_while_lagging, peer))
 

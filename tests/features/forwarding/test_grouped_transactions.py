@@ -163,6 +163,17 @@ def test_a_frozen_node_delays_messages_only_once(cluster: Cluster) -> None:
         cluster.advance(500)
 
 
+def test_a_frozen_node_is_not_asked_after_its_removal(cluster: Cluster) -> None:
+    cluster.nodes["node3"].pause()
+    _client(cluster).send("SET a 1", "PUBLISH c 1").send("PUBLISH c 2")
+    cluster.advance(5_000)
+    barriers = cluster.nodes["node2"].server.barriers
+    assert barriers._asked
+    cluster.leader().client().send("RAFT REMOVE node3")
+    cluster.advance(5_000)
+    assert not barriers._asked
+
+
 def test_gates_that_remember_see_each_request_in_its_order(cluster: Cluster) -> None:
     """CLIENT CACHING before MULTI concerns that transaction, and none behind it."""
     client = _client(cluster)
