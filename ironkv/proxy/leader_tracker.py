@@ -30,7 +30,9 @@ log = logging.getLogger(__name__)
 POLL_EVERY_S: Final = 0.1
 """Seconds between two polls while the leader is known. Without a leader, each tick polls."""
 SILENT_S: Final = 2.0
-"""Seconds without an answer after which the connection to a node is replaced."""
+"""Seconds without an answer after which the connection to a node is replaced, unless the node is slow."""
+SILENT_MAX_S: Final = 8.0
+"""The same for the slowest node (`next_timeout_s`)."""
 REDIAL_S: Final = 0.2
 """Minimum seconds between two attempts to connect to a node."""
 CHOICE_WAIT_S: Final = 0.5
@@ -108,6 +110,15 @@ def _parse(wire: bytes) -> _PollAnswer | None:
         return None
 
 
+def next_timeout_s(waited_s: float) -> float:
+    """Return the timeout of a poll, if the previous one was answered or given up after `waited_s`.
+
+    An overloaded node needs several times as long for a new TLS connection as for a reply. With a fixed
+    timeout, it would miss every poll after the first late one, and spend its time on handshakes.
+    """
+    return min(max(4 * waited_s, SILENT_S), SILENT_MAX_S)
+
+
 class _PolledNode(LinkOwner):
     """One address that the tracker polls, with its connection and its last answer."""
 
@@ -129,6 +140,7 @@ class _PolledNode(LinkOwner):
         self._link: NodeLink | None = None
         self._awaits_answer = False
         self._polled_at = -REDIAL_S
+        self._timeout_s = SILENT_S
 
     @property
     def is_seed(self) -> bool:
@@ -140,7 +152,8 @@ class _PolledNode(LinkOwner):
         now = self._tracker.now
         waited_s = now - self._polled_at
         if self._awaits_answer:
-            if waited_s >= SILENT_S:
+            if waited_s >= self._timeout_s:
+                self._timeout_s = next_timeout_s(waited_s)
                 self.on_lost(TimeoutError("no answer"))
             return
         if self._link is None:
@@ -154,6 +167,7 @@ class _PolledNode(LinkOwner):
 
     def _on_reply_to_poll(self, number: int, wire: bytes) -> None:
         self._awaits_answer = False
+        self._timeout_s = next_timeout_s(self._tracker.now - self._polled_at)
         answer = _parse(wire)
         if answer is None:
             # An error, such as a rate limit, says nothing about the node's role. Keep the last answer.

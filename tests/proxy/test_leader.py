@@ -166,6 +166,14 @@ def test_a_rate_limit_is_no_lost_leader(cluster: Cluster) -> None:
     assert blocked.take() == []
 
 
+def test_a_leader_with_slow_handshakes_is_found_again(cluster: Cluster, proxy: VirtualProxy) -> None:
+    proxy.overload("node2")
+    cluster.advance(2500)
+    app = proxy.client().send("INCR n")
+    cluster.advance(10_000)
+    assert app.take() == [1]
+
+
 def test_it_stays_ready_through_an_election(cluster: Cluster, proxy: VirtualProxy) -> None:
     proxy.kill("node2")
     cluster.advance(100)

@@ -34,6 +34,8 @@ class VirtualProxy:
         """The proxy's ends of its connections."""
         self.muted: set[str] = set()
         """Nodes from which nothing reaches the proxy."""
+        self.connect_s = 0.0
+        """Seconds that a new connection to a node takes."""
         self.routes = routes or {}
         """Functions that return the node behind a port, in place of the member that has it."""
         options.setdefault("nodes", (NodeAddress("10.0.0.1", seed),))
@@ -53,7 +55,7 @@ class VirtualProxy:
         self.cluster.at(0, work)
 
     def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
-        self.post(lambda: self._connect(address.port, protocol))
+        self.call_later(self.connect_s, lambda: self._connect(address.port, protocol))
 
     def node_at(self, port: int) -> VirtualNode | None:
         if port in self.routes:
@@ -83,6 +85,12 @@ class VirtualProxy:
         self.muted.add(name)
         for end in self.ends_to(name):
             end.is_cut = True
+
+    def overload(self, name: str) -> None:
+        """Let a node miss a poll, and let each new connection take longer than a poll's first timeout."""
+        self.mute(name)
+        self.muted.discard(name)
+        self.connect_s = 2.5
 
     def kill(self, name: str) -> None:
         """Crash a node, with all that it has sent and the proxy has not read."""

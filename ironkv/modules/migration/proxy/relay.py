@@ -15,7 +15,7 @@ from ironkv.modules.migration.state.switch import RelayState
 from ironkv.proxy.client import MakeSocket
 from ironkv.proxy.core import TICK_S, ProxyCore
 from ironkv.proxy.frontend import Frontend
-from ironkv.proxy.leader_tracker import POLL_EVERY_S, SILENT_S, KnownLeader
+from ironkv.proxy.leader_tracker import POLL_EVERY_S, SILENT_S, KnownLeader, next_timeout_s
 from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork
 from ironkv.proxy.replies import decode, text_of
 from ironkv.system import clock
@@ -57,6 +57,7 @@ class Relay(Frontend, LinkOwner):
         proxy.accepts_leader = self._accepts_leader
         self._is_asking = False
         self._asked_at = -POLL_EVERY_S
+        self._timeout_s = SILENT_S
         self._error = ""
         """Why the last question has failed; empty if it has not."""
         self._logged = ""
@@ -81,7 +82,10 @@ class Relay(Frontend, LinkOwner):
         proxy.network.call_later(TICK_S, self._tick)
         self._find_primary()
         waited_s = proxy.now - self._asked_at
-        if self._leader is not proxy.shards.first.tracker.leader or (self._is_asking and waited_s > SILENT_S):
+        if self._leader is not proxy.shards.first.tracker.leader:
+            self._disconnect()
+        elif self._is_asking and waited_s > self._timeout_s:
+            self._timeout_s = next_timeout_s(waited_s)
             self._disconnect()
         if waited_s >= POLL_EVERY_S or self._route.state is RelayState.SWITCHING:
             self._ask()
@@ -140,6 +144,7 @@ class Relay(Frontend, LinkOwner):
 
     def _on_answer(self, wire: bytes) -> None:
         self._is_asking = False
+        self._timeout_s = next_timeout_s(self._proxy.now - self._asked_at)
         route = self._route
         before = route.destination
         try:

@@ -174,6 +174,12 @@ def test_a_new_leader_gets_requests_only_after_it_has_shown_the_record(
     assert client.take() == [2]
 
 
+def test_a_leader_with_slow_handshakes_renews_the_lease(cluster: Cluster, proxy: VirtualRelay) -> None:
+    proxy.overload(cluster.leader().id)
+    cluster.advance(10_000)
+    assert proxy.client().ask("GET k") == AT_SOURCE
+
+
 def test_a_scan_is_refused(cluster: Cluster, proxy: VirtualRelay) -> None:
     cluster.leader().client().ask("SET ironkv:migration redis:1")
     cluster.advance(200)
