@@ -35,7 +35,7 @@ from ironkv.state.keyspace.observers import Cause
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.advice import how_to_skip
-from ironkv.storage.directory import DataDirectory
+from ironkv.storage.directory import DataDirectory, replacing
 from ironkv.storage.disk_space import DiskSpace
 from ironkv.storage.io_thread import Done, IoThread
 from ironkv.storage.journal import Journal
@@ -139,6 +139,7 @@ class Persistence:
         self.on_hashed: Callable[[int, bytes], None] = lambda index, digest: None
         """Called with the index and the digest of the state after each check."""
         self._trim_limits: list[Callable[[], int]] = []
+        self._unwritable_files: set[Path] = set()
         self.hasher = StateHasher(self, machine, self._hashed)
         self._snapshotting = SnapshotWriter(self, machine, self.snapshots, self._finished)
         self._snapshotting.keep = settings.snapshot.retain
@@ -523,6 +524,26 @@ class Persistence:
             done(error)
 
         self._worker.do(work, lambda error: self._env.scheduler.run_from_thread(lambda: done_on_loop(error)))
+
+    def write_file(self, file: Path, data: bytes, done: Done) -> None:
+        """Replace a small file durably, in the background.
+
+        Callers try again while the disk is full, so only the first failure of a series is logged.
+        """
+
+        def write() -> None:
+            with replacing(file) as out:
+                out.write(data)
+
+        def written(error: BaseException | None) -> None:
+            if error is None:
+                self._unwritable_files.discard(file)
+            elif file not in self._unwritable_files:
+                self._unwritable_files.add(file)
+                log.warning("%s cannot be written: %s", file, error)
+            done(error)
+
+        self.in_thread(write, written)
 
     def durable_index(self) -> int:
         return self._env.driver.core.durable_index

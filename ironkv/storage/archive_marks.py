@@ -6,7 +6,7 @@ A running node (`modules.archive.node.marks`) and `ironkv compact` both drop ent
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -54,10 +54,10 @@ def read_marks(directory: Path) -> dict[str, Mark]:
     return load_by_name(directory / FILE, dict[str, Mark], "no archive is known until it reports")
 
 
-def needed_entries(marks: Mapping[str, Mark], first_index: int) -> list[int]:
+def needed_entries(marks: Iterable[Mark], first_index: int) -> list[int]:
     """Return the oldest entry that each archive needs of a journal that begins at `first_index`, in order.
 
     An archive is left out if the journal no longer continues it, because no entry would close its gap.
     """
-    needed = (mark.needed for mark in marks.values() if mark.needed != NOTHING)
+    needed = (mark.needed for mark in marks if mark.needed != NOTHING)
     return sorted(index for index in needed if index >= first_index - 1)

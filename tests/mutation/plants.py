@@ -2176,6 +2176,13 @@ PLANTS: Final = (
         DAMAGE,
     ),
     Plant(
+        "the journal is trimmed beyond the saved mark of an archive",
+        "modules/archive/node/marks.py",
+        "[*self.marks.values(), *self._on_disk.values()]",
+        "self.marks.values()",
+        ("tests/modules/archive/test_marks.py",),
+    ),
+    Plant(
         "a restore stops at the journal's commit hint",
         "modules/archive/cli/restore_steps.py",
         "node.entries(manifest.index + 1, limit.entry)",

@@ -152,7 +152,7 @@ def _backlog(node: OfflineNode) -> int:
     """Return how many of the committed entries the journal must keep for archives."""
     journal = node.journal
     index = node.committed
-    needed = needed_entries(read_marks(node.path), journal.first_index)
+    needed = needed_entries(read_marks(node.path).values(), journal.first_index)
     if not needed or not journal.first_index <= index <= journal.last_index:
         return 0
     if journal.term(index) != _term(node, index):  # a received snapshot has made these entries obsolete

@@ -116,6 +116,35 @@ def test_journal_keeps_the_backlog_across_restarts_until_the_archive_is_forgotte
     assert all(node.journal.first_index > uploaded + 6 for node in cluster.nodes.values())
 
 
+def test_journal_keeps_the_backlog_if_a_crash_loses_the_newest_mark(cluster: Cluster) -> None:
+    report(cluster.leader())
+    write_and_trim(cluster)
+    uploaded = report(cluster.leader())
+    write_and_trim(cluster)
+    for name in cluster.names:
+        cluster.crash(name)
+    leader = cluster.boot().elect()
+    assert leader.parts.archives.marks.status()[0].uploaded < uploaded
+    write_and_trim(cluster)
+    assert all(node.journal.first_index <= uploaded for node in cluster.nodes.values())
+    uploaded = report(leader)
+    cluster.advance(1000 * archive_marks.SAVE_EVERY_S + 500)
+    assert [node.journal.first_index for node in cluster.nodes.values()] == [uploaded] * 3
+
+
+def test_file_that_cannot_be_written_is_logged_once(make: Maker, caplog: pytest.LogCaptureFixture) -> None:
+    cluster = make(1).boot()
+    node = cluster.elect()
+    file = node.persistence.directory.path / "archives"
+    file.mkdir()
+    report(node)
+    cluster.advance(2000 * archive_marks.SAVE_EVERY_S)
+    assert caplog.text.count("archives cannot be written") == 1
+    file.rmdir()
+    cluster.advance(1000 * archive_marks.SAVE_EVERY_S)
+    assert file.is_file()
+
+
 @pytest.mark.parametrize("limit", ["setting", "disk"])
 def test_backlog_is_dropped_at_its_limit_and_the_lag_goes_on(cluster: Cluster, limit: str) -> None:
     leader = cluster.leader()

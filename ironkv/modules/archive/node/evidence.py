@@ -7,7 +7,6 @@ must not remove a refusal. Evidence that is lost or stale proves less, and never
 
 from __future__ import annotations
 
-import logging
 from typing import Final
 
 import msgspec
@@ -18,9 +17,6 @@ from ironkv.replication.group import Group
 from ironkv.replication.lineage import Lineage
 from ironkv.storage.archive_evidence import FILE, Evidence
 from ironkv.storage.archive_marks import load_by_name
-from ironkv.storage.directory import replacing
-
-log = logging.getLogger(__name__)
 
 ARCHIVES_MAX: Final = 16
 """Number of archives beyond which a node drops the oldest evidence."""
@@ -87,18 +83,13 @@ class EvidenceKeeper:
             return
         data = msgspec.json.encode(self._by_name)
 
-        def write() -> None:
-            with replacing(self._file) as out:
-                out.write(data)
-
         def written(error: BaseException | None) -> None:
             self._is_saving = False
             if error is None:
                 self._save()  # newer evidence may have come meanwhile
             else:
                 self._is_saved = False
-                log.warning("%s cannot be written: %s", self._file, error)
 
-        self._group.persistence.in_thread(write, written)
+        self._group.persistence.write_file(self._file, data, written)
         self._is_saved = True
         self._is_saving = True

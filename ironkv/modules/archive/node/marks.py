@@ -14,8 +14,8 @@ archive that its settings name.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from typing import Final, NamedTuple
 
 import msgspec
@@ -27,10 +27,7 @@ from ironkv.replication import messages
 from ironkv.replication.group import Group
 from ironkv.state.machine import entry_codec
 from ironkv.storage.archive_marks import FILE, NOTHING, Mark, needed_entries, read_marks
-from ironkv.storage.directory import replacing
 from ironkv.storage.snapshots.transfer import LATEST
-
-log = logging.getLogger(__name__)
 
 MARKS_MAX: Final = 8
 SAVE_EVERY_S: Final = 5.0
@@ -70,6 +67,8 @@ class ArchiveMarks:
         self._file = group.persistence.directory.path / FILE
         self.marks = read_marks(self._file.parent)
         self._saved = msgspec.json.encode(self.marks)
+        self._on_disk = deepcopy(self.marks)
+        """The marks that a restart would find."""
         group.persistence.limit_trimming(self._may_trim_to)
         group.channel.on((messages.ARCHIVED,), lambda peer, message: self._set(*message[1:]))
         group.channel.on((messages.ARCHIVE_TROUBLE,), lambda peer, message: self._set_trouble(*message[1:]))
@@ -81,17 +80,15 @@ class ArchiveMarks:
         if data == self._saved:
             return
         self._saved = data
-
-        def write() -> None:
-            with replacing(self._file) as out:
-                out.write(data)
+        marks = deepcopy(self.marks)
 
         def written(error: BaseException | None) -> None:
-            if error is not None:
+            if error is None:
+                self._on_disk = marks
+            else:
                 self._saved = b""
-                log.warning("%s cannot be written: %s", self._file, error)
 
-        self._group.persistence.in_thread(write, written)
+        self._group.persistence.write_file(self._file, data, written)
 
     # -- reports
 
@@ -195,7 +192,8 @@ class ArchiveMarks:
         """Return the last entry that the journal may drop. If the disk is full, archives get a gap."""
         journal = self._group.persistence.journal
         disk = self._group.persistence.disk
-        needed = needed_entries(self.marks, journal.first_index)
+        # After a restart, a mark before the start of the journal would look like a gap, and keep no entry.
+        needed = needed_entries([*self.marks.values(), *self._on_disk.values()], journal.first_index)
         kept = needed if disk.keeps_for_followers else []
         # The journal's size is now exactly the archive's backlog.
         if kept and kept[0] <= journal.first_index and not journal.trimming:

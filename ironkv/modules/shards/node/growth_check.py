@@ -36,7 +36,6 @@ from ironkv.server.server import Server
 from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.tables.table import Table
-from ironkv.storage.directory import replacing
 from ironkv.system import clock
 
 log = logging.getLogger(__name__)
@@ -237,14 +236,9 @@ class GrowthCheck(Feature, Observer):
         counts = self._counts
         data = msgspec.json.encode(_SavedCounts(counts.round, self._observed_ms, [*counts.rows.values()]))
 
-        def write() -> None:
-            with replacing(self._file) as out:
-                out.write(data + b"\n")
-
         def written(error: BaseException | None) -> None:
             if error is not None:
                 self._is_saved = False
-                log.warning("%s cannot be written: %s", self._file, error)
 
-        self.group.persistence.in_thread(write, written)
+        self.group.persistence.write_file(self._file, data + b"\n", written)
         self._is_saved = True

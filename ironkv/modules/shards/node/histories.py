@@ -31,7 +31,6 @@ from ironkv.modules.shards.node.own_log import OwnLog
 from ironkv.modules.shards.state.shard_map import ShardMap
 from ironkv.modules.shards.state.sharding import ShardHistory, Sharding
 from ironkv.state.slot_ranges import format_slots
-from ironkv.storage.directory import replacing
 
 log = logging.getLogger(__name__)
 
@@ -131,17 +130,12 @@ class HistoryCheck:
             self._directory.send([each for each in self._own.members() if each != me], self._record.objection)
 
     def _save(self, data: bytes) -> None:
-        def write() -> None:
-            with replacing(self._file) as out:
-                out.write(data)
-
         def written(error: BaseException | None) -> None:
             if error is not None:
                 self._must_save = True
-                log.warning("%s cannot be written: %s", self._file, error)
 
         self._must_save = False
-        self._group.persistence.in_thread(write, written)
+        self._group.persistence.write_file(self._file, data, written)
 
 
 def reason_to_stop(sharding: Sharding, evidence: Evidence) -> str:
