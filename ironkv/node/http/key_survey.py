@@ -34,7 +34,7 @@ PREFIXES_MAX: Final = 5_000
 Big = tuple[int, int, bytes]
 """(bytes, database, key)."""
 
-_LEADING_WORDS: Final = re.compile(rb"_?(?:(?![a-f]{8}-)[a-z]+[-_./])+", re.IGNORECASE)
+_LEADING_WORDS: Final = re.compile(rb"_?(?:(?![a-f]{8}-)[a-z]{1,40}[-_./]){1,8}", re.IGNORECASE)
 """Words with their separators. The first part of a UUID is no word, even if it has only letters."""
 
 
