@@ -153,7 +153,12 @@ class Persistence:
         self.disk = DiskMonitor(space, self.journal, self.snapshots, self.compaction)
         self.scrubber = Scrubber(self, self.journal, self.writer, self.snapshots)
         self._waiting: list[ReplyFuture] = []
-        self._armed = self._again = False
+        """Replies that wait for the current snapshot."""
+        self._queued: list[ReplyFuture] = []
+        """Replies that wait for the next one, because the current one may lack the latest writes."""
+        self._is_requested = False
+        """Whether the next snapshot begins as soon as it can."""
+        self._armed = False
         self._is_awaited = False
         """Whether a member serves nothing until the current check is complete."""
         self._request_at = self._saved_ms = 0.0
@@ -195,6 +200,11 @@ class Persistence:
 
     # -- taking snapshots
 
+    @property
+    def is_saving(self) -> bool:
+        """Whether a snapshot is being taken."""
+        return self._snapshotting.active
+
     def run_periodic(self, now: float) -> None:
         """Take, offer and request snapshots, and trim the journal. This is due a few times a second."""
         core = self._env.driver.core
@@ -215,6 +225,7 @@ class Persistence:
         self._snapshotting.pinned = self._sending.pinned
         is_wanted = needs_newer or bool(needs_snapshot and self.snapshots.newest is None)
         self._snapshotting.keep = min(self._settings.snapshot.retain, self.disk.usage.snapshots_max)
+        self._begin_requested()
         if self.compaction.due(now, short_of_room=self.disk.wants_snapshot, wanted=is_wanted):
             self.begin()
         matched = core.lowest_match(now) if self.disk.keeps_for_followers else transfer.LATEST
@@ -283,6 +294,8 @@ class Persistence:
 
     def reload(self) -> None:
         """Encode and decode the state, as a restart from a snapshot would (DEBUG RELOAD)."""
+        if self._snapshotting.active:
+            self.save_soon()  # clients may wait for the snapshot
         self._snapshotting.abandon()
         self.hasher.abandon()
         keyspace = self._machine.keyspace
@@ -291,31 +304,50 @@ class Persistence:
     def save(self) -> ReplyFuture:
         """Take a snapshot of the applied state. Raises CommandError.
 
-        The future is resolved when the snapshot is on disk.
+        The future is resolved when the snapshot is on disk. One that is in progress ends first. Redis refuses
+        the request in that case, but a busy node is taking a snapshot much of the time.
         """
-        if self._snapshotting.active:
-            raise CommandError("ERR Background save already in progress")
         if self._receiving.active:
             raise CommandError(RECEIVING)
+        future = ReplyFuture()
+        self._queued.append(future)
+        self._is_requested = True
+        self._begin_requested()
+        return future
+
+    def save_soon(self) -> None:
+        """Take a snapshot outside of the current call, or after the one in progress."""
+        self._is_requested = True
+        self.run_later(0.0, self._begin_requested)
+
+    def _begin_requested(self) -> None:
+        """Begin one snapshot for all requests so far, unless it has to wait."""
+        must_wait = self._snapshotting.active or self._receiving.active or self._machine.suspect_index
+        if must_wait or not self._is_requested:
+            return
+        futures = self._queued
+        self._queued = []
+        self._is_requested = False
         # An operator may reboot next, so the check must read the disk. Automatic snapshots are too frequent
         # for that, and leave it to the scrubber.
         self.in_thread(lambda: drop_cached_pages(self.snapshots.path), lambda error: None)
-        future = ReplyFuture()
         if self.begin():
-            self._waiting.append(future)
+            self._waiting += futures
         else:  # the newest snapshot already has all entries
-            self._snapshotting.verify_newest(lambda error: self._confirm_save(future, error))
-        return future
+            self._snapshotting.verify_newest(partial(self._confirm_save, futures))
 
-    def _confirm_save(self, future: ReplyFuture, error: BaseException | None) -> None:
-        """Answer a SAVE that had nothing to write, or let it wait for the repair of the snapshot."""
+    def _confirm_save(self, futures: list[ReplyFuture], error: BaseException | None) -> None:
+        """Answer requests that had nothing to write, or let them wait for the repair of the snapshot."""
         if self.snapshots.is_damaged and not self._receiving.active:
-            self._waiting.append(future)
-        elif error is not None:
-            future.resolve(CommandError(f"ERR the snapshot could not be checked: {error}"))
-        else:
+            self._waiting += futures
+            return
+        reply: Reply = OK
+        if error is None:
             self._saved_ms = self._env.wall_ms()
-            future.resolve(OK)
+        else:
+            reply = CommandError(f"ERR the snapshot could not be checked: {error}")
+        for future in futures:
+            future.resolve(reply)
 
     def backup(self) -> ReplyFuture:
         """Take a snapshot like `save`, and keep it for `backup_records`.
@@ -363,15 +395,6 @@ class Persistence:
         self.in_thread(read, ended)
         return future
 
-    def save_soon(self) -> None:
-        """Take a snapshot outside of the current call, or after the one in progress."""
-
-        def begin() -> None:
-            if not self.begin() and self._snapshotting.active:
-                self._again = True
-
-        self.run_later(0.0, begin)
-
     def _arm(self) -> None:
         if not self._armed:
             self._armed = True
@@ -410,9 +433,7 @@ class Persistence:
                 manifest.took_ms / 1000,
             )
         self._reply_waiting(OK if manifest is not None else CommandError(f"ERR {self._snapshotting.error}"))
-        if self._again:
-            self._again = False
-            self.begin()
+        self._begin_requested()
 
     def _reply_waiting(self, reply: Reply) -> None:
         """Send the reply to all clients that wait for the current snapshot."""
@@ -477,6 +498,9 @@ class Persistence:
         """Abandon the current snapshot and check, because the state is about to be replaced."""
         self._snapshotting.abandon()
         self.hasher.abandon()
+        self._waiting += self._queued
+        self._queued = []
+        self._is_requested = False
         self._reply_waiting(CommandError(RECEIVING))
 
     def continue_from(self, manifest: Manifest) -> None:

@@ -46,7 +46,7 @@ def has_committed(cluster: Cluster, index: int) -> bool:
 
 
 def save(node: Node) -> None:
-    """Take a snapshot. Retry while an automatic one is running."""
+    """Take a snapshot. Retry while the node receives one."""
 
     def saved() -> bool:
         with node.connect(60) as client, contextlib.suppress(ErrorReply):
@@ -116,7 +116,7 @@ def test_no_write_is_lost_when_all_nodes_are_killed_during_snapshots(cluster: Cl
                 wait_for(partial(has_committed, cluster, entries), f"{entries} entries are committed")
                 for node in cluster.nodes:
                     with node.connect() as client, contextlib.suppress(ErrorReply):
-                        client.call("BGSAVE")  # refused while an automatic snapshot is running
+                        client.call("BGSAVE")  # refused while the node receives a snapshot
             cluster.kill_all()
         loads.append(load)
         cluster.start()

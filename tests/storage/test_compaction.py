@@ -78,5 +78,4 @@ def test_a_successful_snapshot_ends_the_pause_after_a_failed_one() -> None:
         policy.begun(0.0)
         policy.finished(manifest, 100, 0.0)
     policy.advanced(2, 100)
-    assert not policy.due(200.0), "a backup gets its turn"
     assert policy.due(300.0)

@@ -73,7 +73,7 @@ DIFFERING: Final = {
     "replaces it",
     "CLIENT KILL, CLIENT LIST": "without the additional filters of Valkey 9, such as NAME and IP",
     "SELECT": 'only database 0 with shards, and with `on_follower_write = "redirect"` except through the proxy',
-    "BGREWRITEAOF, BGSAVE, SAVE": "takes a snapshot in the background; acknowledged writes are on disk anyway",
+    "BGREWRITEAOF, BGSAVE, SAVE": "takes a snapshot, after any that is in progress; acknowledged writes are on disk anyway",
     "CLIENT CAPA": "`redirect`: a node that cannot forward a write replies `REDIRECT` with the leader's address",
     "CLIENT MAINT_NOTIFICATIONS": "a former leader sends its clients `MOVING` with the next leader's address; with `forward`, "
     "a node that stops does, if addresses are announced. redis-py needs the same port on all nodes",

@@ -17,7 +17,7 @@ STALLED_S: Final = 600.0
 """Seconds without any visible progress after which the wait ends."""
 POLL_S: Final = 1.0
 RETRY_S: Final = 0.1
-"""Seconds between two attempts. This is less than a node's pause between two snapshots of its own."""
+"""Seconds between two attempts at a node of version 0.5.0 or older, which refuses during a snapshot."""
 
 
 class SnapshotWait:
@@ -40,7 +40,7 @@ class SnapshotWait:
             while True:
                 try:
                     return client.call(*command)
-                except ErrorReply as error:  # a snapshot in progress lacks the newest writes
+                except ErrorReply as error:
                     if "in progress" not in str(error):
                         raise
                 time.sleep(RETRY_S)

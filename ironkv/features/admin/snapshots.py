@@ -60,7 +60,8 @@ class Snapshots(Feature):
 
         Raises CommandError.
         """
-        if not client.in_exec:  # a snapshot must hold whole entries
+        # Within a transaction, a snapshot would hold a part of an entry.
+        if not client.in_exec and not self.group.persistence.is_saving:
             try:
                 self.group.persistence.save()
             except CommandError:

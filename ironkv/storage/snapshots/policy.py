@@ -36,8 +36,6 @@ long as one without entries. A lower factor would cost a node more of its time w
 """
 SIZE_FACTOR: Final = 2
 """Minimum growth of the journal that makes a snapshot due, as a multiple of the size of the last one."""
-GAP_MS: Final = 300.0
-"""Minimum ms between two snapshots that are not urgent. A backup that waits for its turn begins in it."""
 RETRY_MS: Final = 60_000.0
 """Delay in ms before the next snapshot after a failed one."""
 SHORT_RETRY_MS: Final = 2_000.0
@@ -74,7 +72,6 @@ class SnapshotPolicy:
         self._begun = self._last
         self._last_at = now
         self._failed_at = -inf
-        self._finished_at = -inf
         self._work_ms = 0.0
         """Processor time in ms of the last snapshot; 0 until this process has taken one."""
         self._size = 0
@@ -146,8 +143,6 @@ class SnapshotPolicy:
             return True
         if short_of_room:
             return now - self._last_at >= SHORT_RETRY_MS
-        if now < self._finished_at + GAP_MS:
-            return False
         work_ms = self.applied.work_ms - self._last.work_ms
         return (
             work_ms >= max(settings.after_work_ms, WORK_FACTOR * self._work_ms)
@@ -170,7 +165,6 @@ class SnapshotPolicy:
             self._failed_at = now
             return
         self._failed_at = -inf
-        self._finished_at = now
         self._work_ms = work_ms
         self._last = self._begun
         self.snapshot_index = manifest.index

@@ -204,7 +204,6 @@ CONSTANTS: Final[Table] = {
     "storage.snapshots.encoder.ORDER_BYTES": (1, 300),
     "storage.snapshots.encoder.QUEUED_MAX": (600,),
     "storage.snapshots.hasher.WORK_PER_INTERVAL_MS": (30.0,),
-    "storage.snapshots.policy.GAP_MS": (0.0,),
     "system.pacing.LIGHT_LOAD": (-10.0,),
     "replication.comparison.MISSED_MAX": (1,),
     "storage.snapshots.store.PRUNE_KEYS": (2, 10),

@@ -124,7 +124,7 @@ def pause(options: argparse.Namespace) -> bool:
             staying.worst_ms()
             time.sleep(0.5)
             times["quiet"].append(staying.worst_ms())
-            leader.pipeline([("RAFT", "SNAPSHOT")])  # an error says that one is in progress, which serves too
+            leader.pipeline([("RAFT", "SNAPSHOT")])
             times["snapshot"].append(staying.worst_ms())
             moving.slot = first
             for each in (moving, staying):
