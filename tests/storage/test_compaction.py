@@ -79,3 +79,15 @@ def test_a_successful_snapshot_ends_the_pause_after_a_failed_one() -> None:
         policy.finished(manifest, 100, 0.0)
     policy.advanced(2, 100)
     assert policy.due(300.0)
+
+
+def test_a_saturated_node_pauses_between_snapshots_unless_the_journal_is_long() -> None:
+    policy = SnapshotPolicy(SnapshotSection(), 0.0)
+    policy.advanced(1, MB)
+    policy.begun(0.0)
+    policy.advanced(2, MB, 5_000.0)
+    policy.finished(Manifest(1, 1, 1, 0, b""), MB, 10_000.0, work_ms=1_000.0)
+    assert not policy.due(29_000.0)
+    assert policy.due(30_000.0)
+    policy.advanced(3, 128 * MB)
+    assert policy.due(10_000.0)

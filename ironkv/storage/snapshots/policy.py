@@ -34,6 +34,12 @@ WORK_FACTOR: Final = 4
 Loading a snapshot takes a little longer than writing it. So the slowest restart takes about five times as
 long as one without entries. A lower factor would cost a node more of its time while it runs.
 """
+PAUSE_FACTOR: Final = 2
+"""Time after a snapshot in which work makes no other one due, as a multiple of that snapshot's duration.
+
+It matters only on a saturated node. There a snapshot takes about 15 % of the processor time, and lasts until
+the next one would be due. The pause lowers that to 5 %, at the price of a slower restart.
+"""
 SIZE_FACTOR: Final = 2
 """Minimum growth of the journal that makes a snapshot due, as a multiple of the size of the last one."""
 RETRY_MS: Final = 60_000.0
@@ -72,6 +78,7 @@ class SnapshotPolicy:
         self._begun = self._last
         self._last_at = now
         self._failed_at = -inf
+        self._paused_until = -inf
         self._work_ms = 0.0
         """Processor time in ms of the last snapshot; 0 until this process has taken one."""
         self._size = 0
@@ -144,8 +151,9 @@ class SnapshotPolicy:
         if short_of_room:
             return now - self._last_at >= SHORT_RETRY_MS
         work_ms = self.applied.work_ms - self._last.work_ms
+        is_much_work = work_ms >= max(settings.after_work_ms, WORK_FACTOR * self._work_ms)
         return (
-            work_ms >= max(settings.after_work_ms, WORK_FACTOR * self._work_ms)
+            (is_much_work and now >= self._paused_until)
             or self.bytes_since >= self._enough
             or 0 < settings.after_entries <= entries
             or 0 < 1000 * settings.interval_s <= now - self._last_at
@@ -165,6 +173,7 @@ class SnapshotPolicy:
             self._failed_at = now
             return
         self._failed_at = -inf
+        self._paused_until = now + PAUSE_FACTOR * (now - self._last_at)
         self._work_ms = work_ms
         self._last = self._begun
         self.snapshot_index = manifest.index
