@@ -72,6 +72,13 @@ local function write_fields(t, depth)
   if type(value) == "table" then return write_pairs(SET, value, false, depth) end
 end
 
+-- Return the header of a longer string. Joining the two would make a copy, and Lua compares each new string with all
+-- that have the same hash, as nearly equal jobs do.
+local function long_sign(length)
+  spend(length)
+  return S.sized(0xD9, length, length)
+end
+
 local function write_table(t, depth)
   if depth > DEPTH then return special(ERROR, "ERR reached lua stack limit") end
   t = behind[t] or t
@@ -84,7 +91,7 @@ local function write_table(t, depth)
   for i = 1, 2 ^ 31 do
     local value = is_plain and t[i] or rawget(t, i)
     if value == nil then break end
-    local sign = type(value) == "string" and SIGNS[#value]
+    local sign = type(value) == "string" and (SIGNS[#value] or long_sign(#value))
     out[size + 1], out[size + 2] = sign or BYTES[value] or written(value, depth), sign and value or ""
     size = size + 2
   end

@@ -31,3 +31,11 @@ def test_reply_is_limited_before_it_is_built(script: str) -> None:
 def test_each_reply_has_the_whole_limit() -> None:
     for _ in range(2):
         assert len(callers.run(interpreter, REPEATED % (20, "s", "t"))) == 20
+
+
+def test_the_strings_of_an_array_are_not_copied_one_by_one() -> None:
+    """Such copies take memory, and Lua compares those of nearly equal strings with each other."""
+    small = Interpreter("7.2.4")
+    small.fit_into(48 << 20)
+    script = "local t = {} for i = 1, %d do t[i] = string.rep(i + 1000, 2500) end return t"
+    assert len(callers.run(small, script % 850)) == 850
