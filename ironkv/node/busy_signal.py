@@ -37,24 +37,22 @@ class BusySignal:
         self._admission = server.admission
         self._blocked = server.blocked
         self._runner = runner
-        self._handled_s = 0.0
-        """Monotonic time of the last signal in seconds."""
         self._size = process_memory.resident_bytes()
         """Bytes of the process at the last signal."""
         self._has_grown = False
         """Whether the process has grown by `GROWTH_BYTES` since the signal before that one."""
 
-    def handle(self, frame: FrameType | None) -> None:
-        """Handle a signal that has interrupted `frame`. Raises the exception that ends a request, if any."""
-        now_s = clock.boot_s()
-        blocked_s = now_s - self._group.cron.now_s
-        elapsed_s = min(blocked_s, now_s - self._handled_s)
-        self._handled_s = now_s
+    def handle(self, frame: FrameType | None, used_s: float) -> None:
+        """Handle a signal that has interrupted `frame`. Raises the exception that ends a request, if any.
+
+        `used_s` is the processor time of this thread since the last signal.
+        """
+        blocked_s = clock.boot_s() - self._group.cron.now_s
         size = process_memory.resident_bytes()
         self._has_grown = size >= self._size + GROWTH_BYTES
         self._size = size
         if frame is not None and 1000 * blocked_s > 2 * self._group.settings.raft.heartbeat_ms:
-            self.on_blocked(frame, blocked_s, elapsed_s)
+            self.on_blocked(frame, blocked_s, used_s)
         if (meter := meter_of(frame)) is not None:
             self._on_write(meter)
 
@@ -64,14 +62,14 @@ class BusySignal:
         if self._runner.context is not None and self._runner.running is None and self._runner.is_overdue:
             raise TakesLong
 
-    def on_blocked(self, frame: FrameType, blocked_s: float, elapsed_s: float) -> None:
-        """Handle an event loop that has been blocked for `blocked_s`, for the last `elapsed_s` by `frame`."""
+    def on_blocked(self, frame: FrameType, blocked_s: float, used_s: float) -> None:
+        """Handle an event loop that has been blocked for `blocked_s`, of which `frame` has used `used_s`."""
         self._blocked(frame)
         timer = self._reads.timer
         script = self._runner.context
         reader = reader_of(frame)
         if reader is not None and (script is None or self._runner.running is not None):
-            self._on_read(frame, reader, elapsed_s)
+            self._on_read(frame, reader, used_s)
             return
         self._loop.hold(frame)
         # Every other leader would have to check and apply the same write, so an election would only do
@@ -85,7 +83,7 @@ class BusySignal:
         if reader is not None and self._runner.is_overdue:
             interrupt(frame, TakesLong)  # the script begins again in its thread
 
-    def _on_read(self, frame: FrameType, reader: FrameType, elapsed_s: float) -> None:
+    def _on_read(self, frame: FrameType, reader: FrameType, used_s: float) -> None:
         """Count the time of a read outside of a script.
 
         `reader` is the frame that runs the read. Every such function has the arguments `client` and
@@ -93,7 +91,7 @@ class BusySignal:
         """
         timer = self._reads.timer
         command = reader.f_locals["command"]
-        timer.count(reader.f_locals["client"].id, command, elapsed_s)
+        timer.count(reader.f_locals["client"].id, command, used_s)
         self._reads.budget.hold()
         # The heartbeats cover the time that a read needs to end and to free its memory. They stop if the
         # reads cannot be ended, so that the followers replace this leader after all.

@@ -1,8 +1,9 @@
 """Read timer: limits the time for which reads hold the event loop of a node.
 
 A node that is caught in reads serves nobody else, and a leader commits nothing. So every node ends reads
-after `limits.max_read_work_ms`. The time is measured at no cost for a read: the signal of the busy heartbeat
-shows which read is running (`node.busy_signal`). Those heartbeats also prevent an election meanwhile.
+after `limits.max_read_work_ms`. Only processor time counts, so a busy machine refuses no more than an idle
+one. The time is measured at no cost for a read: the signal of the busy heartbeat shows which read is running
+(`node.busy_signal`). Those heartbeats also prevent an election meanwhile.
 
 The time counts from one turn of the Raft timer to the next, for all clients together. Reads that can wait do
 so as soon as the event loop is late (`Budget.hold`), and each of them then has the whole time for itself. The

@@ -41,7 +41,7 @@ _BOOTTIME: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 class Clock(NamedTuple):
-    """A source of time. Each field is a function, so a reading of the system's clock runs no Python code."""
+    """A source of time. Each field is a function, so that a frequent reading runs no Python code."""
 
     boot_s: Callable[[], float]
     """Steady time in seconds, for timeouts and leases. It never jumps, and continues while the machine is
@@ -54,6 +54,8 @@ class Clock(NamedTuple):
     """The same stopwatch in seconds."""
     cpu_s: Callable[[], float]
     """Seconds of processor time that the calling thread has used."""
+    other_cpu_s: Callable[[], float]
+    """Seconds of processor time that all other threads of the process have used."""
     sleep: Callable[[float], None]
     """Blocks the calling thread for the given seconds."""
 
@@ -64,23 +66,24 @@ SYSTEM: Final = Clock(
     stopwatch_ns=time.perf_counter_ns,
     stopwatch_s=time.perf_counter,
     cpu_s=time.thread_time,
+    other_cpu_s=lambda: time.process_time() - time.thread_time(),
     sleep=time.sleep,
 )
 """The clock of the operating system."""
 
-boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, sleep = SYSTEM
+boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep = SYSTEM
 
 
 @contextmanager
 def injected(clock: Clock) -> Iterator[None]:
     """Make `clock` the clock of this process during the block."""
-    global boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, sleep
-    before = Clock(boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, sleep)
-    boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, sleep = clock
+    global boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep
+    before = Clock(boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep)
+    boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep = clock
     try:
         yield
     finally:
-        boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, sleep = before
+        boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep = before
 
 
 def boot_ms() -> float:

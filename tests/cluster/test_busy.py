@@ -64,8 +64,10 @@ def test_long_read_ends_with_an_error_and_causes_no_election(
         term = term_of(leader)
         port = default_cluster.followers(leader)[0].port if way == "follower" else leader.port
         if way == "proxy":
-            port = stack.enter_context(running_proxy([("127.0.0.1", port)], tmp_path / "proxy.log"))
-        client = stack.enter_context(Client("127.0.0.1", port, 30.0))
+            # The read gets 5 s of processor time, which take much longer on a busy machine.
+            proxy = running_proxy([("127.0.0.1", port)], tmp_path / "proxy.log", "--failover-timeout", "60")
+            port = stack.enter_context(proxy)
+        client = stack.enter_context(Client("127.0.0.1", port, 60.0))
         if in_transaction:
             replies = client.pipeline([("MULTI",), ("INCR", "count"), read, ("INCR", "count"), ("EXEC",)])
             first, error, second = replies[-1]

@@ -699,6 +699,8 @@ class VirtualClock:
         self.tick_ns = 2_000
         self.lua_poll_s = 0.002
         """Seconds that Lua has computed whenever it polls. So a long script leaves the event loop."""
+        self.thread_cores = 1.0
+        """Share of the steady time in which the thread of a script has a processor."""
 
     def stop_stopwatch(self) -> None:
         """Let work take no time from now on."""
@@ -724,6 +726,7 @@ class VirtualClock:
             stopwatch_ns=self._read_ns,
             stopwatch_s=self._read_s,
             cpu_s=self._read_s,
+            other_cpu_s=lambda: self.thread_cores * self._now_ms() / 1000.0,
             sleep=self._sleep,
         )
         # The election timeouts decide which node leads and when. A test must meet the same ones in each run.

@@ -109,6 +109,19 @@ def test_the_operator_can_give_reads_more_time(
     assert heartbeats
 
 
+@pytest.mark.parametrize(("used_s", "reply"), [(0.1, 0), (READ_LIMIT_S, "ended")])
+def test_the_wait_for_a_processor_does_not_end_a_read(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, used_s: float, reply: object
+) -> None:
+    def starved(db: Database, args: list[bytes], now_ms: int) -> int:
+        leader.group.cron.now_s -= 2 * READ_LIMIT_S
+        leader.busy_signal.handle(sys._getframe(), used_s)
+        return 0
+
+    monkeypatch.setattr(TABLE[b"SCARD"], "handler", interruptible(starved))
+    assert ask(leader.client(), "SCARD slow") == [reply]
+
+
 @pytest.mark.sweep
 @pytest.mark.parametrize(("growth", "free"), [(1 << 20, -1), (0, -1), (1 << 20, 0)])
 def test_every_node_ends_a_read_that_takes_the_last_memory(
@@ -122,12 +135,12 @@ def test_every_node_ends_a_read_that_takes_the_last_memory(
         size += growth
         with monkeypatch.context() as blocked:
             blocked.setattr(any_node.group.cron, "now_s", any_node.group.cron.now_s - 1)
-            any_node.busy_signal.handle(sys._getframe())
+            any_node.busy_signal.handle(sys._getframe(), 0.1)
         return find(database, key, *more)
 
     monkeypatch.setattr(process_memory, "resident_bytes", lambda: size)
     monkeypatch.setattr("ironkv.node.busy_signal.free_for_query", lambda: free)
-    any_node.busy_signal.handle(None)
+    any_node.busy_signal.handle(None, 0.1)
     monkeypatch.setattr(Database, "find", growing)
     (reply,) = ask(any_node.client(), "SCARD slow")
     assert str(reply).startswith("-OOM the node has too little free memory" if growth and free else "1")

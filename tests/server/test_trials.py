@@ -47,7 +47,7 @@ def faulty(node: VirtualNode, fault: str) -> Callable[[Database, Args, int], Rep
         for _ in range(0 if fault == "exception" else 100):
             node.cluster.clock.ns += 1_000_000
             node.process_bytes += 60 * MB * (fault == "bomb")
-            node.busy_signal.handle(sys._getframe())
+            node.busy_signal.handle(sys._getframe(), 0.001)
         raise KeyError
 
     return handler
@@ -164,6 +164,22 @@ def test_write_in_the_thread_of_a_script_is_ended_from_outside() -> None:
     has_given_up.set()
     thread.join()
     assert [end[: len(ENDED)] for end in ends] == [ENDED]
+
+
+@pytest.mark.parametrize("cores", [1.0, 0.2])
+def test_write_in_the_thread_of_a_script_is_charged_only_its_processor_time(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, cores: float
+) -> None:
+    charges_s: list[float] = []
+    monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
+    monkeypatch.setattr("ironkv.features.scripts.runner.interrupt_thread", lambda _, ask, error: ask(None))
+    monkeypatch.setattr(WriteMeter, "must_end_in_thread", lambda _, used_s, *more: charges_s.append(used_s))
+    cluster.clock.thread_cores = cores
+    cluster.clock.tick_ns = 2_000_000
+    leader.script_ms = 1_000
+    leader.client().send("EVAL redis.call('sunionstore','a','b') 0")
+    cluster.advance(1_500)
+    assert sum(charges_s) == pytest.approx(cores, rel=0.1)
 
 
 def test_flush_in_a_refused_script_keeps_the_records_for_eviction(

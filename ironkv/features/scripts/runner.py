@@ -268,21 +268,20 @@ class Runner:
         clients.close_gate(busy)
         if threshold_ms := self._server.settings.limits.busy_reply_threshold:
             scheduler.call_later(threshold_ms / 1000, refuse)
-        scheduler.call_later(WATCH_S, partial(self._watch, busy, scheduler.steady_ms()))
+        scheduler.call_later(WATCH_S, partial(self._watch, busy, clock.other_cpu_s()))
         scheduler.run_in_thread(work, finished)
 
-    def _watch(self, busy: BusyScript, since_ms: float) -> None:
+    def _watch(self, busy: BusyScript, before_s: float) -> None:
         """End a write of the call in the thread if it exceeds a limit. That thread gets no signals."""
         if busy.context is None or busy.context.meter is None:
             return
         busy.looks += 1  # ends a read (`_run_read`)
         self._watch_memory(busy)
-        scheduler = self._group.scheduler
-        now_ms = scheduler.steady_ms()
-        scheduler.call_later(WATCH_S, partial(self._watch, busy, now_ms))
-        # After a longer time the whole process was probably paused, and the write has not run either.
-        elapsed_s = min((now_ms - since_ms) / 1000, 5 * WATCH_S)
-        must_end = partial(busy.context.meter.must_end_in_thread, elapsed_s, busy.end)
+        cpu_s = clock.other_cpu_s()
+        self._group.scheduler.call_later(WATCH_S, partial(self._watch, busy, cpu_s))
+        # If this look is late, most of the time may have been used before the present write.
+        used_s = min(cpu_s - before_s, 5 * WATCH_S)
+        must_end = partial(busy.context.meter.must_end_in_thread, used_s, busy.end)
         interrupt_thread(busy.thread, must_end, Interrupted)
 
     def _watch_memory(self, busy: BusyScript) -> None:

@@ -57,10 +57,11 @@ class CpuTimer:
     """Calls `busy` in the main thread about each time that thread has used `BUSY_CPU_S` of processor time.
 
     The handler interrupts that thread anywhere between two steps of the interpreter. So `busy` must not
-    change anything that other code relies on. It gets the interrupted frame.
+    change anything that other code relies on. It gets the interrupted frame, and the seconds of processor
+    time that the thread has used since the last signal.
     """
 
-    def __init__(self, busy: Callable[[FrameType | None], None]) -> None:
+    def __init__(self, busy: Callable[[FrameType | None, float], None]) -> None:
         self._busy = busy
         self._used_s = clock.cpu_s()
 
@@ -77,7 +78,7 @@ class CpuTimer:
         before = self._used_s
         self._used_s = clock.cpu_s()
         if self._used_s - before > BUSY_CPU_S / 4:
-            self._busy(frame)
+            self._busy(frame, self._used_s - before)
 
 
 class PeerProber:

@@ -103,7 +103,7 @@ def test_only_busy_heartbeats_of_the_current_leader_count(sender: str, term: int
 @pytest.mark.speed
 def test_the_cpu_timer_reports_computing_but_not_sleeping_threads() -> None:
     reports: list[float] = []
-    timer = CpuTimer(lambda frame: reports.append(time.monotonic()))
+    timer = CpuTimer(lambda frame, used_s: reports.append(time.monotonic()))
     timer.start()
     try:
         until = time.monotonic() + 60

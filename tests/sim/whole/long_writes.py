@@ -53,7 +53,7 @@ class LongWrites:
                 limits = meter.limits
                 meter.limits = replace(limits, write_ns=1)
                 try:
-                    process.busy_signal.handle(frame)
+                    process.busy_signal.handle(frame, 0.0)
                 finally:
                     meter.limits = limits
             return method(*args, **named)

@@ -126,6 +126,7 @@ class World:
             stopwatch_ns=self.stopwatch.read_ns,
             stopwatch_s=self.stopwatch.read_s,
             cpu_s=self.stopwatch.read_s,
+            other_cpu_s=lambda: self.steady_ms() / 1000.0,
             sleep=self.stopwatch.advance,
         )
         replaced = {
