@@ -410,8 +410,13 @@ class Runner:
         result = ScriptResult(self, call, value, context, encoded, ns)
         # Such a reply would disconnect the client, which would lose what the script has popped for it.
         is_too_long = result.reply_bytes > self._admission.limits.reply_bytes
-        if is_too_long and call.command.runs_lua and not call.client.no_evict:
-            return ScriptResult(self, call, CommandError(_LONG_REPLY), context, None, ns)
+        if (
+            is_too_long
+            and context.meter is not None
+            and context.meter.has_script
+            and not call.client.no_evict
+        ):
+            return ScriptResult(self, call, _refusal(call, CommandError(_LONG_REPLY)), context, None, ns)
         return result
 
     def deliver(self, result: ScriptResult) -> Reply:

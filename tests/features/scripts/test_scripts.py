@@ -189,6 +189,9 @@ def test_a_script_whose_reply_would_disconnect_its_client_changes_nothing(
         return client.take()[0]
 
     assert str(pop("a"))[:50].startswith("-OOM this reply exceeds maxmemory-clients")
+    client.send("MULTI", "DEL b", "EVAL return(redis.call('GETDEL','a')) 0", "EXEC")
+    cluster.advance(500)
+    assert str(client.take()[-1])[:70].startswith("-EXECABORT Transaction discarded because of: OOM this")
     assert pop("b") == bytes(500_000) + b"x"
     client.ask("CLIENT NO-EVICT on")
     assert pop("a") == bytes(2_000_000) + b"x"
