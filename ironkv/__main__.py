@@ -217,7 +217,7 @@ def _serve(settings: Settings) -> int:
         logging.critical("%s", error)
         return exit_status.UNAVAILABLE
     finally:
-        # The interpreter's last collection would free the state key by key, a second for each million.
+        # The interpreter's last collections would visit the state key by key, a second for each million.
         gc.freeze()
     return 0
 
