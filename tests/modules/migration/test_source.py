@@ -173,3 +173,16 @@ def test_endless_value_needs_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> 
     assert play.end is not None
     assert "a key at byte 0 of the transfer has more than 1 MB" in play.end[0]
     assert play.link.received < 2 * MB
+
+
+def test_the_time_for_a_huge_key_is_no_silence_of_the_source() -> None:
+    play = Play(full(rdb(), marked=False) + encode(["SET", "a", "1"]))
+    is_alive: dict[EffectKind, bool] = {}
+
+    def look_much_later() -> bool:
+        is_alive[play.kinds()[-1]] = play.link.is_alive(play.link.heard_s + 100)
+        return EffectKind.COMMANDS in is_alive
+
+    play.run(look_much_later)
+    assert is_alive[EffectKind.KEYS]
+    assert not is_alive[EffectKind.COMMANDS]

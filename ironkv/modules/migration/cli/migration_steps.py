@@ -375,6 +375,7 @@ def _show_progress(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> int:
     """Show the progress until all shards follow, and return the number of transferred keys."""
     looks = 0
     explained: set[str] = set()
+    unmeasured = {target.name: primary.access for target, primary in pairs}
     next_look = time.monotonic()
     while True:
         statuses = {target.name: _running(target) for target, _ in pairs}
@@ -384,6 +385,8 @@ def _show_progress(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> int:
             if why and status["migration_transfer_id"] not in explained:
                 explained.add(status["migration_transfer_id"])
                 output.line(f"{name}: " * bool(name) + f"all keys are copied again, because {why}")
+            if name in unmeasured and (seconds := transfer_estimate.measured_seconds(status)):
+                _revise_estimate(name, unmeasured.pop(name), seconds)
         if not behind or time.monotonic() >= next_look:
             _check_unchanged(pairs)
             looks += 1
@@ -394,6 +397,12 @@ def _show_progress(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> int:
         if not behind:
             return sum(int(status["migration_keys"]) for status in statuses.values())
         time.sleep(0.1)
+
+
+def _revise_estimate(shard: str, source: Access, seconds: float) -> None:
+    with contextlib.suppress(OSError, ErrorReply):  # the progress shows a source that has failed
+        for text in transfer_estimate.describe(source, seconds):
+            output.line(f"{format_address(source.host, source.port)}: {text}" if shard else text)
 
 
 # -- finish

@@ -3,6 +3,9 @@
 While the keys are copied, the source holds all new writes in the output buffer of the connection. If that
 buffer exceeds `client-output-buffer-limit replica`, the source closes the connection, and the copy begins
 again. The estimate is rough, so it only warns. The setting can be raised while the copy runs.
+
+INFO does not tell the number of elements, and a source that consists of small hashes takes 15 times as long
+as its size suggests. So the estimate is made again once the copy has shown its speed.
 """
 
 from __future__ import annotations
@@ -22,6 +25,9 @@ BYTES_PER_S: Final = 20_000_000
 """Speed of a copy, by the source's keys and its memory. The two times add up."""
 BRIEF_S: Final = 5
 """Duration of a copy below which no estimate is made."""
+MEASURED_AFTER_S: Final = 15
+MEASURED_SHARE: Final = 0.1
+"""Time and share of the keys after which the speed of a copy counts. One huge key can hold it up at first."""
 SAMPLE_S: Final = 2.0
 """Time for which the source's writes are measured."""
 MARGIN: Final = 2
@@ -48,16 +54,24 @@ class BufferLimit(NamedTuple):
         return 0 < self.soft_bytes < bytes_per_s * (seconds - self.soft_s)
 
 
-def describe(source: Access) -> Iterator[str]:
-    """Yield the lines of the estimate for a primary, or none if it is small. Raises OSError, ErrorReply."""
+def describe(source: Access, measured_s: float | None = None) -> Iterator[str]:
+    """Yield the lines of the estimate for a primary, or none if it is small. Raises OSError, ErrorReply.
+
+    With the result of `measured_seconds`, there are lines only if the first estimate was far too low.
+    """
     with source.connect() as client:
         before = info(client.call("INFO"))
         began = time.monotonic()
         seconds = copy_seconds(before)
+        if measured_s is not None:
+            if measured_s <= MARGIN * seconds:
+                return
+            seconds = measured_s
         if seconds < BRIEF_S:
             return
         duration = f"{seconds:.0f} s" if seconds < 120 else f"{seconds / 60:.0f} minutes"
-        yield f"copying the keys will take about {duration}"
+        basis = "" if measured_s is None else "at this speed, "
+        yield f"{basis}copying the keys will take about {duration}"
         time.sleep(SAMPLE_S)
         bytes_per_s = written_bytes(before, info(client.call("INFO"))) / (time.monotonic() - began)
         yield from advice(_limit_of(client), bytes_per_s, seconds)
@@ -68,6 +82,16 @@ def copy_seconds(fields: Fields) -> float:
     databases = " ".join(value for name, value in fields.items() if re.fullmatch(r"db\d+", name))
     keys = sum(map(int, re.findall(r"\bkeys=(\d+)", databases)))
     return keys / KEYS_PER_S + int(fields.get("used_memory", 0)) / BYTES_PER_S
+
+
+def measured_seconds(status: Fields) -> float | None:
+    """Return the whole duration of a running copy, from INFO migration; None if it is too early."""
+    left_s = int(status.get("migration_seconds_left", -1))
+    if left_s <= 0:
+        return None
+    share = int(status["migration_keys"]) / int(status["migration_total_keys"])
+    seconds = left_s / (1 - share)
+    return seconds if share >= MEASURED_SHARE and share * seconds >= MEASURED_AFTER_S else None
 
 
 def written_bytes(before: Fields, after: Fields) -> int:

@@ -256,13 +256,15 @@ class SourceLink:
         self.began_s = clock.boot_s()
         """Monotonic time at which the transfer began."""
         self.heard_s = self.began_s
-        """Monotonic time at which data last arrived."""
+        """Monotonic time since which the link has been waiting for data."""
+        self._is_decoding = False
+        """Whether the thread works on the transfer instead of reading it. A huge key can take a minute."""
 
     # -- on the event loop
 
     def is_alive(self, now_s: float) -> bool:
-        """Return whether data arrives. The link does not read while its parts wait, so that counts, too."""
-        return self._posted != self._applied or now_s - self.heard_s < QUIET_S
+        """Return whether data arrives. The time in which the link is too busy to read counts, too."""
+        return self._posted != self._applied or self._is_decoding or now_s - self.heard_s < QUIET_S
 
     def applied(self, end: int) -> None:
         """Note that the oldest part in flight has been applied. `end` is its `Received.end`."""
@@ -424,9 +426,11 @@ class SourceLink:
         self.began_s = clock.boot_s()
 
         def more(size: int) -> bytes:
-            data = next(pieces, b"")
-            self.received += len(data)
             self.heard_s = clock.boot_s()
+            self._is_decoding = False
+            data = next(pieces, b"")
+            self._is_decoding = True
+            self.received += len(data)
             if self.closed:
                 raise Closed
             if self.received - self._key_begins > VALUE_BYTES:
@@ -520,6 +524,7 @@ class SourceLink:
         After a transfer that ends with a mark, the source sends nothing until it gets the first ACK.
         """
         self.heard_s = clock.boot_s()
+        self._is_decoding = False
         self.online = True
         self.copies = False
         while not self.closed:

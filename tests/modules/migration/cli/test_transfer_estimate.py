@@ -5,11 +5,12 @@ from __future__ import annotations
 import shlex
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
 from ironkv.cli.__main__ import main
-from ironkv.modules.migration.cli import transfer_estimate
+from ironkv.modules.migration.cli import migration_steps, transfer_estimate
 from ironkv.modules.migration.cli.transfer_estimate import (
     MIB,
     BufferLimit,
@@ -48,6 +49,34 @@ def test_reads_count_only_if_the_source_cannot_tell_them_from_writes() -> None:
     after = before | {"master_repl_offset": "10", "total_net_input_bytes": "90"}
     assert written_bytes(before, after) == 90, "PUBLISH is replicated, although it changes no key"
     assert written_bytes(before | {"repl_backlog_active": "1"}, after) == 10
+
+
+@pytest.mark.parametrize(("used_memory", "is_revised"), [(300_000_000, True), (6_000_000_000, False)])
+def test_a_copy_that_is_much_slower_than_estimated_gets_new_advice(
+    used_memory: int, is_revised: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def copying(keys: int, left_s: int) -> dict[str, str]:
+        fields = {"state": "transfer", "keys": keys, "total_keys": 300, "seconds_left": left_s}
+        return {f"migration_{name}": str(value) for name, value in fields.items()}
+
+    following = copying(300, -1) | {"migration_state": "following", "migration_link": "up"}
+    target = mock.Mock()
+    target.name = ""
+    target.status.side_effect = [
+        copying(0, -1),
+        copying(1, 9_000),
+        copying(150, 150),
+        copying(225, 75),
+        following,
+    ]
+    primary = mock.MagicMock()
+    redis = primary.access.connect().__enter__()
+    redis.call.side_effect = [b"used_memory:%d" % used_memory, b"total_net_input_bytes:%d" % MIB]
+    monkeypatch.setattr(transfer_estimate, "time", mock.Mock(monotonic=iter((0, 1)).__next__))
+    monkeypatch.setattr(migration_steps, "time", mock.Mock(monotonic=lambda: 0))
+    migration_steps._show_progress([(target, primary)])
+    printed = capsys.readouterr().out
+    assert printed.count("about 5 minutes") == printed.count('"replica 600mb 600mb 60"') == int(is_revised)
 
 
 @pytest.mark.system
