@@ -85,8 +85,22 @@ class AddressCheck:
                     return False
                 await asyncio.sleep(POLL_S)
             self._group.waits_for_operator = ""
+        else:
+            self._check_client_port()
         self.record()
         return True
+
+    def _check_client_port(self) -> None:
+        """Warn if only the client port has changed. The members reach such a node, so nothing else fails."""
+        node = self._group.settings.node.id
+        own = self._group.address_book.own
+        logged = self._logged().get(node, own)
+        if logged != own and _text(logged) == self._address and not self._group.relocation.is_active:
+            log.warning(
+                "the cluster sends the clients of this node to port %d, but its settings have port %d: "
+                "run `ironkv members add %s %s %d %d`",
+                logged.port, own.port, node, own.host, own.port, own.cluster_port,
+            )  # fmt: skip
 
     def _warn(self) -> None:
         sd_notify("STATUS=Waiting at a new address, for a member or for `ironkv relocate`")

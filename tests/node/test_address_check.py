@@ -62,6 +62,17 @@ def test_node_of_a_shard_waits_at_a_new_address(make_cluster: Maker, has_setting
     assert _waits_at(cluster, "10.9.9.9")
 
 
+@pytest.mark.parametrize("logged_port", [7000, 7777])
+def test_another_client_port_than_the_logged_one_is_reported(
+    make_cluster: Maker, caplog: pytest.LogCaptureFixture, logged_port: int
+) -> None:
+    cluster = _started(make_cluster(), f"RAFT ADD node1 10.0.0.1 {logged_port} 8000")
+    assert not _waits_at(cluster, "10.0.0.1")
+    with pytest.raises(StopIteration):
+        AddressCheck(cluster.nodes["node1"].group).wait(lambda: False).send(None)
+    assert ("`ironkv members add node1 10.0.0.1 7000 8000`" in caplog.text) == (logged_port != 7000)
+
+
 @pytest.mark.system
 def test_node_at_a_new_address_dials_nobody_until_a_member_calls_it() -> None:
     with testing.Cluster(3) as cluster:
