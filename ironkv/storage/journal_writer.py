@@ -199,6 +199,7 @@ class JournalWriter:
                 done(error)
             else:
                 done(None)
+            del order, persist, done  # a large entry would count as data until this thread's next write
 
     def _write(self, persist: Persist) -> None:
         while True:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from threading import Event
@@ -341,6 +342,19 @@ def test_the_writer_reports_in_order_and_closes_after_the_last_write(journal: Jo
     writer.close()
     assert reported == [(index, None) for index in range(1, 21)]
     assert journal.last_index == 20
+
+
+def test_an_idle_writer_keeps_no_entry(journal: Journal, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The copy of a large value would count against `maxmemory`."""
+    journal.write(persist(*entries(1, 1)))
+    writer = JournalWriter(journal, pytest.fail)
+    data = bytes(1_000)
+    references = [sys.getrefcount(data)]
+    monkeypatch.setattr(writer, "_trim", lambda: references.append(sys.getrefcount(data)))
+    writer.write(persist(Entry(2, 1, EntryKind.BATCH, data)), lambda error: None)
+    writer.release_tail()
+    writer.close()
+    assert references[1] == references[0]
 
 
 def test_the_writer_frees_the_tail_on_request(tmp_path: Path) -> None:

@@ -6,6 +6,8 @@ buffers for replicas and for the append-only file in the same way.
 
 from __future__ import annotations
 
+from itertools import compress
+from sys import getrefcount, getsizeof
 from typing import Final
 
 from ironkv.replication.group import Group
@@ -13,6 +15,8 @@ from ironkv.server.clients import Clients
 
 TAIL_MAX: Final = 1 << 20
 """Size in bytes up to which the journal's tail stays in memory: freeing it costs an LMDB transaction."""
+_UNSHARED: Final = 2
+"""References to an element that only its list holds, including that of `map`."""
 
 
 def log_bytes(group: Group) -> int:
@@ -33,14 +37,24 @@ def drop_log_caches(group: Group) -> bool:
 
 
 def client_bytes(clients: Clients) -> int:
-    """Return the bytes of the clients' requests that have not run yet, and of their sockets' buffers.
-
-    Replies that are not in such a buffer yet are left out, because they refer to the values of keys.
-    """
+    """Return the bytes of the clients' requests that have not run yet, and of their unsent replies."""
     return sum(
         sum(client.buffer_sizes())
         - sum(map(len, client.out))
+        + _copied_bytes(client.out)
         + client.queue_bytes
         + sum(state.memory for state in client.states)
-        for client in clients.by_id.values()
+        for client in clients.all
     )
+
+
+def _copied_bytes(pieces: list[bytes]) -> int:
+    """Return the memory that is freed when these pieces of replies have been sent.
+
+    A piece may be a stored value itself, or a view of one, and that value is data. But most replies with many
+    elements consist of copies, to which nothing else refers.
+    """
+    if not pieces:
+        return 0
+    is_copy = [count == _UNSHARED for count in map(getrefcount, pieces)]
+    return getsizeof(pieces) + sum(map(getsizeof, compress(pieces, is_copy)))
