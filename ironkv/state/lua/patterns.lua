@@ -45,6 +45,13 @@ local ON_DEMAND = {
   end,
 }
 
+-- Return a few bytes with which every match begins, such as `"id":` for `"id":"(.-)"`. C finds them much faster.
+local function prefix_of(pattern)
+  local head = sub(pattern, 1, 16)
+  local last = (find(head, "[%^%$%*%+%?%.%(%)%[%%%-]") or #head + 1) - 1
+  return sub(head, 1, max(last - 1, 0)) -- a repeat sign may follow the last literal byte
+end
+
 local function new_matcher(text, pattern)
   pattern = raw.match(pattern, "^%Z*") -- C stops there
   local items, level, starts, lengths = {}, 0, {}, {}
@@ -149,7 +156,10 @@ local function new_matcher(text, pattern)
 
   -- Find the first match from `s` on, or only at `s`. Return its start and the index after its end.
   function matcher.search(s, p, is_anchored)
+    local prefix = is_anchored and "" or prefix_of(pattern)
     repeat
+      if prefix ~= "" then s = find(text, prefix, s, true) end
+      if not s then return nil end
       level = 0
       local stop = from(s, p)
       if stop then return s, stop end

@@ -55,7 +55,7 @@ def test_patterns_match_as_in_c(monkeypatch: pytest.MonkeyPatch) -> None:
         words = [chance.choice(ITEMS) + sign for sign in repeats]
         words += [chance.choice(ITEMS) for _ in range(chance.randint(0, 3))]
         chance.shuffle(words)
-        pattern = chance.choice(["", "", "^"]) + "".join(words) + chance.choice(["", "", "$"])
+        pattern = chance.choice(["", "", "^", "a", "ab"]) + "".join(words) + chance.choice(["", "", "$"])
         text = "".join(chance.choice("aabbc d1_(). x]%") for _ in range(chance.randint(40, 60)))
         init = chance.choice([1, 1, 2, -2, 20, -20, 0, 500])
         argv = [
@@ -79,3 +79,12 @@ def test_usual_patterns_are_matched_in_c(pattern: bytes, size: int) -> None:
         assert(string.match(ARGV[1], ARGV[2]))
         return collectgarbage('count') - before"""
     assert run(Interpreter("7.2.4"), script, b":1".rjust(size, b"x"), pattern) < 4
+
+
+def test_the_matcher_in_lua_skips_to_a_literal_prefix() -> None:
+    """Trying each start of this text would take a second, with a poll every millisecond."""
+    caller = Echo()
+    job = b'{"data":"%b","id":"7"}' % (b"x" * 1_000_000)
+    script = "return string.match(ARGV[1], ARGV[2])"
+    assert run(Interpreter("7.2.4"), script, job, b'"id":"(.-)"', caller=caller) == b"7"
+    assert caller.polls < 10
