@@ -320,7 +320,8 @@ class SubscriptionLinks:
 
         A silent node may only be slow, and may still deliver everything. So a trusted link is dropped early
         only if another trusted link is well. Otherwise it gets the whole failover timeout, because dropping
-        it would close the client.
+        it would close the client. A first subscription could begin anew, but would not be faster at the
+        same node.
         """
         now = self._proxy.now
         tracker = self._shard.tracker
@@ -328,15 +329,17 @@ class SubscriptionLinks:
         reachable = tracker.nodes()
         # Do not wait again for a shard that is known to be lost, because other clients' writes wait, too.
         is_lost = not reachable and self._shard.silent_s >= timeout_s
-        if self._subscribing and not self._links and (is_lost or now - self._changed_at > timeout_s):
+        is_overdue = is_lost or now - self._changed_at > timeout_s
+        if self._subscribing and is_overdue and all(link.start is None for link in self._links.values()):
             self._socket.give_up("no node accepts its subscriptions")
         links = [*self._links.values()]
         silent = [link for link in links if link.silent_s > SILENT_S or link.node not in reachable]
-        can_spare = not self._merge.since or any(link not in silent for link in self._trusted())
+        has_good_link = any(link not in silent for link in self._trusted())
         for link in links:
             if tracker.is_removed(link.node):
                 self._drop(link, "it was removed")
             elif link in silent:
+                can_spare = has_good_link or (not self._merge.since and link.node not in reachable)
                 if can_spare or not link.is_trusted or link.silent_s > timeout_s:
                     self._drop(link, "no answer")
             elif not link.is_trusted and now - link.opened_at > timeout_s:

@@ -386,3 +386,17 @@ def test_subscriber_that_does_not_read_is_closed(
     app.end.pause_reading()
     proxy.cluster.leader().client().ask(*[f"PUBLISH a {'x' * 100_000}"] * 15)
     assert not proxy.proxy.clients
+
+
+def test_a_client_can_subscribe_although_all_nodes_are_slow(proxy: VirtualProxy, app: Application) -> None:
+    proxy.connect_s = 2.5
+    app.send("SUBSCRIBE a")
+    proxy.cluster.advance(9_000)
+    assert app.take() == [[b"subscribe", b"a", 1]]
+
+
+def test_a_subscriber_is_closed_if_no_link_ever_answers(proxy: VirtualProxy, app: Application) -> None:
+    proxy.muted.update(proxy.cluster.names)  # the polls keep their connections
+    app.send("SUBSCRIBE a")
+    proxy.cluster.advance(12_000)
+    assert app.is_closed
