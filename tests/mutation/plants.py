@@ -72,7 +72,8 @@ SIZE_LIMITS: Final = ("tests/features/test_size_limits.py",)
 QUERIES: Final = ("tests/modules/search/node/test_queries.py", WHOLE)
 ENGINE: Final = ("tests/modules/search/state/test_against_scan.py",)
 BATCH_ORDER: Final = ("tests/replication/test_batch_order.py", WHOLE)
-RELAY: Final = ("tests/modules/migration/proxy/test_relay.py", "tests/modules/migration/proxy/test_moves.py")
+RELAY: Final = ("tests/modules/migration/proxy/test_relay.py",)
+RELAYED_CLIENTS: Final = ("tests/modules/migration/proxy/test_moves.py",)
 SOURCE_FAILOVERS: Final = ("tests/modules/migration/test_failovers.py",)
 
 
@@ -207,35 +208,35 @@ PLANTS: Final = (
         "modules/migration/proxy/relay_link.py",
         "return not self.owed or (",
         "return not self.owed or self.wait is not None or (",
-        RELAY,
+        RELAYED_CLIENTS,
     ),
     Plant(
         "relay: the end of a slice reaches the client",
         "modules/migration/proxy/sliced_wait.py",
         "return wire in _NULLS and now >= self._repeats_from",
         "return False",
-        RELAY,
+        RELAYED_CLIENTS,
     ),
     Plant(
         "relay: a transaction moves without its MULTI",
         "proxy/client.py",
         "        client._backends.note_transaction(socket.proxy.shards.first)\n",
         "",
-        RELAY,
+        RELAYED_CLIENTS,
     ),
     Plant(
         "relay: a tracking client keeps its cache",
         "modules/migration/proxy/relayed_client.py",
         "elif link.channels or state.tracking is not None:",
         "elif link.channels:",
-        RELAY,
+        RELAYED_CLIENTS,
     ),
     Plant(
         "relay: a proxy that stops cuts a pipeline",
         "modules/migration/proxy/relayed_client.py",
         "self.socket.wind_down()",
         "self.socket.finish()",
-        RELAY,
+        RELAYED_CLIENTS,
     ),
     Plant(
         "relay: protected mode is ignored",
