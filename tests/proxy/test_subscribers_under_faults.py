@@ -1,9 +1,10 @@
-"""A subscriber of a real proxy, while each node in turn is killed or stopped."""
+"""A subscriber of a real proxy, while each node in turn is killed, stopped or frozen, or hands over."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from itertools import product
 from threading import Event
 from typing import Any
 
@@ -13,8 +14,12 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from ironkv.testing import TIMEOUT, Cluster, wait_for
+from tests import leader_loss
 
-FAULTS = 12
+FREEZE = "freeze"
+WAYS = (leader_loss.KILL, FREEZE, leader_loss.SIGTERM)
+FAULTS = (*product(WAYS, (0, 1, 2, 0)), (leader_loss.TRANSFER, 0))
+"""Each fault with its node: 0 is the leader, and the others are its followers."""
 CHANNELS = (b"numbers", b"num*", b"__keyevent@0__:set")
 
 
@@ -45,12 +50,15 @@ def test_each_message_arrives_once() -> None:
 
         publisher = pool.submit(publish)
         try:
-            for fault in range(FAULTS):
+            for way, number in FAULTS:
                 leader = cluster.wait_for_leader()
-                victim = [leader, *cluster.followers(leader)][fault % 4 % 3]
-                (victim.pause if fault % 3 == 2 else victim.kill)()
+                victim = [leader, *cluster.followers(leader)][number]
+                if way == FREEZE:
+                    victim.pause()
+                else:
+                    leader_loss.depose(victim, way)
                 publish_more(40)
-                (victim.resume if fault % 3 == 2 else cluster.start)()
+                (victim.resume if way == FREEZE else cluster.start)()
                 cluster.wait_until_level()
                 publish_more(40)
         finally:
