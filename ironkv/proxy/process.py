@@ -25,7 +25,7 @@ from ironkv.proxy.link import NodeAddress
 from ironkv.proxy.sockets import ListeningSockets
 from ironkv.system import clock, systemd, tls
 from ironkv.system.certificates import Certificates
-from ironkv.system.hangup import end_output
+from ironkv.system.hangup import end_output, is_delivering
 from ironkv.system.open_files import CLIENT_PORT_LEAVES
 
 log = logging.getLogger(__name__)
@@ -368,9 +368,7 @@ class _ProxyProcess:
         proxy.drain()
         # These polls tell the nodes that this proxy ends on purpose.
         last_polls = {shard.tracker: shard.tracker.request_poll() for shard in proxy.shards.all}
-        await self._wait(
-            lambda: not (proxy.clients or any(each.get_write_buffer_size() for each in transports)), limit_s
-        )
+        await self._wait(lambda: not (proxy.clients or any(map(is_delivering, transports))), limit_s)
         if late := [each for each in transports.values() if not each.closing]:
             log.warning("closing %d clients with unfinished requests, such as %s", len(late), late[0].address)
         for client in late:

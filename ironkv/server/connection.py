@@ -18,7 +18,14 @@ from ironkv.server.backpressure import CHUNK_MAX
 from ironkv.server.client import HELD, OUT_SLICE, PENDING_MAX, Client
 from ironkv.server.read_ahead import ReadAhead
 from ironkv.server.server import Server
-from ironkv.system.hangup import ClosedTransport, end_output, has_hung_up, has_peer_left, read_end_last
+from ironkv.system.hangup import (
+    ClosedTransport,
+    end_output,
+    has_hung_up,
+    has_peer_left,
+    is_delivering,
+    read_end_last,
+)
 from ironkv.system.keepalive import keep_alive
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
@@ -314,7 +321,7 @@ class Connection(Client, asyncio.Protocol):
         group.wake()
         if self.closing:
             return
-        if not (self._has_work_left or self.transport.get_write_buffer_size()):
+        if not (self._has_work_left or is_delivering(self.transport)):
             self.close()  # the stop must not wait for an idle client to notice
             return
         self._is_finishing = True
@@ -342,8 +349,8 @@ class Connection(Client, asyncio.Protocol):
 
     @property
     def has_sent_all(self) -> bool:
-        """Whether the connection is closed, and the kernel has taken its last reply."""
-        return not self.is_listed or (self._has_closed and not self.transport.get_write_buffer_size())
+        """Whether the connection is closed, and its replies have been delivered."""
+        return not self.is_listed or (self._has_closed and not is_delivering(self.transport))
 
     # -- output
 

@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import select
+import socket
+import sys
+import termios
 from functools import singledispatch
 from typing import Final
 
 _HUNG_UP: Final[int] = getattr(select, "POLLRDHUP", select.POLLHUP)
 """Event of a socket whose peer sends no more. Only Linux tells it from the end of both directions."""
+_IS_DARWIN: Final = sys.platform.startswith("darwin")
+_SO_NWRITE: Final = 0x1024
+"""Darwin's socket option for the number of bytes in the send buffer."""
+_FEW_BYTES: Final = 4 << 10
+"""Bytes in the send buffer that `is_delivering` ignores. A vanished peer never acknowledges the end."""
 
 
 @singledispatch
@@ -63,6 +72,26 @@ def end_output(transport: asyncio.Transport) -> bool:
     transport.resume_reading()
     transport.write_eof()
     return True
+
+
+def unacknowledged(sock: socket.socket) -> int:
+    """Return the number of sent bytes that the other machine has not acknowledged."""
+    if _IS_DARWIN:
+        return sock.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)
+    return int.from_bytes(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+
+
+@singledispatch
+def is_delivering(transport: asyncio.WriteTransport) -> bool:
+    """Return whether the process must keep running so that its output reaches the peer.
+
+    The kernel's send buffer counts, too. It holds megabytes, which a reset would discard (`end_output`).
+    A transport without a real socket registers its own answer.
+    """
+    if transport.get_write_buffer_size():
+        return True
+    sock = transport.get_extra_info("socket")
+    return sock is not None and sock.fileno() >= 0 and unacknowledged(sock) > _FEW_BYTES
 
 
 class ClosedTransport(asyncio.Transport):

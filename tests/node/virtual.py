@@ -45,7 +45,7 @@ from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.storage.io_thread import Done
 from ironkv.system import clock
 from ironkv.system.clock import ClusterClock
-from ironkv.system.hangup import has_hung_up
+from ironkv.system.hangup import has_hung_up, is_delivering
 from tests import versions
 from tests.node.exceptions import Planted, Unexpected
 
@@ -627,6 +627,7 @@ class Transport:
 
 
 has_hung_up.register(Transport, lambda transport: transport.is_hung_up)
+is_delivering.register(Transport, lambda transport: transport.get_write_buffer_size() > 0)
 
 
 class Client:

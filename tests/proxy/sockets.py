@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from ironkv.system.hangup import has_hung_up
+from ironkv.system.hangup import has_hung_up, is_delivering
 from tests.node.virtual import Socket
 
 Post = Callable[[Callable[[], None]], None]
@@ -148,6 +148,7 @@ class End:
 
 
 has_hung_up.register(End, End.is_hung_up)
+is_delivering.register(End, lambda end: end.get_write_buffer_size() > 0)
 
 
 def joined(one: End, other: End) -> None:

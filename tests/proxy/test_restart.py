@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import socket
 import subprocess
 import sys
 import threading
+import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -171,6 +173,30 @@ def test_systemd_keeps_the_ports_open_during_a_restart(proxies: Proxies) -> None
     new.wait()
     proxies.start_as_service("--http-port=0")
     assert len(proxies.stored) == 2, "a port that the options no longer name is closed"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("place", ["proxy", "node"])
+def test_a_stop_waits_for_a_client_that_sends_and_reads_late(proxies: Proxies, place: str) -> None:
+    """The reply fits into the kernel's send buffer, which a request after the exit would discard."""
+    with proxies.server.connect() as client:
+        client.call("SET", "big", b"x" * 200_000)
+        pid = int(info(client.call("INFO", "server"))["process_id"])
+    port = proxies.server.port
+    if place == "proxy":
+        pid = proxies.replace().pid
+        port = proxies.port
+        wait_for(proxies.listed, "the proxy runs", pause=0.2)
+    with socket.socket() as sock, sock.makefile("rb") as replies:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32_000)
+        sock.settimeout(TIMEOUT)
+        sock.connect(("127.0.0.1", port))
+        sock.sendall(b"GETDEL big\r\n")
+        assert replies.readline() == b"$200000\r\n"
+        os.kill(pid, signal.SIGTERM)
+        time.sleep(2)  # a stop that does not wait is over by then
+        sock.sendall(b"PING\r\n")
+        assert len(replies.readline()) == 200_002
 
 
 @pytest.mark.nightly

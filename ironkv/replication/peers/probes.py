@@ -23,16 +23,14 @@ the same write (`node.busy_signal`). If only its kernel responds, the followers 
 
 from __future__ import annotations
 
-import fcntl
 import signal
 import socket
-import sys
-import termios
 from collections.abc import Callable
 from types import FrameType
 from typing import Final
 
 from ironkv.system import clock
+from ironkv.system.hangup import unacknowledged
 
 BUSY_LIMIT_S: Final = 5.0
 """Maximum seconds for which a peer that does not answer probes still counts as busy."""
@@ -44,9 +42,6 @@ another node leads within 4 s.
 """
 ANSWER_S: Final = 0.025
 """Seconds that an idle peer may need to answer."""
-_IS_DARWIN: Final = sys.platform.startswith("darwin")
-_SO_NWRITE: Final = 0x1024
-"""Darwin's socket option for the number of bytes in the send buffer."""
 
 
 BUSY_CPU_S: Final = 0.1
@@ -99,17 +94,10 @@ class PeerProber:
         if self._socket.fileno() < 0:  # with TLS, the link hears of the close one turn of the loop later
             return False
         waits = self._unanswered_since is not None
-        if waits and (now - self._asked_s < ANSWER_S or _unacknowledged(self._socket)):
+        if waits and (now - self._asked_s < ANSWER_S or unacknowledged(self._socket)):
             return False
         if self._unanswered_since is None:
             self._unanswered_since = now
         self._asked_s = now
         self._ask()
         return waits and now - self._unanswered_since < BUSY_LIMIT_S
-
-
-def _unacknowledged(sock: socket.socket) -> int:
-    """Return the number of sent bytes that the other machine has not acknowledged."""
-    if _IS_DARWIN:
-        return sock.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)
-    return int.from_bytes(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
