@@ -44,7 +44,7 @@ class ProxyNetwork(Protocol):
     def call_later(self, delay_s: float, work: Callable[[], None]) -> None:
         """Call `work` after `delay_s` seconds, and never from within this call."""
 
-    def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
+    def connect(self, address: NodeAddress, protocol: NodeLink) -> None:
         """Connect in the background. A failure calls `connection_lost`, without `connection_made`."""
 
 
@@ -142,6 +142,10 @@ class NodeLink(asyncio.Protocol):
             return self._splitter.held
         return self._splitter.held + self._transport.get_write_buffer_size()
 
+    @property
+    def is_aborted(self) -> bool:
+        return self._owner is _NOBODY
+
     def ask(self, request: Args, then: OnReply) -> None:
         """Send one request of the proxy itself, and call `then` with its reply. No other may be in flight.
 
@@ -191,7 +195,7 @@ class NodeLink(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        if self._owner is _NOBODY:  # the link was aborted while it was connecting
+        if self.is_aborted:  # while it was connecting
             self.abort()
         elif self._early:
             self._transport.write(b"".join(self._early))

@@ -9,6 +9,7 @@ import os
 import signal
 import socket
 import ssl
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from functools import partial
@@ -21,7 +22,7 @@ from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
 from ironkv.proxy.departed_clients import DepartedClients
 from ironkv.proxy.free_pages import return_free_pages
 from ironkv.proxy.frontend import Frontend, MakeFrontend
-from ironkv.proxy.link import NodeAddress
+from ironkv.proxy.link import NodeAddress, NodeLink
 from ironkv.proxy.sockets import ListeningSockets
 from ironkv.system import clock, systemd, tls
 from ironkv.system.certificates import Certificates
@@ -32,6 +33,12 @@ log = logging.getLogger(__name__)
 
 CONNECT_S: Final = 5.0
 """Maximum seconds for connecting to a node, including the TLS handshake."""
+HANDSHAKES_MAX: Final = 16
+"""Maximum number of simultaneous TLS handshakes with one node.
+
+After a change of leader, every client needs one. Handshakes that begin together also end together, so with
+a thousand clients all of them could exceed `CONNECT_S`, and begin again.
+"""
 DRAIN_S: Final = 5.0
 """Maximum seconds that a stopping proxy waits for the replies in flight, unless it has a successor."""
 GRACE_S: Final = 1.0
@@ -83,6 +90,9 @@ class _SocketNetwork:
         self._sni = sni
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
+        self._handshakes = defaultdict[NodeAddress, asyncio.Semaphore](
+            lambda: asyncio.Semaphore(HANDSHAKES_MAX)
+        )
 
     def now(self) -> float:
         return clock.boot_s()
@@ -100,8 +110,13 @@ class _SocketNetwork:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
-        self.spawn(self._connect(address, protocol))
+    def connect(self, address: NodeAddress, protocol: NodeLink) -> None:
+        self.spawn(self._connect_in_turn(address, protocol))
+
+    async def _connect_in_turn(self, address: NodeAddress, link: NodeLink) -> None:
+        async with self._handshakes[address] if self._context else contextlib.nullcontext():
+            if not link.is_aborted:
+                await self._connect(address, link)
 
     async def _connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
         name = self._sni or address.host

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import signal
 import socket
@@ -13,9 +14,11 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
+from typing import cast
 
 import pytest
 import redis
+import uvloop
 
 from ironkv import exit_status
 from ironkv.admin.client.cluster_client import ClusterClient
@@ -23,7 +26,10 @@ from ironkv.admin.client.connection import encode
 from ironkv.cli.__main__ import main
 from ironkv.modules.shards import client as shards
 from ironkv.proxy.client_socket import INPUT_MAX
+from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink
+from ironkv.proxy.process import HANDSHAKES_MAX, _SocketNetwork
 from ironkv.server.client import QUEUE_BYTES
+from ironkv.system import tls
 from ironkv.testing import TIMEOUT, Cluster, Sections, Server, free_ports, surroundings, wait_for
 from tests.server.test_tls import Authority, node
 
@@ -87,6 +93,48 @@ def test_tls_on_both_sides_a_unix_socket_and_a_stop(tmp_path: Path) -> None:
         assert not path.exists()
         assert child.stderr is not None
         assert "Traceback" not in child.stderr.read()
+
+
+@pytest.mark.system
+def test_a_crowd_of_clients_takes_turns_with_its_tls_handshakes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If they all began at once, they would all end late, and time out together."""
+    monkeypatch.setattr("ironkv.proxy.process.CONNECT_S", TIMEOUT)
+    authority = Authority(tmp_path / "authority")
+    made: list[asyncio.Transport] = []
+    accepted = 0
+    most_at_once = 0
+
+    class Link(NodeLink):
+        def connection_made(self, transport: asyncio.BaseTransport) -> None:
+            super().connection_made(transport)
+            made.append(cast(asyncio.Transport, transport))
+
+    def accept() -> asyncio.Protocol:
+        nonlocal accepted, most_at_once
+        accepted += 1
+        most_at_once = max(most_at_once, accepted - len(made))
+        return asyncio.Protocol()
+
+    async def connect_all() -> None:
+        files = authority.files("127.0.0.1")
+        loop = asyncio.get_running_loop()
+        server = await loop.create_server(accept, "127.0.0.1", ssl=tls.server_context(files))
+        address = NodeAddress(*server.sockets[0].getsockname())
+        network = _SocketNetwork(tls.client_context(files), "")
+        links = [Link(network, address, LinkOwner()) for _ in range(3 * HANDSHAKES_MAX)]
+        for link in links[HANDSHAKES_MAX : 2 * HANDSHAKES_MAX]:
+            link.abort()
+        await asyncio.gather(*network._tasks)
+        for transport in made:
+            transport.abort()
+        server.close()
+        await server.wait_closed()
+
+    uvloop.run(connect_all())
+    assert most_at_once <= HANDSHAKES_MAX
+    assert accepted == len(made) == 2 * HANDSHAKES_MAX
 
 
 @pytest.mark.nightly
