@@ -336,3 +336,9 @@ def test_full_disk_is_reported_once_and_only_while_it_is_full() -> None:
     # Deletes free pages inside the files, and nothing on the file system.
     nodes[1] = replace(nodes[1], info={**nodes[1].info, "ironkv_disk_bytes_spare": str(40 * GIB)})
     assert wrong(nodes) == []
+
+
+def test_cached_pages_of_files_are_no_lack_of_memory() -> None:
+    full = {"host_memory_limit": str(4 * GIB), "used_memory_rss": str(4 * GIB)}
+    assert wrong(cluster(**full, host_memory_anonymous=str(GIB))) == []
+    assert [each.subject for each in wrong(cluster(**full, host_memory_anonymous=str(4 * GIB)))] == ["memory"]

@@ -77,7 +77,7 @@ def _limits(node: NodeStatus) -> Iterator[Finding]:
 
 
 def _memory(node: NodeStatus) -> Iterator[Finding]:
-    used = node.number("used_memory_rss")
+    used = node.held_memory
     whole = node.number("total_system_memory")
     limit = node.number("host_memory_limit")
     maximum = min(each for each in (limit, whole) if each > 0) if max(limit, whole) > 0 else 0

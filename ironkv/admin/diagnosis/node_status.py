@@ -66,6 +66,15 @@ class NodeStatus:
         return self.journal_waits or self.info.get("ironkv_writes_refused", "").startswith("the disk")
 
     @property
+    def held_memory(self) -> int:
+        """Resident bytes without the pages of files, which the kernel takes back when it needs them.
+
+        Older nodes, and those on other systems than Linux, report only the whole resident size.
+        """
+        anonymous = self.number("host_memory_anonymous")
+        return anonymous if anonymous >= 0 else self.number("used_memory_rss")
+
+    @property
     def is_recovering(self) -> bool:
         """Whether the node has started with an empty directory, and counts for no majority yet."""
         return self.info.get("raft_fresh") == "1"

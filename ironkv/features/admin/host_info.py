@@ -63,9 +63,10 @@ def _limits() -> Facts:
 def _memory() -> Facts:
     if limit := process_limit():
         yield "memory_limit", limit
-    swapped = re.search(r"^VmSwap:\s+(\d+) kB", _read("/proc/self/status"), re.MULTILINE)
-    if swapped:
-        yield "memory_swapped", int(swapped[1]) * 1024
+    status = _read("/proc/self/status")
+    for name, field in (("memory_anonymous", "RssAnon"), ("memory_swapped", "VmSwap")):
+        if found := re.search(rf"^{field}:\s+(\d+) kB", status, re.MULTILINE):
+            yield name, int(found[1]) * 1024
     if text := _read("/proc/sys/vm/overcommit_memory"):
         yield "overcommit_memory", text
     for name, file in (("thp", "enabled"), ("thp_defrag", "defrag")):
