@@ -45,6 +45,7 @@ DISK_MB: Final = 1024
 """Size of a small disk. It holds the journal and two snapshots of a node whose `MEMORY_MB` are full."""
 NODE_TIMEOUT_S: Final = 2.0
 """Seconds that a client waits for a node. This is less than most freezes, so writes also arrive late."""
+PROXY_MB: Final = 2_048
 ENDS_MAX: Final = 3
 """Number of programs that end by themselves at which the run gives up."""
 FAILOVER_TIMEOUT_S: Final = 60.0
@@ -309,6 +310,9 @@ class Deployment:
 
     def _start_proxy(self, name: str, port: int, words: list[str]) -> ProxyProgram:
         addresses = [node.address for node in self.first.nodes]
+        if self._container_mb is not None:
+            # Without the weight of a container, a proxy would get no processor time while a node starts.
+            words = [*containers.Container(self._disks, name, PROXY_MB).inside, *words]
         proxy = ProxyProgram(name, self._workspace, port, words + addresses)
         proxy.environment = self._installed
         proxy.log_path = self._recorder.directory / f"{name}.log"

@@ -27,8 +27,23 @@ def finish_in_bulk() -> None:
     assert removed == len(ids)
 
 
+class Worker(SimpleWorker):
+    """Stops between two jobs. At SIGTERM, RQ would drop a job that it is just fetching, also on Redis."""
+
+    def _shutdown(self) -> None:
+        self._stop_requested = True
+
+    def dequeue_job_and_maintain_ttl(
+        self, timeout: int | None, max_idle_time: int | None = None
+    ) -> tuple[Job, Queue] | None:
+        while not self._stop_requested:
+            if found := super().dequeue_job_and_maintain_ttl(timeout, max_idle_time=2):
+                return found
+        return None
+
+
 def work() -> None:
-    SimpleWorker([queue], connection=connection).work(logging_level="WARNING")
+    Worker([queue], connection=connection).work(logging_level="WARNING")
 
 
 protocol.main(work, submit, finish_in_bulk)
