@@ -152,7 +152,7 @@ class ScriptedRedis(socketserver.ThreadingTCPServer):
         reader = hiredis.Reader()
         with contextlib.suppress(OSError):
             while data := request.recv(65536):
-                reader.feed(data)
+                reader.feed(data.lstrip(b"\n"))  # a loading replica sends empty lines
                 while (words := reader.gets()) is not False:
                     if words[0] == b"PSYNC":
                         snapshot = self.take_snapshot()

@@ -40,6 +40,7 @@ class Play:
         self._data = data
         self._closes = closes
         self.heard: list[list[bytes]] = []
+        self.is_kept_alive = threading.Event()
         self.received: list[Received] = []
         self.end: tuple[str, bool] | None = None
         self.until: Callable[[], bool] = lambda: False
@@ -56,7 +57,9 @@ class Play:
         with contextlib.suppress(OSError), self._listener, self._listener.accept()[0] as peer:
             reader = hiredis.Reader()
             while data := peer.recv(65536):
-                reader.feed(data)
+                if data.startswith(b"\n"):
+                    self.is_kept_alive.set()
+                reader.feed(data.lstrip(b"\n"))
                 while (words := reader.gets()) is not False:
                     self.heard.append(words)
                     if words[0] == b"INFO":
@@ -186,3 +189,10 @@ def test_the_time_for_a_huge_key_is_no_silence_of_the_source() -> None:
     play.run(look_much_later)
     assert is_alive[EffectKind.KEYS]
     assert not is_alive[EffectKind.COMMANDS]
+
+
+def test_the_source_hears_from_a_link_that_is_still_loading(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(source, "ACK_S", 0.0)
+    play = Play(full(rdb(), marked=True))
+    play.run(lambda: play.kinds()[-1] is EffectKind.FOLLOW)
+    assert play.is_kept_alive.wait(10)

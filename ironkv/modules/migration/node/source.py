@@ -259,6 +259,7 @@ class SourceLink:
         """Monotonic time since which the link has been waiting for data."""
         self._is_decoding = False
         """Whether the thread works on the transfer instead of reading it. A huge key can take a minute."""
+        self._kept_alive_s = self.began_s
 
     # -- on the event loop
 
@@ -378,7 +379,7 @@ class SourceLink:
         if received.has_code:
             self._wait_until_applied()
         while not self._free.acquire(timeout=ACK_S):
-            pass
+            self._keep_alive()
         if self.closed:
             raise Closed
         self._posted += 1
@@ -390,9 +391,22 @@ class SourceLink:
         while self._posted != self._applied:
             if self.closed:
                 raise Closed
+            self._keep_alive()
             time.sleep(0.002)
 
     # -- transfer
+
+    def _keep_alive(self) -> None:
+        """Send an empty line every `ACK_S` during a transfer, as a replica of Redis does while it loads.
+
+        Once the source has sent everything, it waits only for `repl-timeout`. The megabytes that the sockets
+        hold at that point can take longer to decode, and the transfer would then be repeated for ever.
+        """
+        now = clock.boot_s()
+        if self._is_decoding and self._socket is not None and now >= self._kept_alive_s + ACK_S:
+            self._kept_alive_s = now
+            with contextlib.suppress(OSError):  # the next read reports it
+                self._socket.sendall(b"\n")
 
     def _confirm(self, indexes: SourceIndexes) -> None:
         """Check that the source still has these indexes, and that the cluster can have them.
@@ -430,6 +444,7 @@ class SourceLink:
             self._is_decoding = False
             data = next(pieces, b"")
             self._is_decoding = True
+            self._keep_alive()
             self.received += len(data)
             if self.closed:
                 raise Closed
