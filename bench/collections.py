@@ -18,7 +18,7 @@ from bench.throughput import Cell, Workload
 from ironkv.admin.client.connection import Argument, Client, Reply, encode, info
 from ironkv.testing import Cluster, Sections
 
-QUIET: Sections = {"snapshot": {"after_journal_bytes": "1024gb", "after_entries": 1 << 40, "interval_s": 0}}
+QUIET: Sections = {"snapshot": {"after_journal_bytes": "1024gb", "after_work_ms": 1 << 40, "interval_s": 0}}
 """Settings that disable automatic snapshots."""
 
 WORKLOADS: Final = [

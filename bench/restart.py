@@ -23,7 +23,8 @@ class Replay:
 
 def measure(parent: Path, writes: int, log: Callable[[str], None]) -> Replay:
     """Restart one follower with `writes` SETs in its log, then the whole cluster."""
-    with Cluster(3, parent=parent) as cluster:
+    # A snapshot would shorten the log that is to be measured.
+    with Cluster(3, parent=parent, settings={"snapshot": {"after_work_ms": 1 << 40}}) as cluster:
         follower = cluster.followers()[0]
         follower.kill()
         empty = _seconds_until_applied(follower, 0)
