@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import Client, ErrorReply
-from ironkv.testing import Cluster, ShardedCluster, free_ports, wait_for
+from ironkv.testing import TIMEOUT, Cluster, ShardedCluster, free_ports, wait_for
 from tests.server.test_tls import Authority
 
 pytestmark = pytest.mark.system
@@ -36,7 +36,8 @@ def test_a_restarted_node_names_the_leader_with_the_port_of_each_client(tmp_path
         leader = cluster.wait_for_leader()
         follower = cluster.followers(leader)[0]
         # The node is asked as soon as it listens, and will usually still be replaying this.
-        cluster.write("EVAL", "for i = 1, 30000 do redis.call('LPUSH', i, i) end", 0)
+        with leader.connect(TIMEOUT) as client:  # `write` would repeat a script that takes some seconds
+            client.call("EVAL", "for i = 1, 30000 do redis.call('LPUSH', i, i) end", 0)
         follower.kill()
         follower.start()
 
