@@ -52,11 +52,11 @@ def _ids(first: int, count: int) -> range:
 
 
 DATA_SETS: Final = {
-    "string of 100 bytes": DataSet(400_000, lambda i: ("SET", f"page:{i:012}", f"{i:0100}"), 1.4),
+    "string of 100 bytes": DataSet(400_000, lambda i: ("SET", f"page:{i:012}", f"{i:0100}"), 1.6),
     "string of 100 bytes with a TTL": DataSet(
-        400_000, lambda i: ("SET", f"session:{i:012}", f"{i:0100}", "EX", 100_000 + i % 3600), 1.6
+        400_000, lambda i: ("SET", f"session:{i:012}", f"{i:0100}", "EX", 100_000 + i % 3600), 1.8
     ),
-    "counter": DataSet(400_000, lambda i: ("INCRBY", f"count:{i}", i), 2.8),
+    "counter": DataSet(400_000, lambda i: ("INCRBY", f"count:{i}", i), 3.1),
     "hash of 10 fields": DataSet(
         100_000, lambda i: ("HSET", f"user:{i}", *_pairs(10, lambda f: (f"field{f}", f"value-{i}-{f}"))), 1.5
     ),
