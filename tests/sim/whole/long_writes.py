@@ -1,7 +1,8 @@
 """Long writes: the signal ends a write on a draft, before or after one of its changes.
 
 All clients must then see nothing of that request, and the replicas must stay equal. Only the serial oracle
-and the runs with scenes expect such refusals.
+and the runs with scenes expect such refusals. The same holds for a script in its thread that takes the last
+free memory.
 """
 
 from __future__ import annotations
@@ -14,6 +15,10 @@ from unittest import mock
 
 from msgspec.structs import replace
 
+from ironkv.features.memory import machine_memory
+from ironkv.features.scripts.busy import BusyScript
+from ironkv.features.scripts.runner import Runner
+from ironkv.server.admission import Admission
 from ironkv.state.commands.costs.write_meter import meter_of
 from ironkv.state.keyspace.draft import DraftDatabase
 from tests.sim.whole import seeds
@@ -37,6 +42,23 @@ class LongWrites:
         is_expected = (cluster.is_serial or cluster.has_scenes) and cluster.seed not in seeds.UNMARKED
         self._share = self._chance.choice((0.0, 0.01, 0.05)) if is_expected else 0.0
         """Share of the lookups and events of tried writes that get a signal."""
+        self._growth = cluster.knobs.chance("growing scripts")
+        may_grow = is_expected and cluster.seed not in seeds.WITHOUT_GROWING_SCRIPTS
+        self._share_of_looks = self._growth.choice((0.0, 0.1, 0.3)) if may_grow else 0.0
+        """Share of the looks at a script's thread that find the process larger."""
+
+    def _growing(self, watch: Callable[[Runner, BusyScript], None]) -> Callable[[Runner, BusyScript], None]:
+        def growing(runner: Runner, busy: BusyScript) -> None:
+            if not self._cluster.stormy or self._growth.random() >= self._share_of_looks:
+                watch(runner, busy)
+                return
+            with (
+                mock.patch.object(Admission, "process_bytes", return_value=busy.process_bytes + (1 << 30)),
+                mock.patch.object(machine_memory, "free_for_query", return_value=self._growth.randint(-1, 0)),
+            ):
+                watch(runner, busy)
+
+        return growing
 
     def _signalled(self, method: Callable[..., Any]) -> Callable[..., Any]:
         def signalled(*args: Any, **named: Any) -> Any:
@@ -64,6 +86,8 @@ class LongWrites:
     def applied(self) -> Iterator[None]:
         """Deliver signals during the block."""
         with contextlib.ExitStack() as stack:
+            growing = self._growing(Runner._watch_memory)
+            stack.enter_context(mock.patch.object(Runner, "_watch_memory", growing))
             for name in ("find", "notify") if self._share or self._cluster.is_tight else ():
                 signalled = self._signalled(getattr(DraftDatabase, name))
                 stack.enter_context(mock.patch.object(DraftDatabase, name, signalled))

@@ -51,3 +51,5 @@ WITH_SINGLE_CLOCK_STEPS: Final = frozenset(FAILED[: FAILED.index(15) + 1])
 """Seeds that failed before several clocks were set at once, and before runs drew `knobs.OF_CLOCKS`."""
 WITHOUT_FULL_DISKS: Final = frozenset(FAILED[: FAILED.index(15) + 1])
 """Seeds that failed before runs had the troubles of `full_disks`."""
+WITHOUT_GROWING_SCRIPTS: Final = frozenset(FAILED[: FAILED.index(2419) + 1])
+"""Seeds that failed before a script in its thread could take the last free memory."""
