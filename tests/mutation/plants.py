@@ -1685,6 +1685,13 @@ PLANTS: Final = (
         LONG_READS[:1],
     ),
     Plant(
+        "a script that is killed after its last poll keeps its writes",
+        "features/scripts/runner.py",
+        "if busy.end is not None:",
+        "if False:",
+        ("tests/features/scripts/test_scripts.py",),
+    ),
+    Plant(
         "a script that exceeds Lua's memory keeps its earlier writes",
         "features/scripts/runner.py",
         "    except LuaOutOfMemory as error:",

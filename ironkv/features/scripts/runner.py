@@ -257,6 +257,10 @@ class Runner:
             clients.release(busy)
 
         def finished(result: ScriptResult) -> None:
+            # The end may have been asked for after the last poll: by SCRIPT KILL while large effects were
+            # encoded, or by a snapshot that has replaced the state amid the last reads.
+            if busy.end is not None:
+                result = ScriptResult(self, call, busy.end.reply.as_reply(), context, None, result.ns)
             self.running = None
             busy.context = None  # it refers back to `busy`
             busy.calls.publish()

@@ -214,6 +214,19 @@ def test_a_long_script_is_ended_when_it_takes_the_last_memory(
     assert client.ask("GET a") == [None if is_ended else b"1"]
 
 
+def test_a_script_that_is_killed_after_its_last_poll_changes_nothing(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ironkv.features.scripts.busy.BusyScript.poll", lambda self: None)
+    leader.script_ms = 1000
+    client = leader.client()
+    assert run(client, f"redis.call('SET', 'a', 1) {LONG} return 1") is None
+    assert leader.client().ask("SCRIPT KILL") == [b"OK"]
+    leader.cluster.advance(1_500)
+    assert "Script killed" in str(client.take())
+    assert client.ask("GET a") == [None]
+
+
 def test_a_delete_is_logged_without_its_missing_keys(cluster: Cluster, leader: VirtualNode) -> None:
     client = leader.client()
     client.ask("MSET a 1 b 1")
