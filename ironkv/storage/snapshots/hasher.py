@@ -1,8 +1,8 @@
 """State hasher: computes the digest that replicas compare (`replication.comparison`).
 
 A *check* encodes the whole state as a snapshot would, and keeps only the digest. It has a capture of its own,
-so a check and a snapshot never wait for each other. A busy node is taking a snapshot most of the time, and
-would otherwise miss most comparisons.
+so a check and a snapshot never wait for each other. A busy node is taking a snapshot much of the time, and
+would otherwise miss many comparisons.
 """
 
 from __future__ import annotations

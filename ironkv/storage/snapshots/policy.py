@@ -38,7 +38,7 @@ PAUSE_FACTOR: Final = 2
 """Time after a snapshot in which work makes no other one due, as a multiple of that snapshot's duration.
 
 It matters only on a saturated node. There a snapshot takes about 15 % of the processor time, and lasts until
-the next one would be due. The pause lowers that to 5 %, at the price of a slower restart.
+the next one would be due. The pause lowers that to 5 to 7 %, at the price of a slower restart.
 """
 SIZE_FACTOR: Final = 2
 """Minimum growth of the journal that makes a snapshot due, as a multiple of the size of the last one."""
