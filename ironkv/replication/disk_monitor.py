@@ -51,6 +51,11 @@ class DiskMonitor:
         return self.lacking is not None or self._snapshots.room.refused_bytes > 0
 
     @property
+    def snapshots_max(self) -> int:
+        """Number of snapshots that can be kept. Older ones count against the quota, too."""
+        return 1 if self.wants_snapshot else self.usage.snapshots_max
+
+    @property
     def is_pressed(self) -> bool:
         """Whether writes are refused, or soon will be unless the snapshot in progress ends."""
         return self.lacking is not None or self.usage.unsaved > 1.5 * self.usage.growth_max

@@ -222,9 +222,10 @@ class Persistence:
         self._request_snapshot(now)
         self._receiving.caught_up_to(self._held_index)
         self._receiving.run_periodic()
-        self._snapshotting.pinned = self._sending.pinned
+        if not self._receiving.active:  # the old snapshot is needed until a received one is loaded
+            keep = min(self._settings.snapshot.retain, self.disk.snapshots_max)
+            self._snapshotting.retain(keep, self._sending.pinned)
         is_wanted = needs_newer or bool(needs_snapshot and self.snapshots.newest is None)
-        self._snapshotting.keep = min(self._settings.snapshot.retain, self.disk.usage.snapshots_max)
         self._begin_requested()
         if self.compaction.due(now, short_of_room=self.disk.wants_snapshot, wanted=is_wanted):
             self.begin()
@@ -365,7 +366,7 @@ class Persistence:
                 future.resolve(CommandError("ERR there is nothing to back up"))
                 return
             self._sending.pin(newest)
-            self._snapshotting.pinned = self._sending.pinned
+            self._snapshotting.pinned |= {newest.index}
             future.resolve([newest.packed(), self._settings.cluster.name.encode(), __version__.encode()])
 
         self.save().then(saved)
@@ -521,7 +522,7 @@ class Persistence:
             self.refetching.received(manifest, keyspace)
         else:
             keyspace.close()
-        self.in_thread(lambda: self.snapshots.prune(self._snapshotting.keep), _ignore)
+        self._snapshotting.prune()
 
     def discard_keys(self, index: int) -> bool:
         return self._env.discard_keys(index)
@@ -615,8 +616,3 @@ class Persistence:
         self.snapshots.close()
         self.journal.close()
         self.directory.close()
-
-
-def _ignore(error: BaseException | None) -> None:
-    if error is not None:
-        log.error("old snapshots could not be removed: %s", error)

@@ -128,6 +128,28 @@ def test_only_a_repair_may_take_the_space_that_the_journal_will_need(
     assert snapshots.room.allows(900 << 20, 0, False)
 
 
+@pytest.mark.parametrize("is_backed_up", [False, True])
+def test_old_snapshot_does_not_keep_an_empty_node_at_its_quota(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, is_backed_up: bool
+) -> None:
+    monkeypatch.setattr(transfer, "TIMEOUT_MS", 8_000)
+    snapshot = {"retain": 1 if is_backed_up else 2, "trailing_log_entries": 0}
+    cluster = make_cluster(1, snapshot=snapshot).boot()
+    node = cluster.elect()
+    client = node.client()
+    client.ask(f"SET large {Random(0).randbytes(2 << 20).hex()}")
+    write_and_save(cluster, node)
+    if is_backed_up:
+        node.persistence.backup()
+    disk = node.persistence.disk
+    monkeypatch.setattr(disk.space, "_quota", disk.usage.journal_used + disk.usage.snapshots_used - 100_000)
+    cluster.advance(1_500)
+    assert str(client.ask("SET a 1")[0]).startswith("-MISCONF the quota")
+    client.ask("FLUSHALL")
+    cluster.advance(9_000)
+    assert client.ask("SET a 1") == [b"OK"]
+
+
 def test_only_voter_of_an_uncommitted_configuration_does_not_read(tmp_path: Path) -> None:
     three = Configuration(frozenset("abc"))
     one = Configuration(frozenset("a"))
@@ -213,3 +235,13 @@ def test_follower_takes_snapshots_again_after_the_log_has_overtaken_a_transfer(
     write_and_save(lagging, follower)
     assert follower.state_machine.applied == leader.state_machine.applied
     assert follower.persistence.snapshots.newest is not None
+
+
+def test_received_snapshot_does_not_remove_the_one_that_is_being_backed_up(lagging: Cluster) -> None:
+    follower = lagging.nodes["node3"].persistence
+    follower.backup()
+    lagging.advance(1_000)
+    backed_up = follower.snapshots.newest
+    lagging.heal(lose=True)
+    lagging.advance(3_000)
+    assert follower.snapshots.manifests[:-1] == [backed_up]

@@ -53,7 +53,7 @@ def _all_clear(subject: str, reporting: Sequence[NodeStatus]) -> str:
         return f"99 % of the journal's writes took {worst / 1000:.1f} ms or less, flushes included"
     if subject == "disk space":
         fullest = min(reporting, key=lambda node: node.number("host_disk_free"))
-        return f"at least {size(fullest.number('host_disk_free'))} free, of which {size(_reserve(fullest))} is reserved"
+        return f"at least {size(fullest.number('host_disk_free'))} free; the reserve is {size(_reserve(fullest))}"
     return {"limits": "open files and address space are sufficient", "memory": "sufficient, and not swapped out",
             "disk": "/".join(sorted({node.info.get("host_disk_filesystem", "unknown") for node in reporting})),
             "kernel": "settings are suitable", "event loop": "no node is blocked"}[subject]  # fmt: skip

@@ -107,7 +107,7 @@ class SnapshotWriter:
         encoder = CaptureEncoder(self._env, capture, partial(self._snapshots.put, index))
         self._job = _Job(encoder, index, term, self._machine.membership, now, is_whole)
         encoder.add_task(self._snapshots.clear_leftovers)
-        self._prune()  # a transfer or a crash may have left old snapshots, whose space this one needs
+        self.prune()  # a crash may have left old snapshots, whose space this one needs
         return True
 
     def abandon(self) -> None:
@@ -139,6 +139,21 @@ class SnapshotWriter:
     def verify_newest(self, done: Done) -> None:
         """Read the newest snapshot again, and pass any damage to `done`."""
         self._run_steps(self._env, self._snapshots.check_newest(), done)
+
+    def retain(self, keep: int, pinned: frozenset[int]) -> None:
+        """Set which snapshots are kept, and remove those that this releases.
+
+        That cannot wait for the next snapshot: a node that refuses writes has no reason to take one.
+        """
+        releases = keep < self.keep or not self.pinned.issubset(pinned)
+        self.keep = keep
+        self.pinned = pinned
+        if releases:
+            self.prune()
+
+    def prune(self) -> None:
+        """Remove all snapshots but the `keep` newest and the `pinned` ones, in the disk thread."""
+        self._env.in_thread(lambda: self._snapshots.prune(self.keep, self.pinned), self._pruned)
 
     # -- on the event loop
 
@@ -194,10 +209,7 @@ class SnapshotWriter:
         self._finished(self._snapshots.newest)
         # Prune in a separate task: the snapshot is current and the journal may be trimmed, even if pruning
         # fails.
-        self._prune()
-
-    def _prune(self) -> None:
-        self._env.in_thread(lambda: self._snapshots.prune(self.keep, self.pinned), self._pruned)
+        self.prune()
 
     def _pruned(self, error: BaseException | None) -> None:
         if error is not None:
