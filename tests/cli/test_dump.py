@@ -207,3 +207,12 @@ def test_table_of_keys_begins_before_all_keys_are_read(
 
     monkeypatch.setattr(key_listing, "keys", keys)
     assert "last" in told(capsys, str(builder.stop()), "--keys", "*")
+
+
+def test_expiry_time_beyond_the_calendar_is_shown_as_a_number(
+    builder: Builder, capsys: pytest.CaptureFixture[str]
+) -> None:
+    builder.write("SET far x EXAT 1800000000000")
+    path = str(builder.stop())
+    assert "1800000000000000 (Unix ms)" in told(capsys, path, "--keys", "*")
+    assert "1800000000000000 (Unix ms)" in told(capsys, path, "--key", "far")

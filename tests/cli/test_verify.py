@@ -10,6 +10,7 @@ import lmdb
 import pytest
 
 from ironkv.cli.__main__ import main
+from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.storage import codec
 from ironkv.storage.snapshots.store import SnapshotStore
 from tests.cli.conftest import Builder, fill
@@ -119,6 +120,20 @@ def test_states_are_compared_with_one_load_of_each_directory(
     differences = json.loads(capsys.readouterr().out)["disagreements"]
     assert ["n3: their states at entry" in each for each in differences] == [True, True]
     assert load.call_count == 3
+
+
+def test_compacted_directories_agree_if_only_an_empty_entry_is_between_them(tmp_path: Path) -> None:
+    paths = []
+    for name in ("n1", "n2"):
+        builder = Builder(tmp_path / name, name, ("n1", "n2"))
+        builder.write("SET a 1")
+        if name == "n2":  # it took over when n1 stopped
+            empty = Entry(2, 2, EntryKind.NOOP, b"")
+            builder.journal.write(Persist(WriteId(1, 2, 2), 2, name, 2, (empty,)))
+            builder.machine.apply(empty)
+        paths.append(str(builder.stop()))
+        assert main(["compact", paths[-1]]) == 0
+    assert main(["verify", *paths]) == 0
 
 
 def test_directory_that_is_far_behind_neither_agrees_nor_hides_a_difference(

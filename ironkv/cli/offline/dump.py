@@ -38,6 +38,8 @@ NO_LIMIT = 1 << 62
 BIGGEST = 10
 VALUE_SHOWN = 200
 """Maximum bytes or elements of a value that are shown without --full."""
+YEAR_10000_MS = 253_402_300_800_000
+"""First Unix time in ms that `datetime` cannot show."""
 
 EPILOG = """\
 examples:
@@ -177,6 +179,8 @@ def _db(database: int | None) -> str:
 def _time(ms: int) -> str:
     if not ms:
         return "-"
+    if ms >= YEAR_10000_MS:  # as after EXPIREAT with milliseconds
+        return f"{ms} (Unix ms)"
     return datetime.fromtimestamp(ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-3] + "Z"
 
 

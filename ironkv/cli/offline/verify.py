@@ -98,7 +98,7 @@ def _print(found: Sequence[Findings], differences: Sequence[str], behind: Sequen
             out.print(styled("the directories differ:", f" {difference}", "red"), soft_wrap=True)
         for directory in behind:
             why = (
-                f" {directory} is so far behind that the later directories no longer have its state. "
+                f" {directory} is behind, and the later directories no longer have its state. "
                 "Let its node catch up, or leave it out"
             )
             out.print(styled("not compared:", why, "yellow"), soft_wrap=True)
@@ -240,7 +240,8 @@ def _too_far_behind(found: Sequence[Findings]) -> list[str]:
     behind = []
     for one in found:
         later = [each for each in found if each.cluster == one.cluster and each.committed > one.committed]
-        if later and not any(one.committed in each.digests for each in later):
+        # After an orderly stop, a later directory may be ahead only by the empty entry of a new leader.
+        if later and not any(one.committed in each.digests or one.digest == each.digest for each in later):
             behind.append(one.directory)
     return behind
 
