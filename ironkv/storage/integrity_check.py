@@ -92,12 +92,14 @@ def damage_of_metas(file: Path) -> str:
     were damaged, LMDB would use the older page, and the newest transaction would be lost unnoticed.
     """
     with file.open("rb") as opened:
-        head = opened.read(HEADER + _META.size)
-        if len(head) < HEADER + _META.size:
-            return "it is cut short"
-        first = _META.unpack_from(head, HEADER)
-        opened.seek(first[4] + HEADER)
-        second = opened.read(_META.size)
+        try:
+            head = os.pread(opened.fileno(), _META.size, HEADER)
+            if len(head) < _META.size:
+                return "it is cut short"
+            first = _META.unpack(head)
+            second = os.pread(opened.fileno(), _META.size, first[4] + HEADER)
+        except OSError as error:
+            return f"its first two pages cannot be read ({error.strerror})"
     if len(second) < _META.size:
         return "it is cut short, or its first page is damaged"
     other = _META.unpack(second)

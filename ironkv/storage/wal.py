@@ -8,6 +8,7 @@ beginning (`storage.journal`). `storage.wal_format` has the format, and says how
 from __future__ import annotations
 
 import errno
+import logging
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -26,6 +27,8 @@ from ironkv.storage.wal_format import (
     WalContents,
     copy_bytes,
 )
+
+log = logging.getLogger(__name__)
 
 FIRST_BYTES: Final = 1 << 20
 """Size of a new file."""
@@ -87,10 +90,6 @@ class WriteAheadLog:
             data = self._read(begin, length + BLOCK_MAX // 2)  # a record may begin on the last page
         except FileNotFoundError:
             return True  # `Journal.has_lost_wal` reports that
-        except OSError as error:
-            if error.errno != errno.EIO:
-                raise
-            return False
         return self._pages.are_intact(data, min(length, self.size - begin), self._at - begin)
 
     def clear(self) -> None:
@@ -169,9 +168,26 @@ class WriteAheadLog:
         return 2 * size
 
     def _read(self, begin: int = 0, length: int | None = None) -> bytes:
-        with self.path.open("rb") as file:
-            file.seek(begin)
-            return file.read(length)
+        """Return a range of the file that begins at a page, by default all of it. Raises OSError."""
+        with self.path.open("rb", buffering=0) as file:
+            size = os.fstat(file.fileno()).st_size
+            end = size if length is None else min(begin + length, size)
+            return self._read_pages(file.fileno(), begin, max(end - begin, 0))
+
+    def _read_pages(self, fd: int, begin: int, length: int) -> bytes:
+        """Read pages, with zeros for those that the disk cannot read. Each record has a second copy."""
+        try:
+            data = os.pread(fd, length, begin)
+            if len(data) == length:  # a read may also end silently before an unreadable page
+                return data
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+        if length <= PAGE:
+            log.error("%s cannot be read at byte %d. Check the disk", self.path, begin)
+            return bytes(length)
+        sizes = {at: min(PAGE, length - at) for at in range(0, length, PAGE)}
+        return b"".join(self._read_pages(fd, begin + at, size) for at, size in sizes.items())
 
     def _write(self, data: bytes, at: int) -> None:
         if self._fd < 0:

@@ -158,6 +158,15 @@ def test_flipped_bit_in_the_key_of_a_chunk_or_in_the_vote_loses_nothing(copy: On
     assert copy.recover("--accept-loss") == "right"
 
 
+@pytest.mark.parametrize(("place", "outcome"), [(0, "right"), (1, "loss")])
+def test_damaged_manifest_does_not_cost_the_other_snapshot(copy: OnlyCopy, place: int, outcome: str) -> None:
+    file = copy.path / "snapshots/data.mdb"
+    _, record = list(read_table(file, b"manifests"))[place]
+    flip_in(file, record)
+    assert copy.recover() == "refusal"
+    assert copy.recover("--accept-loss") == outcome
+
+
 def test_whole_journal_replaces_a_damaged_snapshot(make_cluster: Maker, capsys: Captured) -> None:
     copy = OnlyCopy(make_cluster(1), capsys)
     copy.damage_chunk(None)
@@ -216,6 +225,14 @@ def test_lost_page_of_the_snapshot_costs_only_its_slots(large: OnlyCopy) -> None
         file.write_bytes(intact)
 
 
+def test_chunk_under_a_database_that_cannot_exist_loses_nothing(large: OnlyCopy) -> None:
+    """The last key before the tables is still in order with any higher database."""
+    name = max(key for key in large.records["images"] if key[0] == 0)
+    flip_in(large.path / "snapshots/data.mdb", name + large.records["images"][name], 0, bit=6)
+    assert large.recover() == "refusal"
+    assert large.recover("--accept-loss") == "right"
+
+
 def test_lost_page_of_the_journal_costs_no_entry_before_it(large: OnlyCopy) -> None:
     large.lose_page("journal", b"current14")  # the snapshot covers it
     assert large.recover() == "refusal"
@@ -253,6 +270,36 @@ def test_unreadable_page_is_a_gap(large: OnlyCopy, monkeypatch: pytest.MonkeyPat
     left = list(read_table(file, b"entries"))
     assert {*left} - {*intact} == {GAP}
     assert left[-1] == intact[-1]
+
+
+@pytest.mark.parametrize(
+    ("name", "page", "outcomes"),
+    [
+        ("journal/wal", 2, {"right"}),  # one copy of a record
+        ("journal/wal", 250, {"right"}),  # a free page
+        ("snapshots/data.mdb", 0, {"right", "loss"}),
+        ("journal/data.mdb", 1, {"loss"}),
+    ],
+)
+def test_unreadable_page_with_a_second_copy_does_not_cost_its_file(
+    large: OnlyCopy, monkeypatch: pytest.MonkeyPatch, name: str, page: int, outcomes: set[str]
+) -> None:
+    status = (large.path / name).stat()
+    pread = os.pread
+    failures = []
+
+    def failing_pread(fd: int, size: int, at: int) -> bytes:
+        before = page * mmap.PAGESIZE - at
+        if not os.path.samestat(os.fstat(fd), status) or before <= -mmap.PAGESIZE:
+            return pread(fd, size, at)
+        if before > 0:
+            return pread(fd, min(size, before), at)
+        failures.append(at)
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(os, "pread", failing_pread)
+    assert large.recover("--accept-loss") in outcomes
+    assert failures
 
 
 def test_last_member_is_saved_after_it_has_started_without_its_journal(

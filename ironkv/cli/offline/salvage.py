@@ -73,7 +73,8 @@ class SalvagedNode(OfflineNode):
     def _open_snapshots(self, opened: ExitStack) -> SnapshotStore | None:
         """Open the snapshots if possible. The journal can be read without them."""
         try:
-            return SnapshotStore(self._readable("snapshots", SNAPSHOT_TABLES, opened), readonly=True)
+            path = self._readable("snapshots", SNAPSHOT_TABLES, opened)
+            return SnapshotStore(path, readonly=True, accept_loss=True)
         except (Fault, lmdb.Error) as failure:
             self._snapshots_failure = str(failure)
             return None

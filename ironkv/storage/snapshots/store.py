@@ -153,6 +153,14 @@ def lost_for_good(error: BaseException | None) -> bool:
     )
 
 
+def _is_intact_manifest(record: bytes) -> bool:
+    try:
+        Manifest.unpacked(record)
+    except Damaged:
+        return False
+    return True
+
+
 def _is_manifest(plain: dict[str, Any]) -> bool:
     """Return whether all fields have the right types. The manifest may come from another node."""
     membership = plain["membership"]
@@ -181,7 +189,10 @@ class Damaged(Fault):
 class SnapshotStore:
     """Snapshots of one data directory. One thread writes; any thread reads, in short transactions."""
 
-    def __init__(self, path: Path, map_size: int = 1 << 40, *, readonly: bool = False) -> None:
+    def __init__(
+        self, path: Path, map_size: int = 1 << 40, *, readonly: bool = False, accept_loss: bool = False
+    ) -> None:
+        """With `accept_loss`, damaged manifests are left out if an intact one remains. Raises Fault."""
         self.path = path
         try:
             self._env = open_env(path, map_size, SNAPSHOT_TABLES, readonly=readonly)
@@ -193,7 +204,7 @@ class SnapshotStore:
         """Indexes of snapshots that came from another node (`storage.snapshots.journal_check`)."""
         self._compress = zstandard.ZstdCompressor(level=LEVEL).compress
         try:
-            self.manifests = self._read_manifests()
+            self.manifests = self._read_manifests(accept_loss)
         except BaseException:
             self._env.close()
             raise
@@ -213,10 +224,12 @@ class SnapshotStore:
     def newest(self) -> Manifest | None:
         return self.manifests[-1] if self.manifests else None
 
-    def _read_manifests(self) -> list[Manifest]:
+    def _read_manifests(self, accept_loss: bool) -> list[Manifest]:
         try:
             with self._env.begin(db=self._manifests) as txn:
                 records = [record for _, record in txn.cursor()]
+            if accept_loss:
+                records = [*filter(_is_intact_manifest, records)] or records
             manifests = [Manifest.unpacked(record) for record in records]
         except Fault as fault:
             raise type(fault)(f"{self.path}: {fault}") from fault
@@ -613,7 +626,8 @@ def loading(
         records = iter(image)
         first = next(records)
         group = SnapshotStore.group_of(first[0])
-        contents = (open_record(path, key, record) for key, record in chain([first], records))
+        # Open the first record at once, because only its checksum shows that `group` is right.
+        contents = chain([open_record(path, *first)], (open_record(path, *each) for each in records))
         if group == EXTRAS:
             beside = b"".join(part for content in contents for part in content[1::2])
             slot_codec.decode_globals(keyspace, beside)
