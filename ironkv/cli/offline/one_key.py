@@ -34,6 +34,7 @@ _EFFECTS_WITHOUT_KEYS: Final = {
     effects.SESSION_END,
     effects.SESSION_OPEN,
 }
+"""Effects that neither read nor change a key. One that is missing here only forces the full load."""
 
 
 class NeedsAllKeys(Exception):
