@@ -8,12 +8,17 @@ sample would make a nearly empty node look full.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from ironkv.state.commands.admin.memory import SLOT_SAMPLES, footprint
 from ironkv.state.commands.admin.process_memory import USUAL, process_memory
 
 if TYPE_CHECKING:
     from ironkv.state.keyspace.keyspace import Keyspace
+    from ironkv.state.types.values import Value
+
+FLUSHED_SAMPLES: Final = 128
+"""Maximum values from which the size of a flushed database is estimated."""
 
 
 class CountedMemory:
@@ -38,8 +43,8 @@ class CountedMemory:
         self.uncertain = 0
         """Bytes by which the last result may be too low, and that `free_at_once` would make certain.
 
-        Garbage counts with its whole estimated size until its last slice, and a flushed database with its
-        share of all keys, however small its values are. So both may be much smaller than what is subtracted.
+        Garbage counts with its whole estimated size until its last slice, and a flushed database with at
+        least its share of all keys. So both may be much smaller than what is subtracted.
         """
 
     def free_at_once(self) -> bool:
@@ -77,7 +82,9 @@ class CountedMemory:
             self._has_guessed = self._has_guessed or self.measurements != before
         self.uncertain = whole - used
         if garbage.flushed:
-            used = int(used * (1 - keyspace.cleared_share()))
+            # The share of the keys covers their tables, too, but is far too low if the values were large.
+            of_values = sum(_bytes_of_values(values) for values, _ in garbage.flushed)
+            used = min(int(used * (1 - keyspace.cleared_share())), max(used - of_values, 0))
             if not keyspace.captures:  # nothing can free what a snapshot in progress holds
                 self.uncertain = whole - used
         return used
@@ -92,3 +99,14 @@ class CountedMemory:
             self.measurements += 1
             self.buffers = max(log_bytes, self._log_bytes()) + self._client_bytes()
         return max(used - self.buffers, 0)
+
+
+def _bytes_of_values(by_slot: list[dict[bytes, Value]]) -> int:
+    """Estimate the bytes of the values of a flushed database, from one value each of some slots."""
+    slots = [*filter(None, by_slot)]
+    sample = [next(iter(slot.values())) for slot in slots[:: len(slots) // FLUSHED_SAMPLES + 1]]
+    sizes = sorted(footprint(value, SLOT_SAMPLES) for value in sample)
+    if len(sizes) < 2:
+        return sum(sizes)
+    largest = sizes.pop()  # it may be the only one of its kind, so it stands for no other value
+    return largest + sum(sizes) * (sum(map(len, slots)) - 1) // len(sizes)
