@@ -224,7 +224,7 @@ class SnapshotStore:
     def newest(self) -> Manifest | None:
         return self.manifests[-1] if self.manifests else None
 
-    def _read_manifests(self, accept_loss: bool) -> list[Manifest]:
+    def _read_manifests(self, accept_loss: bool = False) -> list[Manifest]:
         try:
             with self._env.begin(db=self._manifests) as txn:
                 records = [record for _, record in txn.cursor()]
