@@ -9,7 +9,7 @@ The modules know nothing of Raft or Redis, and can be read in any order:
 - `tls`: TLS contexts and listening ports.
 - `certificates`, `x509`: reloading of changed certificates, and their expiry.
 - `listening`: opens TCP ports and Unix sockets. `keepalive` sets TCP keepalive.
-- `hangup`: whether the peer of a socket has closed it, even behind unread bytes.
+- `hangup`: whether the peer of a socket has closed it, even behind unread bytes, and has got its output.
 - `threads`: ends the work of another thread with an exception.
 - `systemd`: notifications for the service manager.
 - `cgroups`: the memory that a container or a service manager allows. `heap` returns free pages to
