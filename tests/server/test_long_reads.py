@@ -246,7 +246,7 @@ def test_medium_reads_of_a_transaction_in_the_script_thread_add_up(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
-    cluster.clock.tick_ns = 500_000_000  # a read spans three ticks, so it takes 1.5 s
+    cluster.clock.tick_ns = 1_000_000_000  # a read takes three ticks, of which the profile function has half
     replies = ask(cluster.followers()[0].client(), "MULTI", "SET a 1", *[SLOW] * 6, "INCR a", "EXEC")
     assert replies[-1] == [b"OK", *[PLACE] * 4, "ended", "ended", 2]
     with mock.patch.object(clock, "cpu_s", return_value=0.0):

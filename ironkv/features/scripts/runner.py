@@ -58,6 +58,12 @@ from ironkv.state.tables import encoding_limits
 from ironkv.system import clock
 from ironkv.system.threads import interrupt_thread, take_interruption
 
+PROFILE_SLOWDOWN: Final = 2
+"""Factor by which the profile function of `Runner._run_read` slows down a short read.
+
+That time does not count against the limit of reads. Otherwise a transaction that succeeds at the leader
+would lose half of its replies behind a proxy.
+"""
 WATCH_S: Final = 0.01
 """Seconds between two looks at the command that a script is running in its thread."""
 LIMIT_AGE_S: Final = 0.01
@@ -536,10 +542,11 @@ class Runner:
         def timed() -> Reply:
             # Processor time counts, as for a tried write. This thread often waits for that of the event loop.
             began_s = clock.cpu_s()
+            slowdown = 1 if sys.getprofile() is None else PROFILE_SLOWDOWN
             try:
                 return read()
             finally:
-                timer.count(client.id, command, clock.cpu_s() - began_s)
+                timer.count(client.id, command, (clock.cpu_s() - began_s) / slowdown)
 
         return self._run_read(timed, is_long)
 
