@@ -19,7 +19,7 @@ from typing import Final
 
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.admin.client.connection import Client, info, maps
+from ironkv.admin.client.connection import Client, ErrorReply, info, maps
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.online import connection_options
@@ -97,7 +97,15 @@ def run(options: argparse.Namespace) -> int:
         arguments.commentary(options),
         ClusterClient(access_from(options), patience_s=LEADER_S) as target,
     ):
-        state = _run_step(target, options)
+        try:
+            state = _run_step(target, options)
+        except (ErrorReply, OSError) as error:
+            if "NOAUTH" not in str(error):
+                raise
+            target.call("PING")  # raises the same error if it was the cluster's
+            raise Refused(
+                f"the source requires a password: set {PASSWORD}, or {sentinel_source.PASSWORD} for Sentinels"
+            ) from error
     if options.json:
         output.as_json({"state": state})
     return 0

@@ -129,7 +129,7 @@ class SourceFence:
         if self.may_pause or self.may_refuse:
             does = "refuses" if self.may_refuse else "delays"
             until = "until" if self.is_durable else "until it restarts, or until"
-            output.line(f"source:  it {does} writes {until} `ironkv migrate --release-source`")
+            output.line(f"source:  it {does} writes {until} `ironkv migrate --release-source SOURCE`")
         if not self.is_durable:
             output.line("source:  stop it, or keep its clients away: writes to it would be lost")
 

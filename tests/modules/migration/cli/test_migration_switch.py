@@ -537,3 +537,18 @@ def test_switch_waits_for_the_indexes(
     ran = switch(ours, theirs, mode)
     assert (ran.status, ours.call("GET", "old")) == (0, b"3")
     assert "1 search index to build" in ran.out
+
+
+def test_a_missing_password_is_named_by_its_own_variable(
+    source: SourceServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("IRONKV_SOURCE_PASSWORD")
+    address = f"127.0.0.1:{source.port}"
+    with Server(settings={"server": {"requirepass": "secret"}}) as node:
+        assert "set IRONKV_PASSWORD" in ironkv("migrate", "-p", node.port, address).err
+        command = "migrate", "-p", node.port, "-a", "secret"
+        assert "set IRONKV_SOURCE_PASSWORD" in ironkv(*command, address).err
+        with monkeypatch.context() as patch:
+            patch.setenv("IRONKV_SOURCE_PASSWORD", PASSWORD)
+            assert ironkv(*command, address).status == 0
+        assert "set IRONKV_SOURCE_PASSWORD" in ironkv(*command, "--finish", ACCEPT).err
