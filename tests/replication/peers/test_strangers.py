@@ -25,7 +25,7 @@ from ironkv.modules.archive.store.source import NodeError, Source
 from ironkv.modules.shards.node.shard_links import ShardLinks
 from ironkv.node.http.peer_client import PeerClient
 from ironkv.node.join import join
-from ironkv.proxy.link import NodeAddress
+from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink
 from ironkv.proxy.process import _SocketNetwork
 from ironkv.replication.peers import wire
 from ironkv.system import tls
@@ -244,14 +244,12 @@ async def by_console(authority: Authority, port: int) -> None:
 async def by_proxy(authority: Authority, port: int) -> None:
     ended = asyncio.Event()
 
-    class Login(asyncio.Protocol):
-        def connection_made(self, transport: Any) -> None:
-            transport.write(PASSWORD.encode())
-
-        def connection_lost(self, exc: Exception | None) -> None:
+    class Owner(LinkOwner):
+        def on_lost(self, error: Exception | None) -> None:
             ended.set()
 
-    _SocketNetwork(tls_context(authority.file), "").connect(NodeAddress(HOST, port, "node2"), Login())
+    network = _SocketNetwork(tls_context(authority.file), "")
+    NodeLink(network, NodeAddress(HOST, port, "node2"), Owner()).write(PASSWORD.encode())
     await ended.wait()
 
 
