@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 
 from ironkv.admin.client.connection import Argument, Client, ErrorReply
+from ironkv.state.slots import slot_of
 from ironkv.testing import Cluster, ShardedCluster
 from tests.node.http.chromium import Page
 
@@ -137,10 +138,12 @@ def take_indexes(cluster: Cluster, page: Page, origin: str) -> None:
 def take_shards() -> None:
     """Take the picture of three shards, while the third receives its slots."""
     with ShardedCluster(2, settings=SETTINGS) as cluster, Page() as page:
-        for shard in cluster.shards.values():
+        for half, shard in enumerate(cluster.shards.values()):
             with shard.connect_to_leader() as client:
-                for batch in range(30):  # a shard refuses the half that the other one owns
-                    client.pipeline([["SET", f"book:{batch}:{each}", "x"] for each in range(10_000)])
+                for batch in range(200):
+                    time.sleep(0.05)  # the nodes share one machine, and would report slow disks
+                    keys = (b"book:%d:%d" % (batch, each) for each in range(500))
+                    client.pipeline([["SET", key, "x"] for key in keys if slot_of(key) // 8192 == half])
         third = cluster.add_shard()
         page.emulate(1280, 740)
         page.log_in(f"http://127.0.0.1:{cluster.first.wait_for_leader().settings.http_port}/cluster", TOKEN)
