@@ -32,7 +32,7 @@ POLL_EVERY_S: Final = 0.1
 SILENT_S: Final = 2.0
 """Seconds without an answer after which the connection to a node is replaced, unless the node is slow."""
 SILENT_MAX_S: Final = 8.0
-"""The same for the slowest node (`next_timeout_s`)."""
+"""Maximum seconds that a poll waits for a slow node (`next_timeout_s`)."""
 REDIAL_S: Final = 0.2
 """Minimum seconds between two attempts to connect to a node."""
 CHOICE_WAIT_S: Final = 0.5
