@@ -34,13 +34,13 @@ class QueueLibrary(NamedTuple):
     """Whether a worker that gets an error such as BUSY can drop the job in its hand, on Redis as well."""
     keeps_completed: bool = False
     is_slow: bool = False
-    """Whether the workers may need more than the run for a backlog. Those of RQ make 20 round trips a job."""
+    """Whether the workers may need more than the run for a backlog, because a job takes many round trips."""
 
 
 LIBRARIES: Final = (
     QueueLibrary("BullMQ", "bullmq_jobs.cjs", workers=1, in_hand=1, keeps_completed=True),
     QueueLibrary("RQ", "rq_jobs.py", workers=8, in_hand=1, drops_jobs=True, is_slow=True),
-    QueueLibrary("Celery", "celery_jobs.py", workers=4, in_hand=4, drops_jobs=True),
+    QueueLibrary("Celery", "celery_jobs.py", workers=4, in_hand=4, drops_jobs=True, is_slow=True),
     QueueLibrary("the stream", "stream_jobs.py", workers=1, in_hand=100),
 )
 

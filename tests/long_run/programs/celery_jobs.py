@@ -1,8 +1,11 @@
 """Celery, with its broker and its results in the store."""
 
+import base64
+import json
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
+import redis
 from celery import Celery, signals
 
 from tests.long_run.programs import RESULT_S, TIMEOUT_S, protocol
@@ -30,8 +33,21 @@ def submit(payloads: list[str]) -> None:
     list(callers.map(send, payloads))
 
 
+def finish_in_bulk() -> None:
+    """Carry out the waiting tasks without a worker, and empty the queue as `celery purge` does."""
+    queue = app.conf.task_default_queue
+    with redis.from_url(sys.argv[2], socket_timeout=TIMEOUT_S) as connection:
+        waiting = connection.llen(queue)
+        for start in range(0, waiting, 500):
+            for message in connection.lrange(queue, start, start + 499):
+                arguments, *_ = json.loads(base64.b64decode(json.loads(message)["body"]))
+                protocol.carry_out(*arguments)
+    removed = app.control.purge()
+    assert removed == waiting
+
+
 def work() -> None:
     app.worker_main(["worker", "--pool", "solo", "--without-mingle", "--without-gossip"])
 
 
-protocol.main(work, submit)
+protocol.main(work, submit, finish_in_bulk)
