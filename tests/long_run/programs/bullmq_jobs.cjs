@@ -5,7 +5,7 @@ const { report, role, say, serve, url } = require("./protocol.cjs");
 const options = { connection: { url }, prefix: "{bull}" };
 
 if (role === "worker") {
-  const worker = new Worker("work", async (job) => say({ done: job.data }), { ...options, concurrency: 10 });
+  const worker = new Worker("work", async (job) => say({ done: job.data }), { ...options, concurrency: 40 });
   worker.on("error", report);
   worker.on("failed", (job, error) => report(error));
   process.on("SIGTERM", () => worker.close().then(() => process.exit()));

@@ -10,13 +10,17 @@ from celery import Celery, signals
 
 from tests.long_run.programs import RESULT_S, TIMEOUT_S, protocol
 
+CALLERS = 34
+"""Threads that send tasks. Each task waits for its commit, so a few would need hours for a backlog."""
+
 app = Celery(broker=sys.argv[2], backend=sys.argv[2])
 app.conf.broker_transport_options = {"socket_timeout": TIMEOUT_S}
+app.conf.broker_pool_limit = CALLERS
 app.conf.redis_socket_timeout = TIMEOUT_S
 app.conf.result_expires = RESULT_S
 app.conf.task_publish_retry = False  # a retry would hide the error
 task = app.task(name="carry_out")(protocol.carry_out)
-callers = ThreadPoolExecutor(4)
+callers = ThreadPoolExecutor(CALLERS)
 
 
 @signals.setup_logging.connect
