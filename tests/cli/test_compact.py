@@ -130,7 +130,7 @@ def test_full_disk_leaves_the_directory_unchanged(builder: Builder, tmp_path: Pa
                 [sys.executable, "-m", "ironkv.cli", "compact", node], capture_output=True, check=False
             )
             ended.append(done.returncode)
-            assert done.returncode in (0, 1, 70), "no crash"
+            assert done.returncode in (0, 1), done.stderr
             assert state(node) == expected
             assert not (node / compact.TEMPORARY).exists()
     assert ended[0] != 0

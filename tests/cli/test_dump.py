@@ -97,6 +97,13 @@ def test_keys_are_shown_at_the_requested_index(builder: Builder, capsys: pytest.
     assert "out of reach" in capsys.readouterr().err
 
 
+def test_the_length_of_a_key_has_the_right_noun(builder: Builder, capsys: pytest.CaptureFixture[str]) -> None:
+    builder.write("SADD one a", "SET two ab")
+    path = str(builder.stop())
+    assert "1 element" in told(capsys, path, "--key", "one").splitlines()
+    assert "2 bytes" in told(capsys, path, "--key", "two").splitlines()
+
+
 @pytest.mark.system
 def test_real_redis_accepts_the_commands_of_a_dump(builder: Builder) -> None:
     fill(builder)

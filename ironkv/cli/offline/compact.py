@@ -25,6 +25,7 @@ from typing import Final
 
 import lmdb
 
+from ironkv import exit_status
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.create import NOT_DATA, must_be_empty, verify_parts, write_snapshot
@@ -178,7 +179,8 @@ def compact(node: OfflineNode, report: Report, step: Callable[[str], None] = lam
         if lacks_space:
             raise Refused(
                 f"the disk of {node.path} has no space for the new files. Nothing was changed. "
-                "Build them on another disk with --into"
+                "Build them on another disk with --into",
+                exit_status.FAILED,
             ) from error
         raise
     for part in ("snapshots", "journal"):

@@ -22,7 +22,7 @@ from ironkv.cli.offline.data_dir import CannotApply, OfflineNode
 from ironkv.cli.offline.key_listing import Key
 from ironkv.cli.offline.salvage import SalvagedNode, open_node
 from ironkv.cli.offline.state_listing import StateListing
-from ironkv.cli.output import as_json, out, quoted, shown, styled, table
+from ironkv.cli.output import as_json, counted, out, quoted, shown, styled, table
 from ironkv.errors import Fault
 from ironkv.modules.registry import provided
 from ironkv.raft.configuration import Configuration
@@ -285,7 +285,7 @@ def _values(keys: Sequence[Key], options: argparse.Namespace) -> None:
         where = f"  db{key.database}  {key.type} ({key.encoding})"
         out.print(styled(shown(key.name), where, "bold"), soft_wrap=True)
         expires = f", expires {_time(key.deadline_ms)}" if key.deadline_ms else ""
-        out.print(f"{key.elements:,} {key.unit}{expires}")
+        out.print(counted(key.elements, key.unit.removesuffix("s")) + expires)
         _value(key_listing.plain(key.value), 0 if options.full else VALUE_SHOWN)
         for field, deadline_ms in _field_deadlines(key).get("field_deadlines_ms", {}).items():
             print(f"  {field} expires {_time(deadline_ms)}")
