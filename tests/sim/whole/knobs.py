@@ -77,6 +77,7 @@ CONSTANTS: Final[Table] = {
     # long reads
     "node.busy_signal.OTHER_WORK_S": (0.0, 30.0),
     "server.read_timer.BLAMED_SHARE": (0.5,),
+    "features.scripts.runner.PROFILE_SLOWDOWN": (1, 8),
     "server.reads.ENCODED_FROM": (0, 2),
     "features.transactions.parts.LONG_READ_WORDS": (1,),
     # the cluster clock
@@ -150,6 +151,7 @@ CONSTANTS: Final[Table] = {
     "proxy.restoring.PIECE_BYTES": (7, 100),
     "features.connection_restore.PIECES_PER_TURN": (1,),
     "proxy.backend.PAUSE_MAX_S": (0.0, 0.02),
+    "proxy.leader_tracker.SILENT_MAX_S": (2.0,),
     "proxy.link.HOLD_MAX": (1, 20),
     "proxy.client_socket.CHUNK_MAX": (0, 100),
     "proxy.client_socket.INPUT_MAX": (1, 100),
@@ -184,6 +186,7 @@ CONSTANTS: Final[Table] = {
     "state.keyspace.victims.CANDIDATES": (1, 4),
     "state.keyspace.victims.EXAMINED_MIN": (1, 4),
     "state.keyspace.victims.NEIGHBOURS": (1, 2),
+    "features.memory.counted_memory.FLUSHED_SAMPLES": (1, 3),
     "features.memory.limit.HEADROOM": (0,),
     "features.memory.eviction.NAMES_BYTES": (1, 20),
     # search
@@ -204,6 +207,7 @@ CONSTANTS: Final[Table] = {
     "storage.snapshots.encoder.ORDER_BYTES": (1, 300),
     "storage.snapshots.encoder.QUEUED_MAX": (600,),
     "storage.snapshots.hasher.WORK_PER_INTERVAL_MS": (30.0,),
+    "storage.snapshots.policy.PAUSE_FACTOR": (0, 50),
     "system.pacing.LIGHT_LOAD": (-10.0,),
     "replication.comparison.MISSED_MAX": (1,),
     "storage.snapshots.store.PRUNE_KEYS": (2, 10),
