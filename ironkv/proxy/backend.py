@@ -52,6 +52,11 @@ PAUSE_FIRST_S: Final = 0.01
 """Seconds before a refused request of the proxy is tried again. Each further refusal doubles the pause."""
 PAUSE_MAX_S: Final = 0.25
 """Maximum seconds of that pause."""
+IDLE_HANDSHAKES_MAX: Final = 4
+"""Number of pending TLS handshakes with a leader from which an idle client begins no further one.
+
+Handshakes take turns. After a change of leader, a request would otherwise wait behind whole connection pools.
+"""
 STOPPED: Final = b"-TRYAGAIN no shard serves the slot now, or the shards do not have the same map\r\n"
 """The refusal that `STOP_NOTICE` stands for. A client sees it only after the whole failover timeout."""
 
@@ -205,9 +210,9 @@ class Backend(LinkOwner):
     def reason_for_timeout(self) -> bytes:
         """Return the CLUSTERDOWN error that tells best why no leader has served the client."""
         tracker = self.shard.tracker
-        if tracker.leader is not None and self.refusal:
-            return replies.refused_by_leader(self.refusal)
-        return replies.NO_LEADER
+        if tracker.leader is None:
+            return replies.NO_LEADER
+        return replies.refused_by_leader(self.refusal) if self.refusal else replies.SLOW_LEADER
 
     # -- a new link
 
@@ -238,6 +243,12 @@ class Backend(LinkOwner):
             self._restore()
         else:
             self._log_in(self._resume)  # kept replies go only to the user that has sent the group
+
+    def connect_if_quiet(self) -> None:
+        """Like `connect`, for a link that no request needs. It gives way to the links that one does."""
+        leader = self.shard.tracker.leader
+        if leader is None or self._proxy.network.pending_handshakes(leader.address) < IDLE_HANDSHAKES_MAX:
+            self.connect()
 
     def _log_in(self, then: Callable[[], None]) -> None:
         """Log in as the client's user without restoring anything else, and call `then` if that succeeds."""

@@ -47,6 +47,9 @@ class ProxyNetwork(Protocol):
     def connect(self, address: NodeAddress, protocol: NodeLink) -> None:
         """Connect in the background. A failure calls `connection_lost`, without `connection_made`."""
 
+    def pending_handshakes(self, address: NodeAddress) -> int:
+        """Return the number of connections to an address whose TLS handshake runs or waits for its turn."""
+
 
 class LinkOwner:
     """Receiver of all that arrives on a link. By default, everything is ignored."""

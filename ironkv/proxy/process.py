@@ -9,7 +9,7 @@ import os
 import signal
 import socket
 import ssl
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from functools import partial
@@ -33,11 +33,12 @@ log = logging.getLogger(__name__)
 
 CONNECT_S: Final = 5.0
 """Maximum seconds for connecting to a node, including the TLS handshake."""
-HANDSHAKES_MAX: Final = 16
+HANDSHAKES_MAX: Final = 3 * tls.AT_ONCE
 """Maximum number of simultaneous TLS handshakes with one node.
 
 After a change of leader, every client needs one. Handshakes that begin together also end together, so with
-a thousand clients all of them could exceed `CONNECT_S`, and begin again.
+a thousand clients all of them could exceed `CONNECT_S`, and begin again. But a handshake takes about three
+turns of the node's event loop, which are long on a busy node, so the limit fills each of these turns.
 """
 DRAIN_S: Final = 5.0
 """Maximum seconds that a stopping proxy waits for the replies in flight, unless it has a successor."""
@@ -93,6 +94,7 @@ class _SocketNetwork:
         self._handshakes = defaultdict[NodeAddress, asyncio.Semaphore](
             lambda: asyncio.Semaphore(HANDSHAKES_MAX)
         )
+        self._connecting = Counter[NodeAddress]()
 
     def now(self) -> float:
         return clock.boot_s()
@@ -111,12 +113,19 @@ class _SocketNetwork:
         task.add_done_callback(self._tasks.discard)
 
     def connect(self, address: NodeAddress, protocol: NodeLink) -> None:
+        self._connecting[address] += 1
         self.spawn(self._connect_in_turn(address, protocol))
 
+    def pending_handshakes(self, address: NodeAddress) -> int:
+        return self._connecting[address] if self._context else 0
+
     async def _connect_in_turn(self, address: NodeAddress, link: NodeLink) -> None:
-        async with self._handshakes[address] if self._context else contextlib.nullcontext():
-            if not link.is_aborted:
-                await self._connect(address, link)
+        try:
+            async with self._handshakes[address] if self._context else contextlib.nullcontext():
+                if not link.is_aborted:
+                    await self._connect(address, link)
+        finally:
+            self._connecting[address] -= 1
 
     async def _connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
         name = self._sni or address.host

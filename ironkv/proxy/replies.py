@@ -28,6 +28,7 @@ UNKNOWN: Final = errors.OutcomeUnknown(errors.UNKNOWN).wire
 NO_LEADER: Final = (
     b"-CLUSTERDOWN the proxy finds no leader: too few nodes are up or reachable, or their disks are full\r\n"
 )
+SLOW_LEADER: Final = b"-CLUSTERDOWN the leader has not accepted the proxy's connection in time\r\n"
 NOAUTH: Final = b"-NOAUTH Authentication required.\r\n"
 NOT_INSIDE: Final = b"-ERR Command not allowed inside a transaction\r\n"
 DENIED: Final = (

@@ -1213,6 +1213,13 @@ PLANTS: Final = (
         SESSIONS,
     ),
     Plant(
+        "the handshakes of idle clients delay a request",
+        "proxy/link_keeper.py",
+        "backend.connect_if_quiet()",
+        "backend.connect()",
+        ("tests/proxy/test_restoring.py",),
+    ),
+    Plant(
         "the proxy sends a write again although its reply was kept",
         "proxy/backend.py",
         "on_kept(decode(wire)[group.answered :])",

@@ -126,7 +126,9 @@ def test_a_crowd_of_clients_takes_turns_with_its_tls_handshakes(
         links = [Link(network, address, LinkOwner()) for _ in range(3 * HANDSHAKES_MAX)]
         for link in links[HANDSHAKES_MAX : 2 * HANDSHAKES_MAX]:
             link.abort()
+        assert network.pending_handshakes(address) == len(links)
         await asyncio.gather(*network._tasks)
+        assert network.pending_handshakes(address) == 0
         for transport in made:
             transport.abort()
         server.close()

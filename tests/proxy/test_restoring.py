@@ -164,7 +164,22 @@ def test_a_refusal_is_tried_again_within_the_timeout(cluster: Cluster, obstacle:
     else:
         assert reply.startswith("-EXECABORT")
         assert ("the leader refuses the proxy" in reply) == (obstacle != "pause")
+        assert ("the leader has not accepted" in reply) == (obstacle == "pause")
     assert app.ask("GET n") == [b"1" if lasts_ms < 3000 else None]
+
+
+def test_no_request_waits_behind_the_handshakes_of_a_pool(cluster: Cluster, proxy: VirtualProxy) -> None:
+    pool = [proxy.client() for _ in range(100)]
+    proxy.handshake_s = 0.05
+    cluster.elect("node3")
+    cluster.advance(1_000)
+    apps = [pool[-1], proxy.client()]
+    for app in apps:
+        app.send("SET k v")
+    cluster.advance(1_000)
+    assert [app.take() for app in apps] == [[b"OK"], [b"OK"]]
+    cluster.advance(10_000)
+    assert len(proxy.ends_to("node3")) > len(pool), "CLIENT LIST and CLIENT KILL must find the idle ones"
 
 
 def test_a_new_client_can_end_a_busy_script(cluster: Cluster, proxy: VirtualProxy) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
@@ -36,6 +37,9 @@ class VirtualProxy:
         """Nodes from which nothing reaches the proxy."""
         self.connect_s = 0.0
         """Seconds that a new connection to a node takes."""
+        self.handshake_s = 0.0
+        """Further seconds for each connection to the same node that is still pending."""
+        self._connecting = Counter[int]()
         self.routes = routes or {}
         """Functions that return the node behind a port, in place of the member that has it."""
         options.setdefault("nodes", (NodeAddress("10.0.0.1", seed),))
@@ -55,7 +59,12 @@ class VirtualProxy:
         self.cluster.at(0, work)
 
     def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
-        self.call_later(self.connect_s, lambda: self._connect(address.port, protocol))
+        self._connecting[address.port] += 1
+        delay_s = self.connect_s + self.handshake_s * self._connecting[address.port]
+        self.call_later(delay_s, lambda: self._connect(address.port, protocol))
+
+    def pending_handshakes(self, address: NodeAddress) -> int:
+        return self._connecting[address.port] if self.handshake_s else 0
 
     def node_at(self, port: int) -> VirtualNode | None:
         if port in self.routes:
@@ -63,6 +72,7 @@ class VirtualProxy:
         return self.cluster.nodes.get(self.cluster.names[port - FIRST_PORT])
 
     def _connect(self, port: int, protocol: asyncio.Protocol) -> None:
+        self._connecting[port] -= 1
         node = self.node_at(port)
         if node is None:
             protocol.connection_lost(OSError("Connection refused"))

@@ -45,6 +45,7 @@ QUEUE = b"{proxy} queue"
 PUSH_SCRIPT = b"return redis.call('RPUSH', KEYS[1], ARGV[1])"
 NO_ROOM = ("MISCONF", "OOM")
 """The only errors of a node that a client of the proxy may see."""
+TIMEOUT_REASONS = ("the proxy finds no leader", "the leader refuses the proxy", "the leader has not accepted")
 
 
 class Proxies:
@@ -57,6 +58,7 @@ class Proxies:
         self.timeout_s = chance.choice((60.0, 60.0, 60.0, 0.4))
         self._has_tight_limits = self.timeout_s < 1 or cluster.knobs.concern("sessions", "kept")
         self._ends: list[tuple[Computer, End]] = []
+        self._connecting: Counter[Computer] = Counter()
         self._muted: set[Computer] = set()
         nodes = tuple(NodeAddress("10.0.0.1", FIRST_PORT + place) for place in range(len(cluster.founders)))
         self.proxy = ProxyCore(ProxyOptions(nodes, self.timeout_s), self)
@@ -131,15 +133,22 @@ class Proxies:
         protocol.connection_made(mine)
         return client
 
+    def _computer_at(self, address: NodeAddress) -> Computer:
+        return self.cluster.computers[self.cluster.names[(address.port - FIRST_PORT) % 100]]
+
     def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
-        name = self.cluster.names[(address.port - FIRST_PORT) % 100]
-        self.connect_to(self.cluster.computers[name], protocol)
+        self.connect_to(self._computer_at(address), protocol)
+
+    def pending_handshakes(self, address: NodeAddress) -> int:
+        return self._connecting[self._computer_at(address)]
 
     def connect_to(self, computer: Computer, protocol: asyncio.Protocol) -> None:
         self.note_term()  # no request reaches a leader without a new connection
+        self._connecting[computer] += 1
         self.post(lambda: self._connect(computer, protocol))
 
     def _connect(self, computer: Computer, protocol: asyncio.Protocol) -> None:
+        self._connecting[computer] -= 1
         process = computer.process
         life = computer.life
         if process is None or process.stopping:
@@ -343,7 +352,7 @@ class Application(asyncio.Protocol):
             text = str(reply)
             # Without a session, the proxy cannot repeat a refused write in front of others in flight.
             is_passed_on = proxies.cluster.checks.has_refused_session and is_not_served(f"-{text}\r".encode())
-            is_timeout = "the proxy finds no leader" in text or "the leader refuses the proxy" in text
+            is_timeout = any(reason in text for reason in TIMEOUT_REASONS)
             if not is_timeout and proxies.obstacles.are_on and ("BUSY" in text or "max number" in text):
                 must(kind == "greet" or "BUSY" in text, f"{self.name} is told {text}")
                 if kind == "greet":  # it is in the wrong database, or was never accepted
