@@ -314,4 +314,26 @@ class DriftingCache(WebPart):
         self._stored += count
 
 
-PARTS: Final = (Sessions, RateLimiter, Locks, Board, ActiveUsers, Purge, Exporter)
+class Visits(WebPart):
+    """A counter. Unless a long script runs, each write must end within the usual timeout of a client."""
+
+    WAIT_MAX_S: Final = 15
+    """From docs/guides/proxy.md."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._visits = Tally()
+
+    def take_turn(self, client: redis.Redis) -> None:
+        busy_errors = self._recorder.busy_errors
+        sent_at = clock.boot_s()
+        self._visits.sent += 1
+        visits = client.incr("visits")
+        self._visits.acknowledged += 1
+        self._visits.check(visits, "the number of visits")
+        waited_s = clock.boot_s() - sent_at
+        if waited_s > self.WAIT_MAX_S and self._recorder.busy_errors == busy_errors:
+            raise InDoubt(f"a write has taken {waited_s:.1f} s")
+
+
+PARTS: Final = (Visits, Sessions, RateLimiter, Locks, Board, ActiveUsers, Purge, Exporter)

@@ -70,10 +70,10 @@ class LibraryProcess:
                 self._answers.put(message)
         self._answers.put({"failure": "the process has ended"})
 
-    def call(self, function: str, *arguments: Any) -> Any:
+    def call(self, function: str, *arguments: Any, limit_s: float = LIMIT_S) -> Any:
         """Return the result of a function of the program. Raises InDoubt with the library's error."""
         print(json.dumps([function, *arguments]), file=self._process.stdin, flush=True)
-        answer = self._answers.get(timeout=LIMIT_S)
+        answer = self._answers.get(timeout=limit_s)
         if "failure" in answer:
             raise InDoubt(answer["failure"])
         return answer["reply"]

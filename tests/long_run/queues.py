@@ -145,7 +145,7 @@ class JobQueue:
             if left := len(self.ledger.waiting):
                 with maintenance:
                     self._recorder.event(NOTE, f"{self.name} finishes {left:,} jobs in bulk")
-                    producer.call("finish_in_bulk")
+                    producer.call("finish_in_bulk", limit_s=LIMIT_S + left / 100)
                 self.ledger.close_backlog()
             self._recorder.event(NOTE, f"the backlog of {self.name} has drained")
             with self._running_workers(1):

@@ -46,6 +46,8 @@ class Recorder:
         self.violations = 0
         self.is_strict = False
         """Whether an error of a client is a violation."""
+        self.busy_errors = 0
+        """Number of `LONG_SCRIPT` errors so far."""
         self._forbidden_errors: Counter[str] = Counter()
         (directory / SAMPLES).touch()
         self._began = clock.boot_s()
@@ -79,7 +81,9 @@ class Recorder:
     def error(self, client: str, text: str) -> None:
         """Record an error that a client has got. Of its forbidden ones, only the first five are printed."""
         kind = DETAIL
-        if self.is_strict and not LONG_SCRIPT.search(text):
+        if LONG_SCRIPT.search(text):
+            self.busy_errors += 1
+        elif self.is_strict:
             self._forbidden_errors[client] += 1
             if self._forbidden_errors[client] <= 5:
                 kind = VIOLATION

@@ -12,7 +12,7 @@ It ends when its input is closed, so it does not outlive the run.
 
 from typing import Final
 
-TIMEOUT_S: Final = 15
-"""The timeout that docs/guides/proxy.md asks of all clients."""
+TIMEOUT_S: Final = 60
+"""The timeout that docs/guides/limits.md asks of all clients if a script clears a large backlog."""
 RESULT_S: Final = 60
 """Seconds for which the queues keep the result of a job."""

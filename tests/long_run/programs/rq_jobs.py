@@ -1,5 +1,6 @@
 """RQ. Its worker does not fork, because 100,000 forks would take most of the run."""
 
+import logging
 import sys
 
 import redis
@@ -43,6 +44,8 @@ class Worker(SimpleWorker):
 
 
 def work() -> None:
+    # Minutes after BUSY has ended a worker, another one warns of its job. The ledger judges that job.
+    logging.getLogger("rq.registry").addFilter(lambda record: "AbandonedJobError" not in record.getMessage())
     Worker([queue], connection=connection).work(logging_level="WARNING")
 
 

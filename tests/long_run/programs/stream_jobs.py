@@ -1,4 +1,4 @@
-"""A stream with a consumer group. The consumer acknowledges only when it has caught up."""
+"""A stream with a consumer group. The consumer acknowledges few entries until it has caught up."""
 
 import signal
 import sys
@@ -11,6 +11,8 @@ from tests.long_run.programs import TIMEOUT_S, protocol
 STREAM = "events"
 GROUP = "billing"
 BATCH = 100
+READS_AHEAD = 10
+"""Batches that a consumer with a backlog reads for each one that it finishes."""
 
 connection = redis.from_url(sys.argv[2], socket_timeout=TIMEOUT_S, protocol=2)
 
@@ -28,20 +30,29 @@ def read(after: str) -> list[tuple[bytes, dict[bytes, bytes]]]:
     return streams[0][1] if streams else []
 
 
+def finish_batch() -> bool:
+    """Carry out and acknowledge the oldest pending entries. Return False if there are none."""
+    pending = dict(read("0"))
+    if not pending:
+        return False
+    for fields in pending.values():
+        protocol.carry_out(fields[b"payload"].decode())
+    acknowledged = connection.xack(STREAM, GROUP, *pending)
+    assert acknowledged == len(pending)
+    connection.xtrim(STREAM, minid=next(iter(pending)))
+    return True
+
+
 def work() -> None:
     stopping = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: stopping.set())
     if not connection.exists(STREAM) or not connection.xinfo_groups(STREAM):
         connection.xgroup_create(STREAM, GROUP, 0, mkstream=True)
     while not stopping.is_set():
-        if len(read(">")) == BATCH:
-            continue
-        while pending := dict(read("0")):
-            for fields in pending.values():
-                protocol.carry_out(fields[b"payload"].decode())
-            acknowledged = connection.xack(STREAM, GROUP, *pending)
-            assert acknowledged == len(pending)
-            connection.xtrim(STREAM, minid=next(iter(pending)))
+        is_behind = all(len(read(">")) == BATCH for _ in range(READS_AHEAD))
+        while finish_batch():
+            if is_behind:
+                break
 
 
 protocol.main(work, submit)
