@@ -97,7 +97,8 @@ def ask(suite: str, place: Path) -> Failure | None:
 def judge(plant: Plant, place: Path, *, every: bool) -> list[Failure]:
     """Return the failures of the plant's suites. With `every`, run all suites, not only until one fails."""
     failures = []
-    for suite in plant.suites:
+    # A simulation needs minutes to notice nothing, so it comes last.
+    for suite in sorted(plant.suites, key=lambda name: name in (WHOLE, SHARDS)):
         failure = ask(suite, place)
         print(f"    {suite}: {failure.complaint if failure else 'notices nothing'}", flush=True)
         if failure is not None:

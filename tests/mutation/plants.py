@@ -2274,6 +2274,8 @@ PLANTS: Final = (
         "and not self._tasks and",
         "and not self._queued and",
         SNAPSHOTS,
+        # The check of all images is a second defence, and would hide the bug.
+        also=(("storage/snapshots/writer.py", "in snapshots.check(manifest, expected):", "in ():"),),
     ),
     Plant(
         "a snapshot shows writes that came after it",
@@ -2294,7 +2296,7 @@ PLANTS: Final = (
         "storage/snapshots/policy.py",
         "        return min(self.snapshot_index, pinned, tail, spared)",
         "        return min(pinned, tail, spared)",
-        TRANSFER,
+        ("tests/storage/test_compaction.py", WHOLE),
     ),
     Plant(
         "the log is trimmed under a snapshot that is being sent",

@@ -44,6 +44,16 @@ def test_entries_that_followers_need_are_kept_up_to_a_limit() -> None:
     assert compaction.trim_to(1 << 63, 30) == 56, "four times what makes a snapshot due"
 
 
+def test_entries_after_the_snapshot_are_kept_although_no_follower_needs_them() -> None:
+    policy = SnapshotPolicy(SnapshotSection(trailing_log_entries=1), 0.0)
+    policy.advanced(10, MB)
+    policy.begun(1.0)
+    policy.finished(Manifest(10, 1, 0, 5, b""), 10, 2.0)
+    policy.advanced(100, MB)
+    assert policy.trim_to(1 << 63, 100) == 10
+    assert policy.trim_to(1 << 63, 100, keep_tail=False) == 10
+
+
 def test_a_failed_snapshot_is_repeated_soon_if_a_follower_waits() -> None:
     """A follower without a state refuses all clients until it has received one."""
     policy = SnapshotPolicy(SnapshotSection(interval_s=1), 0.0)
