@@ -20,8 +20,8 @@ from typing import Final, NamedTuple
 from bench.driver import Driver, Request, chunk_of
 from bench.servers import redis
 from bench.targets import Target
-from ironkv.admin.client.connection import Client, info
-from ironkv.testing import Server, wait_for
+from ironkv.admin.client.connection import Client
+from ironkv.testing import Server
 
 CHUNK: Final = 500
 SETTLE_S: Final = 0.5
@@ -98,8 +98,8 @@ class Sizes(NamedTuple):
 
 def _held(port: int, process: int) -> int:
     """Return the private resident bytes of a server, after it has freed what it can."""
-    with Client("127.0.0.1", port, timeout=60) as client:
-        wait_for(lambda: info(client.call("INFO"))["rdb_bgsave_in_progress"] == "0", "a snapshot ends", 120)
+    with Client("127.0.0.1", port, timeout=120) as client:
+        client.call("SAVE")  # otherwise a snapshot may be due, and its buffers would count as data
         client.call("MEMORY", "PURGE")
         time.sleep(SETTLE_S)
         client.call("MEMORY", "PURGE")

@@ -42,12 +42,15 @@ STYLES: Final = {
 ALONE_SHARE: Final = 16
 """Divisor of the number of operations for one client, which waits for a commit after each write."""
 MEANS_MAX: Final = {
-    (PROXY, "plain"): 1.5,
-    (PROXY, "multiplexed"): 1.61,
-    (FOLLOWER, "plain"): 1.26,
-    (FOLLOWER, "multiplexed"): 1.7,
+    (PROXY, "plain"): 1.8,
+    (PROXY, "multiplexed"): 1.95,
+    (FOLLOWER, "plain"): 1.55,
+    (FOLLOWER, "multiplexed"): 1.95,
 }
-"""Limits of the mean of `Costs.to_direct`, by way and style."""
+"""Limits of the mean of `Costs.to_direct`, by way and style. They are a tenth above version 0.6.
+
+These ratios also rise when direct clients become cheaper, so compare the times before you seek a regression.
+"""
 WITH_TRANSACTIONS: Final = ("rate limiter", "queue")
 TRANSACTIONS_MAX: Final = 2.2
 """Limit of `Costs.to_direct` for these applications, if they are multiplexed through a follower."""
