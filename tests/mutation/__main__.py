@@ -79,7 +79,9 @@ def run(arguments: Sequence[str], seconds: int, profile: str, place: Path) -> Fa
         return None
     if test := re.search(r"^(?:FAILED|ERROR) (tests/[\w/.]+::[\w:]+).*$", said, re.MULTILINE):
         return Failure(test[0][:150], (*PYTEST, test[1]), seconds, profile)
-    seed = re.search(r"^seed \d.*$", said, re.MULTILINE)
+    seed = re.search(r"^seed (\d+).*$", said, re.MULTILINE)
+    if seed and "--seeds" in arguments:  # without a bug, all seeds would exceed the limit on a slow machine
+        whole = whole._replace(arguments=(*arguments, "--first", seed[1], "--seeds", "1"))
     last_line = said.strip().rpartition("\n")[2] or f"exit status {process.returncode}"
     return whole._replace(complaint=(seed[0] if seed else last_line)[:150])
 
