@@ -10,7 +10,7 @@ from celery import Celery, signals
 
 from tests.long_run.programs import RESULT_S, TIMEOUT_S, protocol
 
-CALLERS = 20
+CALLERS = 34
 """Threads that send tasks. Each task waits for its commit, so a few would need hours for a backlog."""
 
 app = Celery(broker=sys.argv[2], backend=sys.argv[2])
