@@ -37,9 +37,10 @@ def line(text: str) -> None:
     out.print(text, markup=False, soft_wrap=True)
 
 
-def counted(number: int, noun: str) -> str:
-    """Return a number with a regular noun, such as `1 key` or `2,000 keys`."""
-    return f"{number:,} {noun}{'s' * (number != 1)}"
+def counted(number: int, noun: str, plural: str = "") -> str:
+    """Return a number with a noun, such as `1 key` or `2,000 keys`. An irregular noun needs its `plural`."""
+    plural = plural or f"{noun}s"
+    return f"{number:,} {noun if number == 1 else plural}"
 
 
 def styled(marked: str, plain: str, style: str) -> Text:

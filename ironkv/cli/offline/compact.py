@@ -30,7 +30,7 @@ from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.create import NOT_DATA, must_be_empty, verify_parts, write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.cli.output import Report, as_json, line, size
+from ironkv.cli.output import Report, as_json, counted, line, size
 from ironkv.errors import IronKVError
 from ironkv.raft.messages import Persist, WriteId
 from ironkv.storage.archive_marks import needed_entries, read_marks
@@ -91,6 +91,7 @@ def run(options: argparse.Namespace) -> int:
             digest = compact(node, report)
         after = sum(_sizes(result).values())
         compacted = node.committed
+    rest = counted(kept, "entry", "entries")
     if options.json:
         facts = {
             "directory": str(result),
@@ -103,10 +104,10 @@ def run(options: argparse.Namespace) -> int:
         line(f"{path}: no entry is known to be committed here, so there is nothing to compact")
     elif options.dry_run:
         line(f"{path}: {size(before)}, {size(free)} of it free pages")
-        line(f"would replace the log up to entry {compacted:,} by a snapshot, and keep {kept:,} entries")
+        line(f"would replace the log up to entry {compacted:,} by a snapshot, and keep {rest}")
     else:
         line(f"{path}: {size(before)} before, {size(after)} after")
-        line(f"compacted up to entry {compacted:,}, kept {kept:,} entries; state {digest}")
+        line(f"compacted up to entry {compacted:,}, kept {rest}; state {digest}")
     if backlog and not options.json:
         line(f"an archive still needs {backlog:,} of these entries: compact again once it has them")
     if into is not None and not options.json:

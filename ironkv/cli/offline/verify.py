@@ -83,7 +83,8 @@ def run(options: argparse.Namespace) -> int:
 def _print(found: Sequence[Findings], differences: Sequence[str], behind: Sequence[str]) -> None:
     for each in found:
         verdict = ("DAMAGED", "red") if each.problems else ("ok", "green")
-        of = f"  node {each.node}, cluster {each.cluster}, {each.checked_entries:,} entries, "
+        entries = counted(each.checked_entries, "entry", "entries")
+        of = f"  node {each.node}, cluster {each.cluster}, {entries}, "
         snapshots = counted(each.checked_snapshots, "snapshot")
         upto = f"{snapshots}, committed up to {each.committed:,} of {each.last:,}"
         out.print(Text.assemble(f"{each.directory}: ", verdict, of + upto), soft_wrap=True)
