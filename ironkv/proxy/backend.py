@@ -25,7 +25,7 @@ from ironkv.proxy.attempts import RequestAttempts
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.leader_tracker import KnownLeader
-from ironkv.proxy.link import LinkOwner, NodeLink, OnReply, encode
+from ironkv.proxy.link import IDLE_HANDSHAKES_MAX, LinkOwner, NodeLink, OnReply, encode
 from ironkv.proxy.replies import ERROR, OK, decode
 from ironkv.proxy.reply_counter import ReplyCounter
 from ironkv.proxy.restoring import NO_ROOM, NOT_NOW, is_passing, needs_login_first, restore_request
@@ -52,11 +52,6 @@ PAUSE_FIRST_S: Final = 0.01
 """Seconds before a refused request of the proxy is tried again. Each further refusal doubles the pause."""
 PAUSE_MAX_S: Final = 0.25
 """Maximum seconds of that pause."""
-IDLE_HANDSHAKES_MAX: Final = 4
-"""Number of pending TLS handshakes with a leader from which an idle client begins no further one.
-
-Handshakes take turns. After a change of leader, a request would otherwise wait behind whole connection pools.
-"""
 STOPPED: Final = b"-TRYAGAIN no shard serves the slot now, or the shards do not have the same map\r\n"
 """The refusal that `STOP_NOTICE` stands for. A client sees it only after the whole failover timeout."""
 
@@ -216,7 +211,7 @@ class Backend(LinkOwner):
 
     # -- a new link
 
-    def connect(self) -> None:
+    def connect(self, *, can_wait: bool = False) -> None:
         """Open a link to the leader if that is possible now. Otherwise the client asks again at a later tick.
 
         A node that dies and a node that closes a client on purpose (CLIENT KILL, `timeout`) look the same on
@@ -224,6 +219,8 @@ class Backend(LinkOwner):
         link, the backend waits until the leader has answered a new poll of the leader tracker. If that answer
         comes from the same `KnownLeader`, on a connection that has never broken, then the node is well and
         has meant it, and the client is closed, too.
+
+        A link that `can_wait` is opened only when it is its turn, because a request may need it at any time.
         """
         if self._owner.is_closing:  # dropping another link may just have closed the client
             return
@@ -237,18 +234,14 @@ class Backend(LinkOwner):
         if leader is self._closed_by:
             self._owner.close()
             return
-        self.link = NodeLink(self._proxy.network, leader.address, self)
+        if can_wait and self._proxy.network.pending_handshakes(leader.address) >= IDLE_HANDSHAKES_MAX:
+            return
+        self.link = NodeLink(self._proxy.network, leader.address, self, can_wait=can_wait)
         self._term = leader.term
         if self._group is None:
             self._restore()
         else:
             self._log_in(self._resume)  # kept replies go only to the user that has sent the group
-
-    def connect_if_quiet(self) -> None:
-        """Like `connect`, for a link that no request needs. It gives way to the links that one does."""
-        leader = self.shard.tracker.leader
-        if leader is None or self._proxy.network.pending_handshakes(leader.address) < IDLE_HANDSHAKES_MAX:
-            self.connect()
 
     def _log_in(self, then: Callable[[], None]) -> None:
         """Log in as the client's user without restoring anything else, and call `then` if that succeeds."""

@@ -16,6 +16,12 @@ HOLD_MAX: Final = 1 << 20
 """Bytes of an incomplete reply from which it is passed on in parts, instead of being collected in memory."""
 COUNTED_MAX: Final = 64 << 10
 """Maximum bytes of a chunk that is offered to `LinkOwner.take_chunk`. Larger ones seldom end with a reply."""
+IDLE_HANDSHAKES_MAX: Final = 4
+"""Maximum number of TLS handshakes with one node that links without a waiting request may have begun.
+
+Handshakes take turns. After a change of leader, a request would otherwise wait behind whole connection pools.
+Other handshakes do not count, because an application that connects for each request always has some.
+"""
 
 OnReply: TypeAlias = Callable[[bytes], None]
 """Receives the encoded reply to a request of the proxy itself."""
@@ -48,13 +54,16 @@ class ProxyNetwork(Protocol):
         """Connect in the background. A failure calls `connection_lost`, without `connection_made`."""
 
     def pending_handshakes(self, address: NodeAddress) -> int:
-        """Return the number of connections to an address whose TLS handshake runs or waits for its turn."""
+        """Return the number of links to an address that `can_wait`, and still lack their TLS handshake."""
 
 
 class LinkOwner:
     """Receiver of all that arrives on a link. By default, everything is ignored."""
 
     __slots__ = ()
+
+    def on_connected(self) -> None:
+        """Note that the connection is made, so that the node can begin to answer."""
 
     def is_push(self, wire: bytes) -> bool:
         """Return whether `wire` is a message, which must not be taken for the reply to `NodeLink.ask`."""
@@ -120,10 +129,15 @@ class NodeLink(asyncio.Protocol):
     """Connection to a node. Requests can be written at once, and are sent when the connection is made."""
 
     __slots__ = (
-        "_asked", "_early", "_is_in_parts", "_is_paused", "_owner", "_splitter", "_transport", "is_ended"
+        "_asked", "_early", "_is_in_parts", "_is_paused", "_owner", "_splitter", "_transport", "can_wait",
+        "is_ended",
     )  # fmt: skip
 
-    def __init__(self, network: ProxyNetwork, address: NodeAddress, owner: LinkOwner) -> None:
+    def __init__(
+        self, network: ProxyNetwork, address: NodeAddress, owner: LinkOwner, *, can_wait: bool = False
+    ) -> None:
+        self.can_wait = can_wait
+        """Whether no request needed the link when it was opened (`IDLE_HANDSHAKES_MAX`)."""
         self._owner = owner
         self._transport: asyncio.Transport | None = None
         self._early: list[bytes] = []
@@ -203,6 +217,7 @@ class NodeLink(asyncio.Protocol):
         elif self._early:
             self._transport.write(b"".join(self._early))
         self._early.clear()
+        self._owner.on_connected()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None

@@ -212,7 +212,7 @@ class LinkKeeper(ClientPart):
         if not self._requests:
             self._backends.follow_bound_slot()
         for backend in self._backends:
-            backend.connect_if_quiet()
+            backend.connect(can_wait=True)
             if backend.link is None and not self._socket.closing:
                 self._proxy.reconnect_later(self._client.served)
         self._socket.owner.advance()

@@ -22,7 +22,7 @@ from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
 from ironkv.proxy.departed_clients import DepartedClients
 from ironkv.proxy.free_pages import return_free_pages
 from ironkv.proxy.frontend import Frontend, MakeFrontend
-from ironkv.proxy.link import NodeAddress, NodeLink
+from ironkv.proxy.link import IDLE_HANDSHAKES_MAX, NodeAddress, NodeLink
 from ironkv.proxy.sockets import ListeningSockets
 from ironkv.system import clock, systemd, tls
 from ironkv.system.certificates import Certificates
@@ -94,6 +94,9 @@ class _SocketNetwork:
         self._handshakes = defaultdict[NodeAddress, asyncio.Semaphore](
             lambda: asyncio.Semaphore(HANDSHAKES_MAX)
         )
+        self._idle_handshakes = defaultdict[NodeAddress, asyncio.Semaphore](
+            lambda: asyncio.Semaphore(IDLE_HANDSHAKES_MAX)
+        )
         self._connecting = Counter[NodeAddress]()
 
     def now(self) -> float:
@@ -113,19 +116,27 @@ class _SocketNetwork:
         task.add_done_callback(self._tasks.discard)
 
     def connect(self, address: NodeAddress, protocol: NodeLink) -> None:
-        self._connecting[address] += 1
-        self.spawn(self._connect_in_turn(address, protocol))
+        if protocol.can_wait and self._context:
+            self._connecting[address] += 1
+            self.spawn(self._connect_idle(address, protocol))
+        else:
+            self.spawn(self._connect_in_turn(address, protocol))
 
     def pending_handshakes(self, address: NodeAddress) -> int:
-        return self._connecting[address] if self._context else 0
+        return self._connecting[address]
 
-    async def _connect_in_turn(self, address: NodeAddress, link: NodeLink) -> None:
+    async def _connect_idle(self, address: NodeAddress, link: NodeLink) -> None:
         try:
-            async with self._handshakes[address] if self._context else contextlib.nullcontext():
+            async with self._idle_handshakes[address]:
                 if not link.is_aborted:
-                    await self._connect(address, link)
+                    await self._connect_in_turn(address, link)
         finally:
             self._connecting[address] -= 1
+
+    async def _connect_in_turn(self, address: NodeAddress, link: NodeLink) -> None:
+        async with self._handshakes[address] if self._context else contextlib.nullcontext():
+            if not link.is_aborted:
+                await self._connect(address, link)
 
     async def _connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
         name = self._sni or address.host

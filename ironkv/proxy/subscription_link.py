@@ -51,7 +51,7 @@ class SubscriptionLink(LinkOwner):
     __slots__ = (
         "_after_change", "_answered", "_asked", "_backlog", "_backlog_bytes", "_changes", "_heard_at",
         "_link", "_login", "_owner", "_proxy", "_refused_at", "_state", "has_events", "is_refused",
-        "is_trusted", "node", "opened_at", "progress", "start",
+        "is_trusted", "is_waiting", "node", "opened_at", "progress", "start",
     )  # fmt: skip
 
     def __init__(
@@ -62,6 +62,8 @@ class SubscriptionLink(LinkOwner):
         owner: SubscriptionLinkOwner,
         state: ConnectionState,
         requests: list[Args],
+        *,
+        can_wait: bool,
     ) -> None:
         """Connect to a node, log in as the user of `state`, and send `requests` as the first change."""
         self._proxy = proxy
@@ -69,6 +71,8 @@ class SubscriptionLink(LinkOwner):
         self._state = state
         self.node = node
         self.opened_at = proxy.now
+        self.is_waiting = can_wait
+        """Whether the connection is not made yet, and gives way to those that requests need."""
         self.has_events = False
         """Whether the node has keyspace notifications enabled."""
 
@@ -103,7 +107,7 @@ class SubscriptionLink(LinkOwner):
         self._changes = deque([self._first_change(requests)])
         """Requests of each change that the node has not confirmed. Only the first change is in flight."""
 
-        self._link = NodeLink(proxy.network, address, self)
+        self._link = NodeLink(proxy.network, address, self, can_wait=can_wait)
         self._send_change()
 
     def _first_change(self, requests: list[Args]) -> list[Args]:
@@ -185,6 +189,11 @@ class SubscriptionLink(LinkOwner):
         self._link.abort()
 
     # -- `LinkOwner`
+
+    def on_connected(self) -> None:
+        if self.is_waiting:  # that time was not the node's fault
+            self.is_waiting = False
+            self.opened_at = self._heard_at = self._proxy.now
 
     def on_reply(self, wire: bytes) -> None:
         message = LinkMessage.parse(wire)

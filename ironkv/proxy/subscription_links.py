@@ -338,6 +338,8 @@ class SubscriptionLinks:
         for link in links:
             if tracker.is_removed(link.node):
                 self._drop(link, "it was removed")
+            elif link.is_waiting and link.node in reachable and not self._is_changing:
+                continue  # a new link would only begin at the end of the queue of handshakes
             elif link in silent:
                 can_spare = has_good_link or (not self._merge.since and link.node not in reachable)
                 if can_spare or not link.is_trusted or link.silent_s > timeout_s:
@@ -380,8 +382,10 @@ class SubscriptionLinks:
         for node in sorted(due_at, key=lambda node: (node != leader, due_at[node], node)):
             is_wanted = len(self._links) < 2 or node == leader
             if is_wanted and due_at[node] <= self._proxy.now:
+                requests = self._requests_for_new_link()
+                can_wait = not self._is_changing
                 self._links[node] = SubscriptionLink(
-                    self._proxy, node, addresses[node], self, self._state, self._requests_for_new_link()
+                    self._proxy, node, addresses[node], self, self._state, requests, can_wait=can_wait
                 )
 
     def _requests_for_new_link(self) -> list[Args]:

@@ -1215,7 +1215,7 @@ PLANTS: Final = (
     Plant(
         "the handshakes of idle clients delay a request",
         "proxy/link_keeper.py",
-        "backend.connect_if_quiet()",
+        "backend.connect(can_wait=True)",
         "backend.connect()",
         ("tests/proxy/test_restoring.py",),
     ),

@@ -26,7 +26,7 @@ from ironkv.admin.client.connection import encode
 from ironkv.cli.__main__ import main
 from ironkv.modules.shards import client as shards
 from ironkv.proxy.client_socket import INPUT_MAX
-from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink
+from ironkv.proxy.link import IDLE_HANDSHAKES_MAX, LinkOwner, NodeAddress, NodeLink
 from ironkv.proxy.process import HANDSHAKES_MAX, _SocketNetwork
 from ironkv.server.client import QUEUE_BYTES
 from ironkv.system import tls
@@ -96,8 +96,9 @@ def test_tls_on_both_sides_a_unix_socket_and_a_stop(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
+@pytest.mark.parametrize(("can_wait", "limit"), [(False, HANDSHAKES_MAX), (True, IDLE_HANDSHAKES_MAX)])
 def test_a_crowd_of_clients_takes_turns_with_its_tls_handshakes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, can_wait: bool, limit: int
 ) -> None:
     """If they all began at once, they would all end late, and time out together."""
     monkeypatch.setattr("ironkv.proxy.process.CONNECT_S", TIMEOUT)
@@ -123,10 +124,10 @@ def test_a_crowd_of_clients_takes_turns_with_its_tls_handshakes(
         server = await loop.create_server(accept, "127.0.0.1", ssl=tls.server_context(files))
         address = NodeAddress(*server.sockets[0].getsockname())
         network = _SocketNetwork(tls.client_context(files), "")
-        links = [Link(network, address, LinkOwner()) for _ in range(3 * HANDSHAKES_MAX)]
-        for link in links[HANDSHAKES_MAX : 2 * HANDSHAKES_MAX]:
+        links = [Link(network, address, LinkOwner(), can_wait=can_wait) for _ in range(3 * limit)]
+        for link in links[limit : 2 * limit]:
             link.abort()
-        assert network.pending_handshakes(address) == len(links)
+        assert network.pending_handshakes(address) == (len(links) if can_wait else 0)
         await asyncio.gather(*network._tasks)
         assert network.pending_handshakes(address) == 0
         for transport in made:
@@ -135,8 +136,8 @@ def test_a_crowd_of_clients_takes_turns_with_its_tls_handshakes(
         await server.wait_closed()
 
     uvloop.run(connect_all())
-    assert most_at_once <= HANDSHAKES_MAX
-    assert accepted == len(made) == 2 * HANDSHAKES_MAX
+    assert most_at_once <= limit
+    assert accepted == len(made) == 2 * limit
 
 
 @pytest.mark.nightly

@@ -168,18 +168,53 @@ def test_a_refusal_is_tried_again_within_the_timeout(cluster: Cluster, obstacle:
     assert app.ask("GET n") == [b"1" if lasts_ms < 3000 else None]
 
 
-def test_no_request_waits_behind_the_handshakes_of_a_pool(cluster: Cluster, proxy: VirtualProxy) -> None:
-    pool = [proxy.client() for _ in range(100)]
+@pytest.mark.parametrize("state", ["PING", "SUBSCRIBE news"])
+def test_no_request_waits_behind_the_handshakes_of_a_pool(
+    cluster: Cluster, proxy: VirtualProxy, state: str
+) -> None:
+    pool = [proxy.client().send("HELLO 3", state) for _ in range(100)]
     proxy.handshake_s = 0.05
     cluster.elect("node3")
     cluster.advance(1_000)
     apps = [pool[-1], proxy.client()]
     for app in apps:
+        app.take()
         app.send("SET k v")
     cluster.advance(1_000)
-    assert [app.take() for app in apps] == [[b"OK"], [b"OK"]]
+    assert [app.take()[-1:] for app in apps] == [[b"OK"], [b"OK"]]
     cluster.advance(10_000)
     assert len(proxy.ends_to("node3")) > len(pool), "CLIENT LIST and CLIENT KILL must find the idle ones"
+
+
+@pytest.mark.parametrize("leader", ["node2", "node3"])
+def test_an_idle_client_can_be_killed_while_others_keep_connecting(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, leader: str
+) -> None:
+    def keep_connecting() -> None:
+        for _ in range(30):
+            proxy.client().send("QUIT")
+            cluster.advance(70)
+
+    [id_] = app.ask("CLIENT ID")
+    proxy.connect_s, proxy.handshake_s = 0.5, 0.001
+    if cluster.leader().id != leader:
+        cluster.elect(leader)
+    keep_connecting()
+    assert cluster.leader().client().ask(f"CLIENT KILL ID {id_}") == [1]
+    keep_connecting()
+    assert app.is_closed
+
+
+def test_a_crowd_of_subscribers_replaces_its_links_with_one_handshake_each(
+    cluster: Cluster, proxy: VirtualProxy
+) -> None:
+    crowd = [proxy.client().send("SUBSCRIBE news") for _ in range(30)]
+    proxy.handshake_s = 0.4
+    before = len(proxy.ends)
+    proxy.kill("node1")
+    cluster.advance(14_000)
+    assert len(proxy.ends) - before == len(crowd)
+    assert subscription_link_count(cluster) == 2 * len(crowd)
 
 
 def test_a_new_client_can_end_a_busy_script(cluster: Cluster, proxy: VirtualProxy) -> None:

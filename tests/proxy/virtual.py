@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from typing import Any
 
@@ -12,7 +12,7 @@ import hiredis
 from ironkv.admin.client.connection import encode
 from ironkv.proxy.client import ProxyClient
 from ironkv.proxy.core import ProxyCore, ProxyOptions
-from ironkv.proxy.link import NodeAddress
+from ironkv.proxy.link import IDLE_HANDSHAKES_MAX, NodeAddress, NodeLink
 from ironkv.server.connection import Connection
 from tests.node.virtual import Cluster, Error, VirtualNode
 from tests.proxy.sockets import End, joined
@@ -40,6 +40,8 @@ class VirtualProxy:
         self.handshake_s = 0.0
         """Further seconds for each connection to the same node that is still pending."""
         self._connecting = Counter[int]()
+        self._idle = defaultdict[int, list[NodeLink]](list)
+        """Pending links that can wait, by port. Only the first ones have begun their handshakes."""
         self.routes = routes or {}
         """Functions that return the node behind a port, in place of the member that has it."""
         options.setdefault("nodes", (NodeAddress("10.0.0.1", seed),))
@@ -58,21 +60,33 @@ class VirtualProxy:
     def post(self, work: Callable[[], None]) -> None:
         self.cluster.at(0, work)
 
-    def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
-        self._connecting[address.port] += 1
-        delay_s = self.connect_s + self.handshake_s * self._connecting[address.port]
-        self.call_later(delay_s, lambda: self._connect(address.port, protocol))
+    def connect(self, address: NodeAddress, protocol: NodeLink) -> None:
+        if self.handshake_s and protocol.can_wait:
+            self._idle[address.port].append(protocol)
+            if self.pending_handshakes(address) > IDLE_HANDSHAKES_MAX:
+                return
+        self._begin_handshake(address.port, protocol)
+
+    def _begin_handshake(self, port: int, link: NodeLink) -> None:
+        self._connecting[port] += 1
+        delay_s = self.connect_s + self.handshake_s * self._connecting[port]
+        self.call_later(delay_s, lambda: self._connect(port, link))
 
     def pending_handshakes(self, address: NodeAddress) -> int:
-        return self._connecting[address.port] if self.handshake_s else 0
+        return len(self._idle[address.port])
 
     def node_at(self, port: int) -> VirtualNode | None:
         if port in self.routes:
             return self.routes[port]()
         return self.cluster.nodes.get(self.cluster.names[port - FIRST_PORT])
 
-    def _connect(self, port: int, protocol: asyncio.Protocol) -> None:
+    def _connect(self, port: int, protocol: NodeLink) -> None:
         self._connecting[port] -= 1
+        idle = self._idle[port]
+        if protocol in idle:
+            idle.remove(protocol)
+            if len(idle) >= IDLE_HANDSHAKES_MAX:
+                self._begin_handshake(port, idle[IDLE_HANDSHAKES_MAX - 1])
         node = self.node_at(port)
         if node is None:
             protocol.connection_lost(OSError("Connection refused"))

@@ -152,7 +152,7 @@ CONSTANTS: Final[Table] = {
     "features.connection_restore.PIECES_PER_TURN": (1,),
     "proxy.backend.PAUSE_MAX_S": (0.0, 0.02),
     "proxy.leader_tracker.SILENT_MAX_S": (2.0,),
-    "proxy.backend.IDLE_HANDSHAKES_MAX": (1,),
+    "proxy.link.IDLE_HANDSHAKES_MAX": (1,),
     "proxy.link.HOLD_MAX": (1, 20),
     "proxy.client_socket.CHUNK_MAX": (0, 100),
     "proxy.client_socket.INPUT_MAX": (1, 100),

@@ -18,7 +18,7 @@ import hiredis
 
 from ironkv.proxy.client import ProxyClient
 from ironkv.proxy.core import ProxyCore, ProxyOptions
-from ironkv.proxy.link import NodeAddress
+from ironkv.proxy.link import NodeAddress, NodeLink
 from ironkv.proxy.replies import is_not_served
 from ironkv.server.connection import Connection
 from ironkv.state.commands.table import TABLE
@@ -58,7 +58,8 @@ class Proxies:
         self.timeout_s = chance.choice((60.0, 60.0, 60.0, 0.4))
         self._has_tight_limits = self.timeout_s < 1 or cluster.knobs.concern("sessions", "kept")
         self._ends: list[tuple[Computer, End]] = []
-        self._connecting: Counter[Computer] = Counter()
+        self._waiting: dict[asyncio.Protocol, NodeAddress] = {}
+        """Links that can wait, and are not connected yet."""
         self._muted: set[Computer] = set()
         nodes = tuple(NodeAddress("10.0.0.1", FIRST_PORT + place) for place in range(len(cluster.founders)))
         self.proxy = ProxyCore(ProxyOptions(nodes, self.timeout_s), self)
@@ -136,19 +137,20 @@ class Proxies:
     def _computer_at(self, address: NodeAddress) -> Computer:
         return self.cluster.computers[self.cluster.names[(address.port - FIRST_PORT) % 100]]
 
-    def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
+    def connect(self, address: NodeAddress, protocol: NodeLink) -> None:
+        if protocol.can_wait:
+            self._waiting[protocol] = address
         self.connect_to(self._computer_at(address), protocol)
 
     def pending_handshakes(self, address: NodeAddress) -> int:
-        return self._connecting[self._computer_at(address)]
+        return [*self._waiting.values()].count(address)
 
     def connect_to(self, computer: Computer, protocol: asyncio.Protocol) -> None:
         self.note_term()  # no request reaches a leader without a new connection
-        self._connecting[computer] += 1
         self.post(lambda: self._connect(computer, protocol))
 
     def _connect(self, computer: Computer, protocol: asyncio.Protocol) -> None:
-        self._connecting[computer] -= 1
+        self._waiting.pop(protocol, None)
         process = computer.process
         life = computer.life
         if process is None or process.stopping:

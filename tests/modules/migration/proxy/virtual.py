@@ -13,7 +13,7 @@ from ironkv.modules.migration.commands.follow import EffectKind
 from ironkv.modules.migration.proxy.relay import Relay, RelaySource
 from ironkv.modules.migration.state.switch import SWITCH
 from ironkv.proxy.client_socket import ClientSocket
-from ironkv.proxy.link import NodeAddress
+from ironkv.proxy.link import NodeAddress, NodeLink
 from tests.modules.migration.test_failovers import begin_transfer, post
 from tests.node.virtual import Cluster, Error
 from tests.proxy.sockets import End, joined
@@ -110,7 +110,7 @@ class VirtualRelay(VirtualProxy):
         elif not self.is_dead:
             work()
 
-    def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
+    def connect(self, address: NodeAddress, protocol: NodeLink) -> None:
         if not address.host.startswith("redis"):
             super().connect(address, protocol)
             return
