@@ -104,6 +104,7 @@ class DiskMonitor:
             snapshots_free=max(0, snapshots["bytes_free"] - scattered),
             saved=room.newest_bytes,
             unsaved=max(self._policy.bytes_since, room.refused_bytes - room.newest_bytes),
+            journal_max=self.space.journal_max,
         )
 
     def _check(self) -> None:

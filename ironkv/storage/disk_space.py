@@ -16,6 +16,7 @@ with that share even while it is smaller, so that nodes with equal disks hold eq
 from __future__ import annotations
 
 import os
+import sys
 from math import ceil
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -144,6 +145,8 @@ class DiskUsage(NamedTuple):
     """Size of the newest snapshot."""
     unsaved: int = 0
     """Amount by which the next snapshot may be larger."""
+    journal_max: int = sys.maxsize
+    """Share of the journal by its map and by the quota."""
 
     @property
     def space(self) -> int:
@@ -157,9 +160,9 @@ class DiskUsage(NamedTuple):
 
     @property
     def journal_room(self) -> int:
-        """Part of the journal's share that the snapshots' file has not taken."""
+        """Part of the journal's share that the snapshots' file has not taken, up to `journal_max`."""
         reachable = self.journal_used + self.journal_free + self.free - self.reserve
-        return max(0, min(self.journal_share, reachable))
+        return max(0, min(self.journal_share, self.journal_max, reachable))
 
     @property
     def owed_to_journal(self) -> int:
@@ -233,6 +236,11 @@ class DiskSpace:
         """Bytes that the file system has left. Raises Fault if the directory is gone."""
         return free_bytes(self._path)
 
+    @property
+    def journal_max(self) -> int:
+        """Bytes within which the journal should stay, so that it fills neither its map nor the quota."""
+        return min(self._map_size // 2, self._quota // 4 or self._map_size)
+
     def for_snapshot(self, size: int, reusable: int, is_last: bool, for_journal: int = 0) -> bool:
         """Return whether `size` bytes of a snapshot may be written to a file with `reusable` free bytes.
 
@@ -268,7 +276,7 @@ class DiskSpace:
         It may not if clients' commands would have to be rejected for that.
         """
         on_disk = max(usage.journal_share, min(usage.space // 3, usage.spare))
-        return usage.journal_used <= min(on_disk, self._map_size // 2, self._quota // 4 or self._map_size)
+        return usage.journal_used <= min(on_disk, self.journal_max)
 
     def shortage(self, usage: DiskUsage, *, refusing: bool) -> str | None:
         """Return why no data can be added now, or None. `refusing`: data is rejected at present.

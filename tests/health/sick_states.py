@@ -7,6 +7,7 @@ which the observers ask. Behind the `yield`, it may follow the advice and check 
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import shutil
 import signal
@@ -309,7 +310,7 @@ def full_disk(directory: Path) -> Iterator[Node]:
     with healthy(directory, 1, disk={"quota": "16mb"}) as cluster:
         with contextlib.suppress(ErrorReply):
             for number in range(1_000):
-                call(cluster.nodes[0], "SET", number, "x" * 200_000)
+                call(cluster.nodes[0], "SET", number, os.urandom(100_000).hex())
         yield cluster.nodes[0]
 
 

@@ -441,7 +441,7 @@ class Cluster:
                 },
                 "raft": {"heartbeat_ms": 50, "election_timeout_ms": 300, "reads": self.reads},
                 "limits": self.limits,
-                "journal": {"map_size": 64 << 20},
+                "journal": {"map_size": 1 << 30},  # a test may write much while no periodic job runs
                 "snapshot": self.snapshot,
             }
         )

@@ -150,6 +150,20 @@ def test_old_snapshot_does_not_keep_an_empty_node_at_its_quota(
     assert client.ask("SET a 1") == [b"OK"]
 
 
+@pytest.mark.parametrize("limit", ["_quota", "_map_size"])
+def test_overwriting_one_key_never_reaches_a_small_limit(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    cluster = make_cluster(1).boot()
+    node = cluster.elect()
+    client = node.client()
+    monkeypatch.setattr(node.persistence.disk.space, limit, 16 << 20)
+    value = Random(0).randbytes(200_000)
+    for _ in range(200):
+        assert client.call(b"SET", b"key", value) == b"OK"
+        cluster.advance(50)
+
+
 def test_only_voter_of_an_uncommitted_configuration_does_not_read(tmp_path: Path) -> None:
     three = Configuration(frozenset("abc"))
     one = Configuration(frozenset("a"))
