@@ -19,7 +19,10 @@ BATCH: Final = 100
 REST_S: Final = 0.5
 """Seconds between two jobs, beside those of a backlog."""
 LOST_AFTER_S: Final = 90.0
-"""Seconds without progress after which waiting jobs count as lost. BullMQ finds a stalled job within 60."""
+"""Seconds without progress after which waiting jobs count as lost. BullMQ finds a stalled job within 60.
+
+They count from the end of a long script, during which no worker can make progress.
+"""
 KEPT_JOBS: Final = 100
 """Completed jobs that BullMQ keeps when it removes the others."""
 
@@ -193,11 +196,12 @@ class JobQueue:
         deadline = time.monotonic() + LOST_AFTER_S
         while ledger.waiting and time.monotonic() < deadline:
             done = ledger.done
+            busy_errors = self._recorder.busy_errors
             if done >= enough and time.monotonic() > hurry_at:
                 return
             time.sleep(REST_S)
             self._restart_ended_workers()
-            if ledger.done > done:
+            if ledger.done > done or self._recorder.busy_errors > busy_errors:
                 deadline = time.monotonic() + LOST_AFTER_S
         ledger.close_backlog()
 

@@ -15,7 +15,7 @@ from ironkv.system import clock
 from tests.long_run.applications import DriftingCache, Sessions
 from tests.long_run.clients import InDoubt
 from tests.long_run.clocks import STEP_S, Clocks
-from tests.long_run.queues import LIBRARIES, JobLedger
+from tests.long_run.queues import LIBRARIES, LOST_AFTER_S, JobLedger, JobQueue
 from tests.long_run.recording import Recorder
 from tests.sim.checks import Violation
 
@@ -42,6 +42,24 @@ def test_the_month_allows_only_busy(recorder: Recorder, error: str, violations: 
         recorder.error("a client", error)
     recorder.error("a client", error)
     assert recorder.violations == violations
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_a_job_that_waits_for_a_long_script_is_not_lost(recorder: Recorder, is_busy: bool) -> None:
+    queue = JobQueue(RQ, "", recorder, backlog=1)
+    with queue.ledger.submitting(1) as payloads:
+        now = 0.0
+
+    def sleep(seconds: float) -> None:
+        nonlocal now
+        now += seconds
+        recorder.busy_errors += is_busy
+        if now > 2 * LOST_AFTER_S:
+            queue.ledger.note_done(payloads[0])
+
+    with mock.patch("tests.long_run.queues.time", sleep=sleep, monotonic=lambda: now):
+        queue._drain()
+    assert recorder.violations == (0 if is_busy else 1)
 
 
 @pytest.mark.parametrize(

@@ -2,11 +2,13 @@
 
 import base64
 import json
+import logging
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import redis
 from celery import Celery, signals
+from kombu.transport.virtual.base import W_NO_CONSUMERS
 
 from tests.long_run.programs import RESULT_S, TIMEOUT_S, protocol
 
@@ -51,6 +53,8 @@ def finish_in_bulk() -> None:
 
 
 def work() -> None:
+    # A stopping worker warns if it has to put back a task that has just arrived. The ledger judges that task.
+    logging.getLogger("kombu.transport.virtual.base").addFilter(lambda record: record.msg != W_NO_CONSUMERS)
     app.worker_main(["worker", "--pool", "solo", "--without-mingle", "--without-gossip"])
 
 
