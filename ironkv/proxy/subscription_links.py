@@ -130,6 +130,10 @@ class SubscriptionLinks:
         active = self._merge.since
         self._is_changing = True
         self._changed_at = self._proxy.now
+        # A request needs these links now. `check` opens them again, ahead of those of idle clients.
+        for link in [*self._links.values()]:
+            if link.is_waiting:
+                self._links.pop(link.node).close()
         if is_end:
             self._unsubscribing = [name for name in names if name in active]
         else:
@@ -338,7 +342,7 @@ class SubscriptionLinks:
         for link in links:
             if tracker.is_removed(link.node):
                 self._drop(link, "it was removed")
-            elif link.is_waiting and link.node in reachable and not self._is_changing:
+            elif link.is_waiting and link.node in reachable:
                 continue  # a new link would only begin at the end of the queue of handshakes
             elif link in silent:
                 can_spare = has_good_link or (not self._merge.since and link.node not in reachable)

@@ -217,6 +217,26 @@ def test_a_crowd_of_subscribers_replaces_its_links_with_one_handshake_each(
     assert subscription_link_count(cluster) == 2 * len(crowd)
 
 
+@pytest.mark.parametrize("change", ["SUBSCRIBE result", "UNSUBSCRIBE news"])
+def test_no_change_of_subscriptions_waits_behind_the_handshakes_of_a_crowd(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, change: str
+) -> None:
+    """A SUBSCRIBE that waits also holds back the writes of all other clients."""
+    crowd = [proxy.client().send("SUBSCRIBE news sports") for _ in range(100)]
+    subscriber = crowd[-1]
+    subscriber.take()
+    proxy.handshake_s = 0.02
+    proxy.kill(max(cluster.followers(), key=lambda node: len(proxy.ends_to(node.id))).id)
+    cluster.advance(100)
+    subscriber.send(change)
+    app.send("SET k v")
+    cluster.advance(300)
+    assert app.take() == [b"OK"]
+    assert len(subscriber.take()) == 1
+    cluster.advance(3_000)
+    assert subscription_link_count(cluster) == 2 * len(crowd)
+
+
 def test_a_new_client_can_end_a_busy_script(cluster: Cluster, proxy: VirtualProxy) -> None:
     make_busy(cluster.leader())
     assert proxy.client().ask("SCRIPT KILL")[0].startswith("-NOTBUSY")
