@@ -151,7 +151,7 @@ def main(name: str) -> None:
     # `ru_maxrss` would include the memory of the process that has started this one.
     resident_kb = int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0])
     assert resident_kb < RESIDENT_KB, f"{resident_kb} KB"
-    print(f"{took:.1f} s: {outcome[:100]}")
+    print(f"{took:.1f} s: {outcome[:100]!a}")  # an error may have bytes that are not UTF-8
 
 
 if __name__ == "__main__":
