@@ -88,7 +88,10 @@ def blocks(report: Report) -> dict[str, str]:
     once = _conditions(report, has_ranges=False)
     with_ranges = _conditions(report, has_ranges=True)
     machine = f"The machine: {report.machine}.\nAll servers and the load generator shared its cores."
-    texts = {"machine": machine}
+    texts = {}
+    # This block heads the page on performance. The faults are on another page, and are measured separately.
+    if any(getattr(report, section) for section in SECTIONS):
+        texts["machine"] = machine
     if report.workloads:
         texts["workloads"] = f"{_workloads(report)}\n\n{with_ranges}"
         texts["recommended"] = _recommended("speed", lambda name, style: report.workloads[name][style].speeds)
@@ -108,7 +111,7 @@ def blocks(report: Report) -> dict[str, str]:
     if report.pauses is not None:
         texts["pauses"] = f"{_table(*pauses.answers(report.pauses))}\n\n{once}"
     if report.faults is not None:
-        texts["faults"] = f"{_table(*report.faults.table(_range), labels=2)}\n\n{with_ranges}"
+        texts["faults"] = f"{_table(*report.faults.table(_range), labels=2)}\n\n{with_ranges}\n{machine}"
     if report.load > report.machine.cores:
         for name in texts.keys() - {"machine", "memory"}:
             texts[name] += f"\n\n{OVERLOADED}"

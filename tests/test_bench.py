@@ -86,6 +86,8 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
         {(fault, setup): [Outcome(9, 0, 0, 0, 0.3)] for fault in Fault for setup in SETUPS}
     )
     report.faults.rounds[Fault.CUT, REDIS] = [Outcome(2_000, 1_500, 0, 4, 0.1), Outcome(900, 800, 1, 4, 0.2)]
+    only_faults = Report(report.machine, 2, quick=False, faults=report.faults)
+    assert summary.blocks(only_faults).keys() == {"faults"}
     summary.renew(report)
     assert "| follower, multiplexed queue: operations in an entry " in report.text()
     report.write_json(tmp_path / "bench.json")
