@@ -11,6 +11,7 @@ import hiredis
 from ironkv.proxy.replies import PUSH
 from ironkv.resp.spans import ReplySplitter
 from ironkv.state.commands.table import Args
+from ironkv.system.hangup import reset_on_close
 
 HOLD_MAX: Final = 1 << 20
 """Bytes of an incomplete reply from which it is passed on in parts, instead of being collected in memory."""
@@ -199,14 +200,22 @@ class NodeLink(asyncio.Protocol):
             self._is_paused = False
             self._transport.resume_reading()
 
-    def abort(self) -> None:
-        """End the link at once. The owner gets no further call."""
+    def abort(self, *, has_open_requests: bool = False) -> None:
+        """Close the link immediately. The owner gets no further call.
+
+        The connection is reset, because an application that connects for each request would otherwise use up
+        the proxy's local ports. If the link `has_open_requests` of a client, it is closed in the ordinary
+        way, so that the requests that the kernel has accepted still reach the node.
+        """
         transport = self._transport
         self._transport = None
         self._owner = _NOBODY
         self._asked = None
-        if transport is not None:
-            transport.abort()
+        if transport is None:
+            return
+        if not has_open_requests:
+            reset_on_close(transport)
+        transport.abort()
 
     # -- asyncio.Protocol
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import fcntl
 import select
 import socket
+import struct
 import sys
 import termios
 from functools import singledispatch
@@ -16,6 +18,8 @@ _HUNG_UP: Final[int] = getattr(select, "POLLRDHUP", select.POLLHUP)
 _IS_DARWIN: Final = sys.platform.startswith("darwin")
 _SO_NWRITE: Final = 0x1024
 """Darwin's socket option for the number of bytes in the send buffer."""
+_NO_LINGER: Final = struct.pack("ii", 1, 0)
+"""Value of SO_LINGER with which closing a socket resets its connection."""
 _FEW_BYTES: Final = 4 << 10
 """Bytes in the send buffer that `is_delivering` ignores. A vanished peer never acknowledges the end."""
 
@@ -72,6 +76,19 @@ def end_output(transport: asyncio.Transport) -> bool:
     transport.resume_reading()
     transport.write_eof()
     return True
+
+
+def reset_on_close(transport: asyncio.BaseTransport) -> None:
+    """Make the next close or abort send a TCP reset. Bytes that the peer has not received are discarded.
+
+    The side that closes a connection in the ordinary way keeps its port in TIME_WAIT, on Linux for 60 s. With
+    the default range of 28,232 ports, that allows only 470 connections a second to one address. A reset frees
+    the port immediately.
+    """
+    sock = transport.get_extra_info("socket")
+    if sock is not None:
+        with contextlib.suppress(OSError):  # the event loop has already closed the socket
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
 
 
 def unacknowledged(sock: socket.socket) -> int:

@@ -95,6 +95,31 @@ def test_tls_on_both_sides_a_unix_socket_and_a_stop(tmp_path: Path) -> None:
         assert "Traceback" not in child.stderr.read()
 
 
+def ports_in_time_wait(remote_port: int) -> set[str]:
+    """Return the local addresses of the connections to this port that are in TIME_WAIT."""
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    return {row[1] for row in rows if row[2].endswith(f":{remote_port:04X}") and row[3] == "06"}
+
+
+@pytest.mark.system
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc/net/tcp")
+def test_short_connections_leave_no_port_behind_and_their_last_writes_arrive() -> None:
+    [port] = free_ports(1)
+    with (
+        Server() as server,
+        proxy("--port", port, f"127.0.0.1:{server.port}") as (_, http),
+        redis.Redis("127.0.0.1", server.port, socket_timeout=TIMEOUT) as direct,
+    ):
+        wait_for(lambda: get(f"{http}/readyz"), "the proxy is ready")
+        before = ports_in_time_wait(server.port)
+        for requests in [b"", b"GET n\r\nINCR n\r\n", b"INCR n\r\nSUBSCRIBE news\r\n"] * 10:
+            with socket.create_connection(("127.0.0.1", port)) as client:
+                client.sendall(requests)
+        wait_for(lambda: direct.get("n") == b"20", "all writes have arrived")
+        wait_for(lambda: "ironkv_proxy_connected_clients 0.0" in get(f"{http}/metrics"), "all have left")
+        assert ports_in_time_wait(server.port) <= before
+
+
 @pytest.mark.system
 @pytest.mark.parametrize(("can_wait", "limit"), [(False, HANDSHAKES_MAX), (True, IDLE_HANDSHAKES_MAX)])
 def test_a_crowd_of_clients_takes_turns_with_its_tls_handshakes(

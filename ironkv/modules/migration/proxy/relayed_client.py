@@ -242,7 +242,7 @@ class RelayedClient:
 
     def on_close(self) -> None:
         if self._link is not None:
-            self._link.connection.abort()
+            self._link.connection.abort(has_open_requests=bool(self._link.owed))
         self._proxy.forget(self, 0)
 
     def reconnect(self) -> None:
