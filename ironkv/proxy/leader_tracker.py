@@ -11,6 +11,10 @@ it starts, and an answer counts only if it has that cluster's id. Otherwise the 
 stranger's database. Another cluster is followed only if it has taken the known one's place, as after a
 restore in place.
 
+Only the tracker looks up the names of nodes. It gives the clients the IP address at which a node has shown
+the cluster's id, so they connect without DNS. Because of that id, the tracker itself can use the last known
+address of a name while DNS is down (`system.resolver`).
+
 With shards, each shard has a tracker. The seeds serve the first shard. The other trackers get their addresses
 from the map, and accept only nodes that name their shard.
 """
@@ -35,6 +39,8 @@ SILENT_MAX_S: Final = 8.0
 """Maximum seconds that a poll waits for a slow node (`next_timeout_s`)."""
 REDIAL_S: Final = 0.2
 """Minimum seconds between two attempts to connect to a node."""
+STRANGER_S: Final = 1.0
+"""Seconds after which a connection to a stranger is replaced, because the name may lead elsewhere by now."""
 CHOICE_WAIT_S: Final = 0.5
 """Seconds for which the first choice of the cluster waits for silent seeds, which may name another one."""
 
@@ -138,6 +144,7 @@ class _PolledNode(LinkOwner):
         self.place_of = ""
         """Id of the present member that has last answered here; empty if none has."""
         self._link: NodeLink | None = None
+        self._opened_at = 0.0
         self._awaits_answer = False
         self._polled_at = -REDIAL_S
         self._timeout_s = SILENT_S
@@ -146,6 +153,18 @@ class _PolledNode(LinkOwner):
     def is_seed(self) -> bool:
         """Whether the address is a seed without an id, behind which any node may answer."""
         return not self.address.node
+
+    @property
+    def connected_address(self) -> NodeAddress:
+        """`address` with the IP address of the present connection, if the host is a name."""
+        if self._link is None or not self._link.ip:
+            return self.address
+        return self.address._replace(ip=self._link.ip)
+
+    @property
+    def is_address_stale(self) -> bool:
+        """Whether the present connection was made to an address that DNS had not confirmed."""
+        return self._link is not None and self._link.is_stale
 
     def poll(self, number: int, session: bytes, report: bytes, map_label: bytes) -> None:
         """Send a poll, unless the previous one is still open or it is too early to connect again."""
@@ -159,11 +178,20 @@ class _PolledNode(LinkOwner):
         if self._link is None:
             if waited_s < REDIAL_S:
                 return
-            self._link = NodeLink(self._tracker.network, self.address, self)
+            self._link = self._connect()
+        elif self._link.ip and self.answer is None and now - self._opened_at >= STRANGER_S:
+            self.close()
+            self._link = self._connect()
         self._awaits_answer = True
         self._polled_at = now
         request = [b"IRONKV", b"LEADER", session, report, map_label]
         self._link.ask(request, lambda wire: self._on_reply_to_poll(number, wire))
+
+    def _connect(self) -> NodeLink:
+        tracker = self._tracker
+        self._opened_at = tracker.now
+        knows_id = bool(tracker.cluster or tracker.shard_key)  # a standalone node has none
+        return NodeLink(tracker.network, self.address, self, accepts_stale=knows_id)
 
     def _on_reply_to_poll(self, number: int, wire: bytes) -> None:
         self._awaits_answer = False
@@ -172,7 +200,7 @@ class _PolledNode(LinkOwner):
         if answer is None:
             # An error, such as a rate limit, says nothing about the node's role. Keep the last answer.
             self.problem = text_of(wire)
-            self._tracker.note_alive(self.address)
+            self._tracker.note_alive(self.connected_address)
             return
         self.answer = None
         self.named_cluster = None
@@ -291,7 +319,7 @@ class LeaderTracker:
         for polled in sorted(self._polled.values(), key=lambda each: not each.is_seed):
             answer = polled.answer
             if answer is not None and not self.is_removed(answer.node):
-                addresses[answer.node] = polled.address
+                addresses[answer.node] = polled.connected_address
         return addresses
 
     def transferred_terms(self) -> set[int]:
@@ -394,9 +422,11 @@ class LeaderTracker:
     def _is_replaced_by(self, cluster: int) -> bool:
         """Return whether the known cluster is silent, and this one answers for a majority of its members.
 
-        Silence alone would not do: all nodes may be restarting while a stranger answers at one seed.
+        Silence alone would not do: all nodes may be restarting while a stranger answers at one seed. And a
+        stale address does not count: the members may have moved, and left their IP addresses to strangers.
         """
-        places = {each.place_of for each in self._polled.values() if each.named_cluster == cluster} - {""}
+        confirmed = [each for each in self._polled.values() if not each.is_address_stale]
+        places = {each.place_of for each in confirmed if each.named_cluster == cluster} - {""}
         return not self._answers() and 2 * len(places) > len(self._member_ids)
 
     def note_alive(self, address: NodeAddress) -> None:
@@ -414,8 +444,9 @@ class LeaderTracker:
             self.leader = None
             return
         polled, answer = found
-        if self.leader is None or (self.leader.address, self.leader.term) != (polled.address, term):
-            self.leader = KnownLeader(polled.address, answer.node, term)
+        address = polled.connected_address
+        if self.leader is None or (self.leader.address, self.leader.term) != (address, term):
+            self.leader = KnownLeader(address, answer.node, term)
             self._confirm(polled, answer)
         elif changed is polled:  # only the leader's own answer shows that it is still alive
             self._confirm(polled, answer)

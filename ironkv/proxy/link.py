@@ -35,6 +35,8 @@ class NodeAddress(NamedTuple):
     port: int
     node: str = ""
     """Id of the node, if the address is from a list of members. Its certificate may be for this id."""
+    ip: str = ""
+    """IP address at which the leader tracker is connected to the node. A link to it needs no lookup."""
 
     def __str__(self) -> str:
         if ":" in self.host:
@@ -130,13 +132,25 @@ class NodeLink(asyncio.Protocol):
     """Connection to a node. Requests can be written at once, and are sent when the connection is made."""
 
     __slots__ = (
-        "_asked", "_early", "_is_in_parts", "_is_paused", "_owner", "_splitter", "_transport", "can_wait",
-        "is_ended",
+        "_asked", "_early", "_is_in_parts", "_is_paused", "_owner", "_splitter", "_transport",
+        "accepts_stale", "can_wait", "ip", "is_ended", "is_stale",
     )  # fmt: skip
 
     def __init__(
-        self, network: ProxyNetwork, address: NodeAddress, owner: LinkOwner, *, can_wait: bool = False
+        self,
+        network: ProxyNetwork,
+        address: NodeAddress,
+        owner: LinkOwner,
+        *,
+        can_wait: bool = False,
+        accepts_stale: bool = False,
     ) -> None:
+        self.accepts_stale = accepts_stale
+        """Whether the owner checks who answers, so that a stale address will do (`system.resolver`)."""
+        self.ip = ""
+        """IP address that the network has found for the host name; empty if there was none to look up."""
+        self.is_stale = False
+        """Whether `ip` was a stale address."""
         self.can_wait = can_wait
         """Whether no request needed the link when it was opened (`IDLE_HANDSHAKES_MAX`)."""
         self._owner = owner

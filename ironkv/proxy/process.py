@@ -28,11 +28,12 @@ from ironkv.system import clock, systemd, tls
 from ironkv.system.certificates import Certificates
 from ironkv.system.hangup import end_output, is_delivering
 from ironkv.system.open_files import CLIENT_PORT_LEAVES
+from ironkv.system.resolver import Resolver
 
 log = logging.getLogger(__name__)
 
 CONNECT_S: Final = 5.0
-"""Maximum seconds for connecting to a node, including the TLS handshake."""
+"""Maximum seconds for connecting to a node, including the TLS handshake, but not the lookup of its name."""
 HANDSHAKES_MAX: Final = 3 * tls.AT_ONCE
 """Maximum number of simultaneous TLS handshakes with one node.
 
@@ -90,6 +91,7 @@ class _SocketNetwork:
         self._context = context
         self._sni = sni
         self._loop = asyncio.get_running_loop()
+        self._resolver = Resolver()
         self._tasks: set[asyncio.Task[None]] = set()
         self._handshakes = defaultdict[NodeAddress, asyncio.Semaphore](
             lambda: asyncio.Semaphore(HANDSHAKES_MAX)
@@ -138,19 +140,30 @@ class _SocketNetwork:
             if not link.is_aborted:
                 await self._connect(address, link)
 
-    async def _connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
+    async def _connect(self, address: NodeAddress, link: NodeLink) -> None:
         name = self._sni or address.host
         accepted_names = [each for each in (name, address.node) if each]
-        check = _CertificateCheck(protocol, self._context, accepted_names)
+        check = _CertificateCheck(link, self._context, accepted_names)
+        host = address.ip or address.host
+
+        def protocol_for(ip: str) -> asyncio.Protocol:
+            if ip != host:
+                link.ip = ip
+            return check
+
         try:
-            async with asyncio.timeout(CONNECT_S):
-                await self._loop.create_connection(
-                    lambda: check,
-                    address.host,
-                    address.port,
-                    ssl=self._context,
-                    server_hostname=name if self._context else None,
-                )
+            found = await self._resolver.resolve(host, accepts_stale=link.accepts_stale)
+            link.is_stale = found.is_stale
+            if link.is_aborted:  # during a slow lookup
+                return
+            await self._resolver.connect(
+                found,
+                address.port,
+                protocol_for,
+                timeout_s=CONNECT_S,
+                context=self._context,
+                server_name=name,
+            )
         except (OSError, UnicodeError) as error:
             # Report a plain OSError. A ConnectionResetError would look as if the node had closed a client on
             # purpose (`Backend.on_lost`).

@@ -144,6 +144,35 @@ def test_a_cluster_that_is_restored_in_place_is_followed(
     assert app.take() == [1]
 
 
+def test_strangers_at_stale_addresses_do_not_replace_the_cluster(
+    cluster: Cluster, proxy: VirtualProxy
+) -> None:
+    tracker = proxy.proxy.shards.first.tracker
+    known = tracker.cluster
+    proxy.has_stale_addresses = True
+    for name in cluster.names:
+        proxy.kill(name)
+    cluster.wires.clear()
+    cluster.path /= "staging"
+    cluster.name = "staging"
+    cluster.advance(1_000).boot().elect()
+    cluster.advance(1_500)
+    assert (tracker.cluster, tracker.leader) == (known, None)
+
+    proxy.has_stale_addresses = False  # DNS is back, and says that these are the members' machines
+    cluster.advance(1_500)
+    assert tracker.cluster == cluster.leader().links.cluster_id
+
+
+def test_clients_need_no_dns_after_all_nodes_have_restarted(cluster: Cluster, proxy: VirtualProxy) -> None:
+    proxy.has_stale_addresses = True
+    for name in cluster.names:
+        proxy.kill(name)
+    cluster.advance(500).boot().elect()
+    cluster.advance(1_500)
+    assert proxy.client().ask("INCR n") == [1]
+
+
 def test_a_member_that_restarts_is_not_called_a_stranger(cluster: Cluster) -> None:
     tracker = VirtualProxy(cluster).proxy.shards.first.tracker
     node = cluster.nodes["node3"]

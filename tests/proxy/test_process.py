@@ -32,6 +32,7 @@ from ironkv.server.client import QUEUE_BYTES
 from ironkv.system import tls
 from ironkv.testing import TIMEOUT, Cluster, Sections, Server, free_ports, surroundings, wait_for
 from tests.server.test_tls import Authority, node
+from tests.system.name_server import NameServer
 
 
 @contextlib.contextmanager
@@ -163,6 +164,27 @@ def test_a_crowd_of_clients_takes_turns_with_its_tls_handshakes(
     uvloop.run(connect_all())
     assert most_at_once <= limit
     assert accepted == len(made) == 2 * limit
+
+
+@pytest.mark.system
+def test_a_lookup_may_take_longer_than_a_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    dns = NameServer(monkeypatch, node=["127.0.0.1"])
+    dns.delay_s = 0.3
+    monkeypatch.setattr("ironkv.proxy.process.CONNECT_S", 0.2)
+
+    async def connect(address: NodeAddress) -> NodeLink:
+        network = _SocketNetwork(None, "")
+        link = NodeLink(network, address, LinkOwner())
+        await asyncio.gather(*network._tasks)
+        assert not link.is_aborted
+        link.abort()
+        return link
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        address = NodeAddress("node.test", server.getsockname()[1])
+        ip = uvloop.run(connect(address)).ip
+        uvloop.run(connect(address._replace(ip=ip)))
+    assert dns.lookups == 1, "a client connects to the address that the tracker has found"
 
 
 @pytest.mark.nightly

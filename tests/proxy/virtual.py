@@ -42,6 +42,8 @@ class VirtualProxy:
         self._connecting = Counter[int]()
         self._idle = defaultdict[int, list[NodeLink]](list)
         """Pending links that can wait, by port. Only the first ones have begun their handshakes."""
+        self.has_stale_addresses = False
+        """Whether the hosts are names, which DNS does not confirm any more."""
         self.routes = routes or {}
         """Functions that return the node behind a port, in place of the member that has it."""
         options.setdefault("nodes", (NodeAddress("10.0.0.1", seed),))
@@ -61,6 +63,12 @@ class VirtualProxy:
         self.cluster.at(0, work)
 
     def connect(self, address: NodeAddress, protocol: NodeLink) -> None:
+        if self.has_stale_addresses and not address.ip:
+            if not protocol.accepts_stale:
+                self.post(lambda: protocol.connection_lost(OSError(f"cannot resolve {address.host}")))
+                return
+            protocol.ip = "10.9.9.9"
+            protocol.is_stale = True
         if self.handshake_s and protocol.can_wait:
             self._idle[address.port].append(protocol)
             if self.pending_handshakes(address) > IDLE_HANDSHAKES_MAX:

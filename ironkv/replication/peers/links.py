@@ -45,6 +45,7 @@ from ironkv.system.open_files import (
     descriptor_ceiling,
     strangers_allowed,
 )
+from ironkv.system.resolver import Resolver
 from ironkv.system.tls import Port, PortLimits, interrupted_sessions
 
 log = logging.getLogger(__name__)
@@ -156,6 +157,7 @@ class Links:
         one."""
         self.dialling_tls: ssl.SSLContext | None = None
         """TLS context for dialled connections. Accepted ones use that of the port."""
+        self.resolver = Resolver()
         self.leads = leads
         self.shards: OtherShards | None = None
         """Access to the nodes of other shards; None if this cluster is not a shard."""
@@ -243,16 +245,11 @@ class Links:
                     self._dialers[new] = asyncio.create_task(self._keep_dialled(*new))
 
     async def _keep_dialled(self, kind: type[_Dialled], peer: str, host: str, port: int) -> None:
-        loop = asyncio.get_running_loop()
         wait = RETRY_FIRST_S
         while True:
             try:
-                # Not wait_for: in Python 3.11 it may lose a cancellation.
-                async with asyncio.timeout(HELLO_S):
-                    _, link = await loop.create_connection(
-                        lambda: kind(self, peer), host, port, ssl=self.dialling_tls
-                    )
-            except (OSError, RuntimeError) as error:  # RuntimeError: no thread can be started for the look-up
+                link = await self._connect(kind, peer, host, port)
+            except OSError as error:
                 if isinstance(error, ssl.SSLCertVerificationError):
                     self.refuse(peer, f"its certificate is invalid: {error.verify_message}")
                 wait = min(wait * 2, RETRY_MAX_S)
@@ -263,6 +260,17 @@ class Links:
                 finally:
                     link.transport.close()
             await asyncio.sleep(wait)
+
+    async def _connect(self, kind: type[_Dialled], peer: str, host: str, port: int) -> _Dialled:
+        """Make one attempt to connect to a peer. Raises OSError."""
+        found = await self.resolver.resolve(host, accepts_stale=True)
+        return await self.resolver.connect(
+            found,
+            port,
+            lambda ip: kind(self, peer, is_address_stale=found.is_stale),
+            timeout_s=HELLO_S,
+            context=self.dialling_tls,
+        )
 
     def send(self, messages: Iterable[Message], cluster_ms: float) -> None:
         """Send each message to its `to`. Messages for unreachable peers are dropped.
@@ -373,6 +381,10 @@ class Links:
         if f"{label} {why}" not in self._logged_rejections and len(self._logged_rejections) < 1000:
             self._logged_rejections.add(f"{label} {why}")
             log.warning("peer %s rejected: %s", label, why)
+
+    def has_met(self, peer: str, incarnation: int) -> bool:
+        """Return whether this is the incarnation that the peer has last shown."""
+        return self._incarnations.get(peer) == incarnation
 
     def met(self, peer: str, incarnation: int) -> None:
         """Handle a peer's hello. Raises WireError if a newer incarnation of the peer is known."""
@@ -795,15 +807,29 @@ class _Dialled(PeerLink):
 
     dialled = True
 
-    def __init__(self, links: Links, wanted: str) -> None:
+    def __init__(self, links: Links, wanted: str, *, is_address_stale: bool = False) -> None:
         super().__init__(links)
         self.wanted = wanted
+        self._is_address_stale = is_address_stale
         self.closed: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         """Future that resolves when the connection has ended: True if the peer had answered."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self.transport.write(wire.hello(*self.mine[1:]))
+
+    def _check_member(self, hello: wire.Hello) -> None:
+        """Also require the known incarnation at an address that DNS has not confirmed.
+
+        The address may belong to a node of a staging cluster by now, which has the same name, ids and secret.
+        A hello lacks the id of the cluster, so that node would pass for the peer with a new data directory.
+        """
+        super()._check_member(hello)
+        if self._is_address_stale and not self.links.has_met(self.wanted, hello.incarnation):
+            raise wire.WireError(
+                f"a node with an unknown data directory answers at the last known address of {self.wanted}, "
+                "and DNS has not confirmed that address"
+            )
 
     def _check_name(self, name: str) -> None:
         if name != self.wanted:

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -19,6 +20,7 @@ from ironkv.replication.peers import wire
 from ironkv.replication.peers.events import LinkEvents
 from ironkv.replication.peers.links import Links
 from ironkv.testing import free_ports
+from tests.system.name_server import NameServer
 
 TIMEOUT_S = 30.0
 FRAME_MAX = 8 << 20
@@ -153,27 +155,67 @@ def test_a_restarted_peer_is_reconnected() -> None:
 @pytest.mark.system
 def test_a_peer_is_dialled_again_after_its_host_could_not_be_looked_up() -> None:
     async def test() -> None:
-        loop = asyncio.get_running_loop()
-        lookups = []
-
-        async def without_threads(*args: Any, **options: Any) -> Any:
-            lookups.append(args)
-            raise RuntimeError("can't start new thread")
-
-        ports = dict(zip("ab", free_ports(2), strict=True))
-        a = End("a", ports)
-        b = End("b", ports)
-        await b.links.listen("127.0.0.1", b.port)
-        loop.getaddrinfo, look_up = without_threads, loop.getaddrinfo  # type: ignore[method-assign]
-        a.links.peers = {"b": ("localhost", b.port)}
-        a.links.dial()
-        try:
-            await until(lambda: lookups, "the lookup fails")
-            loop.getaddrinfo = look_up  # type: ignore[method-assign]
+        async with named_peer("localhost") as (a, _):
+            no_thread = RuntimeError("can't start new thread")
+            with mock.patch("_thread.start_new_thread", side_effect=no_thread) as start:
+                a.links.dial()
+                await until(lambda: start.called, "the lookup fails")
             await until(lambda: a.ups, "connected")
-        finally:
-            await a.links.close()
+
+    run(test)
+
+
+@asynccontextmanager
+async def named_peer(host: str) -> AsyncIterator[tuple[End, End]]:
+    """Yield a, which knows b by this name and does not dial yet, and b, which listens at 127.0.0.1."""
+    ports = dict(zip("ab", free_ports(2), strict=True))
+    a = End("a", ports)
+    b = End("b", ports)
+    a.links.peers = {"b": (host, b.port)}
+    await b.links.listen("127.0.0.1", b.port)
+    try:
+        yield a, b
+    finally:
+        await a.links.close()
+        await b.links.close()
+
+
+@pytest.mark.system
+def test_a_lookup_may_take_longer_than_the_hello(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test() -> None:
+        async with named_peer("b.test") as (a, _):
+            a.links.dial()
+            await until(lambda: a.ups, "connected")
+
+    monkeypatch.setattr(module, "HELLO_S", 0.2)
+    NameServer(monkeypatch, b=["127.0.0.1"]).delay_s = 0.3
+    run(test)
+
+
+@pytest.mark.system
+def test_without_dns_only_the_known_peer_is_accepted_at_its_last_address(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    dns = NameServer(monkeypatch, b=["127.0.0.1"])
+
+    async def test() -> None:
+        async with named_peer("b.test") as (a, b):
+            a.links.dial()
+            await until(lambda: a.ups, "connected")
+            dns.is_down = True
+            await asyncio.sleep(0.25)
             await b.links.close()
+            await b.links.listen("127.0.0.1", b.port)
+            await until(lambda: len(a.ups) == 2, "the restarted peer is found")
+
+            await b.links.close()
+            b.links.incarnation = 7
+            await b.links.listen("127.0.0.1", b.port)
+            await until(lambda: "DNS has not confirmed" in caplog.text, "a stranger is rejected")
+            assert not a.reset
+
+            dns.is_down = False
+            await until(lambda: a.reset, "DNS confirms that it is the peer, with a new directory")
 
     run(test)
 

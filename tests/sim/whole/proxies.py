@@ -61,6 +61,8 @@ class Proxies:
         self._waiting: dict[asyncio.Protocol, NodeAddress] = {}
         """Links that can wait, and are not connected yet."""
         self._muted: set[Computer] = set()
+        self._dns = cluster.knobs.chance("dns")
+        self._has_host_names = self._dns.random() < 0.25 and cluster.seed not in seeds.WITHOUT_HOST_NAMES
         nodes = tuple(NodeAddress("10.0.0.1", FIRST_PORT + place) for place in range(len(cluster.founders)))
         self.proxy = ProxyCore(ProxyOptions(nodes, self.timeout_s), self)
         self._terms = [0]
@@ -140,6 +142,9 @@ class Proxies:
     def connect(self, address: NodeAddress, protocol: NodeLink) -> None:
         if protocol.can_wait:
             self._waiting[protocol] = address
+        if self._has_host_names and not address.ip:
+            protocol.ip = f"10.9.9.{self._dns.randrange(2)}"
+            protocol.is_stale = protocol.accepts_stale and self._dns.random() < 0.5
         self.connect_to(self._computer_at(address), protocol)
 
     def pending_handshakes(self, address: NodeAddress) -> int:

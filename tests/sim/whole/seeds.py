@@ -31,6 +31,8 @@ WITHOUT_FIRST_USERS: Final = frozenset(FAILED[: FAILED.index(1010) + 1])
 """Seeds that failed before the settings of the nodes had users."""
 WITH_ROOM: Final = frozenset(FAILED[: FAILED.index(5301021) + 1])
 """Seeds that failed before runs drew `knobs.IN_FLIGHT` and `knobs.OF_QUERIES`."""
+WITHOUT_HOST_NAMES: Final = frozenset(FAILED[: FAILED.index(2419) + 1])
+"""Seeds that failed before the proxy's nodes could have host names, which would change their runs."""
 WITHOUT_FORMER_USER: Final = frozenset(FAILED[: FAILED.index(5301021) + 1])
 """Seeds that failed before runs had logins with revoked passwords."""
 WITHOUT_WORKERS: Final = frozenset(FAILED[: FAILED.index(5301021) + 1])

@@ -25,6 +25,8 @@ SMALL_BYTES: Final = 1 << 20
 SMALL_TIMEOUT: Final = timedelta(seconds=20)
 """Time for a request of up to `SMALL_BYTES`. It ends the wait for a store that has stopped answering."""
 LARGE_TIMEOUT: Final = timedelta(minutes=10)
+CONNECT_TIMEOUT: Final = timedelta(seconds=15)
+"""Time for a new connection. It includes the DNS lookup, which takes 5 s for each silent name server."""
 RETRIES: Final = {
     "max_retries": 3,
     "retry_timeout": timedelta(seconds=10),
@@ -168,6 +170,6 @@ def _for_display(reason: str) -> str:
 def _options(timeout: timedelta) -> dict[str, Any]:
     """Return the options of the HTTP client. An endpoint that the operator wrote with http:// is allowed."""
     endpoints = [os.environ.get(name, "") for name in ENDPOINTS]
-    return {"timeout": timeout} | (
+    return {"timeout": timeout, "connect_timeout": CONNECT_TIMEOUT} | (
         {"allow_http": True} if any(e.startswith("http://") for e in endpoints) else {}
     )

@@ -2,8 +2,10 @@
 
 A node dials another one when it first has a message for it, and only sends on that connection. The handshake
 is that of `replication.peers.links`, with `wire.ANY_SHARD` as the name of the cluster. A message may be lost.
+A stale address is safe to dial (`system.resolver`): each message carries the id of the sharded cluster, and a
+node of another cluster closes the connection at the first one.
 
-So a node may have two connections for each node of the other shards. They never use the file descriptors that
+A node may have two connections for each node of the other shards. They never use the file descriptors that
 are reserved for its own shard and its disk (`system.open_files`).
 """
 
@@ -45,7 +47,14 @@ class ShardLinks:
         """Connections of clients and shards at the last call of `expect`."""
 
     def expect(self, nodes: int, clients: int) -> None:
-        """Raise the limit on open files to allow for `nodes` nodes of other shards and `clients` clients."""
+        """Prepare for connections with `nodes` nodes of other shards, in addition to `clients` clients.
+
+        This raises the limit on open files, and looks up the names of those nodes. A follower may never have
+        dialled them, but must reach them once it is elected, even if DNS is down by then.
+        """
+        if self._links.shards is not None:
+            for _, host in self._links.shards.hosts():
+                self._links.resolver.prefetch(host)
         before = self._wanted
         self._wanted = clients + 2 * nodes
         if self._wanted != before and raise_open_files_limit(self._wanted) < self._wanted:
@@ -73,7 +82,7 @@ class ShardLinks:
     async def _dial(self, address: Address, link: _ToShard) -> None:
         try:
             await self._connect(address, link)
-        except (OSError, RuntimeError):  # RuntimeError: no thread can be started for the look-up
+        except OSError:
             await asyncio.sleep(RETRY_FIRST_S)
         else:
             try:
@@ -85,10 +94,13 @@ class ShardLinks:
         del self._to[link.wanted, address]
 
     async def _connect(self, address: Address, link: _ToShard) -> None:
-        loop = asyncio.get_running_loop()
+        host, port = address
+        resolver = self._links.resolver
         try:
-            async with asyncio.timeout(HELLO_S):
-                await loop.create_connection(lambda: link, *address, ssl=self._links.dialling_tls)
+            found = await resolver.resolve(host, accepts_stale=True)
+            await resolver.connect(
+                found, port, lambda ip: link, timeout_s=HELLO_S, context=self._links.dialling_tls
+            )
         finally:
             self._dialling -= 1
 

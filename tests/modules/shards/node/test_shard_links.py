@@ -13,6 +13,7 @@ from ironkv.modules.shards.node.shard_links import ShardLinks
 from ironkv.replication.peers import links
 from ironkv.testing import free_ports
 from tests.replication.peers.test_links import End, until
+from tests.system.name_server import NameServer
 
 
 class Inbox:
@@ -48,6 +49,28 @@ async def exchange() -> list[bytes]:
 @pytest.mark.system
 def test_message_reaches_a_node_of_another_cluster_name() -> None:
     assert asyncio.run(exchange()) == [b"hello"]
+
+
+@pytest.mark.system
+def test_node_that_was_never_dialled_is_reached_without_dns(monkeypatch: pytest.MonkeyPatch) -> None:
+    dns = NameServer(monkeypatch, other=["127.0.0.1"])
+    monkeypatch.setattr(Inbox, "hosts", lambda self: [("n", "other.test")])
+
+    async def test() -> None:
+        one, other = (End("n", {"n": port}) for port in free_ports(2))
+        one.links.shards = other.links.shards = inbox = Inbox()
+        await other.start()
+        to_shards = ShardLinks(one.links)
+        to_shards.expect(1, 1)
+        await until(lambda: one.links.resolver._names["other.test"].ips, "the name is prefetched")
+        dns.is_down = True
+        await asyncio.sleep(0.25)
+        to_shards.send("n", ("other.test", other.port), b"hello")
+        await until(lambda: inbox.arrived, "the message arrives")
+        await to_shards.close()
+        await other.links.close()
+
+    asyncio.run(test())
 
 
 @pytest.mark.system
