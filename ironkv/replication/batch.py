@@ -305,6 +305,7 @@ class Batch:
         """Insert the items of another batch after that at `position`. `database` is selected there."""
         replies = sum(type(item) is not int for item in self.items[: position + 1])
         self.items[position + 1 : position + 1] = [0, *other.items, database]
+        self.bytes += other.bytes
         self.typed += other.typed
         self.unprepared += other.unprepared
         self.needs_trial |= other.needs_trial

@@ -237,7 +237,9 @@ class Proposals:
     def _open(self, database: int) -> Batch:
         """Return the batch for the next item, with `database` selected."""
         batch = self.open_batch
-        if len(batch.items) >= ENTRY_COMMANDS or batch.bytes >= ENTRY_BYTES:
+        is_full = len(batch.items) >= ENTRY_COMMANDS or batch.bytes >= ENTRY_BYTES
+        # The items of `_followers` must stay together. A closed part would be logged after the later ones.
+        if is_full and batch is not self._spare:
             self.close_batch()
             batch = self.open_batch
         if database != batch.database:

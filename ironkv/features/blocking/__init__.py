@@ -2,5 +2,5 @@
 
 An element goes to exactly one client, and clients are served in the order in which they began to wait.
 
-Read `blocking`, then `waiter`, `pacing` and `claims`.
+Read `blocking`, then `waiter`, `waiter_queue`, `pacing` and `claims`.
 """

@@ -8,6 +8,9 @@ queue for each of its keys, in log order. While the client waits, the leader log
                  it in the same batch, so that no other client comes between.
     afterwards   When the keyspace reports any other change of one of the keys.
 
+Only those clients are tried for which the key has something (`waiter_queue`), but all of these are, however
+many they are. Redis, too, serves them all before it runs the next command.
+
 A client has at most one attempt in progress. With two, it could pop two elements, and one of them would be
 lost. XREAD does not write, so its attempts are not logged: it is a deferred reply, or is answered from the
 state once the entries are there. Readers of a large stream entry are served in portions (`pacing`). After
@@ -17,9 +20,9 @@ READONLY, an XREAD may also wait at a follower, which serves it once it has appl
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import takewhile
+from itertools import count, takewhile
 from typing import Final
 
 from ironkv.errors import SLOT_IS_MOVING, CommandError, NoRoom, NotAvailable, ReplyError, WrongType, reply_for
@@ -27,6 +30,7 @@ from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.blocking.claims import Claims
 from ironkv.features.blocking.pacing import SHORT_PATIENCE_MS, Pacing
 from ironkv.features.blocking.waiter import MOVES_ELEMENT, Waiter
+from ironkv.features.blocking.waiter_queue import Interest, WaiterQueue
 from ironkv.features.limits.client_memory import ClientMemory
 from ironkv.refusals import is_abandoned
 from ironkv.resp.replies import NULL_ARRAY, Reply, size_of
@@ -34,9 +38,10 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.server.trials import WaitsForRoom
-from ironkv.state.commands.blocking import wait_ms, with_less_time
+from ironkv.state.commands.blocking import pop_count, wait_ms, with_less_time
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.costs.stream_estimates import unread_bytes
+from ironkv.state.commands.fills import ANY_NUMBER
 from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.streams.stream_reads import parse_read
 from ironkv.state.commands.table import READ, SHORT_REQUEST, WRITE, Args, Command, Filled, Key, command_named
@@ -44,7 +49,6 @@ from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.machine.items import Deferred
 from ironkv.state.slots import slot_of
-from ironkv.state.types.streams import Stream
 
 STEPPED_DOWN: Final = NotAvailable(
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
@@ -56,10 +60,8 @@ FOLLOWING_NS: Final = 100_000_000
 
 Otherwise one write could add so many attempts that their replies exhaust the memory.
 """
-KEY_BYTES: Final = 450
+KEY_BYTES: Final = 650
 """Bytes of memory for each key that a client waits for, in addition to the key's name."""
-ATTEMPTS_MAX: Final = 1_000
-"""Maximum number of waiting clients tried per key at a time."""
 
 
 class Blocking(Feature, Observer):
@@ -70,14 +72,15 @@ class Blocking(Feature, Observer):
         self._authorizer = authorizer
         self._pacing = Pacing(memory)
         self._claims = Claims(server, self._claim)
-        self.queues: dict[Key, dict[Waiter, None]] = {}
-        """Waiters by key. A key without waiters is not in it."""
-        self.ready: dict[Key, None] = {}
+        self.queues: dict[Key, dict[Interest, WaiterQueue]] = {}
+        """Queues of waiters by key. No queue is empty, and a key without waiters is not in it."""
+        self._tickets = count()
+        self._changed: dict[Key, None] = {}
         """Changed keys that have waiters, in the order of the changes."""
+        self._ready: dict[WaiterQueue, None] = {}
+        """Further queues that `_serve` must examine, although their keys may not have changed."""
         self._replaced: set[int] = set()
         """Databases whose keys all count as changed. One entry may replace them thousands of times."""
-        self._postponed: set[Key] = set()
-        """Keys in `ready` whose readers wait for the next portion."""
         self.route(
             partial(server.writes.run, instead=self._begin), lambda each: each.blocks and each.route is WRITE
         )
@@ -127,8 +130,11 @@ class Blocking(Feature, Observer):
                 return
         if waiter.command.name == "XREADGROUP":
             request = parse_read(waiter.args)
-            waiter.group_name = request.group or b""
+            waiter.group_name = request.group
             waiter.claim_ms = request.claim_ms
+            waiter.count = request.maximum or ANY_NUMBER
+        elif waiter.reading is None:
+            waiter.count = pop_count(waiter.command, waiter.args)
         if max_ms:
             waiter.began_ms = self.group.scheduler.steady_ms()
             waiter.until_ms = waiter.began_ms + max_ms
@@ -202,7 +208,7 @@ class Blocking(Feature, Observer):
         elif isinstance(reply, WrongType) and waiter.queued and waiter.type_name != b"stream":
             nothing = not self._wakes_to_wrong_type(waiter)
         elif isinstance(reply, WrongType) and waiter.reading is not None:
-            nothing = True  # XREAD ignores a key of another type, XREADGROUP returns the error
+            nothing = True  # XREAD gets this error only once another of its keys has news (`_read`)
         if not nothing and reply is not NULL_ARRAY and (first := self._overtaken(waiter, reply)) is not None:
             first.client.note_write(waiter.batch)
             self.resolve(first, reply)
@@ -220,8 +226,9 @@ class Blocking(Feature, Observer):
             if waiter.reading is None:
                 waiter.command.usage.unfinished += 1
             self._enqueue(waiter)
-            for key in waiter.keys:
-                self.ready[waiter.database, key] = None  # an element may have arrived meanwhile
+            for queue in waiter.queues:
+                queue.note_idle(waiter)
+                self._ready[queue] = None  # an element may have arrived meanwhile
 
     def _overtaken(self, waiter: Waiter, reply: Reply) -> Waiter | None:
         """Return an earlier waiter that wants what `waiter` received, if there is one.
@@ -239,8 +246,11 @@ class Blocking(Feature, Observer):
             key = reply[0]  # the reply of a pop begins with the key that had the element
         else:
             key = waiter.keys[0]
-        queue = self.queues.get((waiter.database, key), ())
-        for other in [*takewhile(lambda each: each is not waiter, queue)]:
+        queues = self.queues.get((waiter.database, key))
+        queue = None if queues is None else queues.get(Interest(waiter.type_name))
+        if queue is None:
+            return None
+        for other in [*takewhile(lambda each: each is not waiter, queue.waiters)]:
             if other.pending or other.client.in_session or not waiter.wants_as(other):
                 continue
             if not self._drops_out(other):
@@ -249,7 +259,7 @@ class Blocking(Feature, Observer):
 
     def _wakes_to_wrong_type(self, waiter: Waiter) -> bool:
         """Return whether a key has an element, but an earlier key or the destination has the wrong type."""
-        filled = self._first_filled(waiter)
+        filled = next((queue.key[1] for queue in waiter.queues if queue.available(self.keyspace)), None)
         if filled is None:
             return False
         values = self.keyspace.database(waiter.database).values
@@ -257,9 +267,6 @@ class Blocking(Feature, Observer):
         return MOVES_ELEMENT in waiter.command.own_traits or any(
             key in values[slot_of(key)] for key in earlier
         )
-
-    def _first_filled(self, waiter: Waiter) -> bytes | None:
-        return next((key for key in waiter.keys if self._available(waiter, key)), None)
 
     def resolve(self, waiter: Waiter, reply: Reply) -> None:
         """End the waiting with a reply.
@@ -304,10 +311,17 @@ class Blocking(Feature, Observer):
             self._claims.watch(waiter)
         if waiter.queued:
             return
-        waiter.queued = waiter.future.waits = True
+        waiter.future.waits = True
+        waiter.ticket = next(self._tickets)
         self.server.clients.blocked(waiter.client)
-        for key in waiter.keys:
-            self.queues.setdefault((waiter.database, key), {})[waiter] = None
+        for key, interest in waiter.interests():
+            db_key = waiter.database, key
+            queues = self.queues.setdefault(db_key, {})
+            queue = queues.get(interest)
+            if queue is None:
+                queue = queues[interest] = WaiterQueue(db_key, interest)
+            queue.waiters.append(waiter)
+            waiter.queues.append(queue)
         self.keyspace.observers.add(self, keys=self.queues)
         self.group.events.submitted.subscribe(self._retry_blocked)
         self.server.clients.flushing.subscribe(self._serve)
@@ -319,7 +333,7 @@ class Blocking(Feature, Observer):
         if waiter.future.done:
             return
         # The entry arrived before the timeout, and only pacing holds it back.
-        if any((waiter.database, key) in self._postponed for key in waiter.keys):
+        if any(queue.is_postponed for queue in waiter.queues):
             waiter.timer = self.group.scheduler.call_later(
                 SHORT_PATIENCE_MS / 1000, lambda: self._time_is_up(waiter)
             )
@@ -337,21 +351,30 @@ class Blocking(Feature, Observer):
             self.group.proposals.cancel(waiter, waiter.item)
         if not waiter.queued:
             return
-        waiter.queued = False
-        for key in waiter.keys:
-            db_key = waiter.database, key
-            queue = self.queues.get(db_key)
-            if queue is not None and waiter in queue:
-                del queue[waiter]
-                if not queue:
-                    del self.queues[db_key]
+        for queue in waiter.queues:
+            queue.remove(waiter)
+            if queue.waiters:
+                # An element may have been meant for this waiter, which has now left without it. For example,
+                # its attempt was cancelled, has failed, or has taken an element from another key.
+                self._ready[queue] = None
+            else:
+                queues = self.queues[queue.key]
+                del queues[queue.interest]
+                if not queues:
+                    del self.queues[queue.key]
+        waiter.queues = []
         if not self.queues:
             self.keyspace.observers.remove(self)
             self.group.events.submitted.unsubscribe(self._retry_blocked)
             self.server.clients.flushing.unsubscribe(self._serve)
-            self.ready.clear()
+            self._changed.clear()
+            self._ready.clear()
             self._replaced.clear()
-            self._postponed.clear()
+
+    def _waiters_of(self, keys: Iterable[Key]) -> dict[Waiter, None]:
+        """Return the waiters of these keys, each once, in the order in which they began to wait."""
+        waiters = [waiter for key in keys for queue in self.queues[key].values() for waiter in queue.waiters]
+        return dict.fromkeys(sorted(waiters, key=lambda waiter: waiter.ticket))
 
     def _claim(self, waiter: Waiter) -> None:
         if not self._drops_out(waiter):
@@ -359,8 +382,7 @@ class Blocking(Feature, Observer):
 
     def _give_up(self) -> None:
         """End all waiting, because this node no longer leads. The log decides attempts in progress."""
-        waiters = {waiter: None for queue in self.queues.values() for waiter in queue}
-        for waiter in waiters:
+        for waiter in self._waiters_of(self.queues):
             waiter.interrupt(STEPPED_DOWN)
 
     def _give_up_if_removed(self) -> None:
@@ -373,17 +395,14 @@ class Blocking(Feature, Observer):
 
         Shards call this when slots leave. The requests pass the gates again, with the rest of their timeout.
         """
-        waiters = {
-            waiter: None for (_, key), queue in self.queues.items() if is_lost(key) for waiter in queue
-        }
-        for waiter in waiters:
+        for waiter in self._waiters_of(db_key for db_key in self.queues if is_lost(db_key[1])):
             waiter.interrupt(_SENT_BACK)
 
     @reports("clients")
     def _keys(self) -> Fields:
         """Count the keys with waiters, and those with a waiter that also wakes if the key is deleted."""
         of_groups = sum(
-            any(waiter.command.name == "XREADGROUP" for waiter in queue) for queue in self.queues.values()
+            any(interest.group_name is not None for interest in queues) for queues in self.queues.values()
         )
         yield "total_blocking_keys", len(self.queues)
         yield "total_blocking_keys_on_nokey", of_groups
@@ -394,7 +413,7 @@ class Blocking(Feature, Observer):
         """Note that a key has changed."""
         db_key = database.index, key
         if db_key in self.queues:
-            self.ready[db_key] = None
+            self._changed[db_key] = None
 
     def keys_replaced(self, replacement: Replacement) -> None:
         """Note that any key of these databases may have changed."""
@@ -403,56 +422,51 @@ class Blocking(Feature, Observer):
         self._replaced.update(database.index for database in replacement.databases)
 
     def _serve(self) -> None:
-        """Retry the waiters of all changed keys."""
+        """Retry the waiters of all changed keys, and those of the queues in `_ready`."""
         if self._replaced:
-            self.ready.update({db_key: None for db_key in self.queues if db_key[0] in self._replaced})
+            self._changed.update({db_key: None for db_key in self.queues if db_key[0] in self._replaced})
             self._replaced.clear()
-        if not self.ready:
+        if not (self._changed or self._ready):
             return
-        ready = self.ready
-        self.ready = {}
-        self._postponed.clear()
-        is_leading = self.group.leading
-        for index, key in ready:
-            left = None
-            for waiter in list(self.queues.get((index, key), ()))[:ATTEMPTS_MAX]:
-                if waiter.pending or not (is_leading or waiter.reading is not None):
-                    continue
-                try:
-                    if waiter.type_name == b"stream" and self._pacing.holds_back(waiter):
-                        self.ready[index, key] = None
-                        self._postponed.add((index, key))
-                    elif waiter.reading is not None:
-                        self._read(waiter)
-                    elif waiter.type_name == b"stream":
-                        if self._has_news(waiter, key) and not self._drops_out(waiter):
-                            self._pacing.add(waiter, unread_bytes(self.keyspace.database(index), waiter.args))
-                            self._attempt(waiter)
-                    elif available := self._available(waiter, key):
-                        if left is None:
-                            left = available
-                        if left > 0 and not self._drops_out(waiter):
-                            if self._first_filled(waiter) == key:  # else it pops from an earlier key
-                                left -= 1
-                            self._attempt(waiter)
-                except Exception as error:
-                    self._fail(waiter, error)
+        ready = self._ready
+        for db_key in self._changed:
+            if db_key in self.queues:
+                ready.update(dict.fromkeys(self.queues[db_key].values()))
+        self._changed = {}
+        self._ready = {}
+        for queue in ready:
+            is_xread = queue.interest.after_id is not None
+            if is_xread or self.group.leading:
+                self._serve_queue(queue)
 
-    def _available(self, waiter: Waiter, key: bytes) -> int:
-        """Return the number of elements at a key, 0 if its type is wrong."""
-        database = self.keyspace.database(waiter.database)
-        value = database.values[slot_of(key)].get(key)
-        if value is None or type(value) is bytes or value.type_name != waiter.type_name:
-            return 0
-        return len(value)
+    def _serve_queue(self, queue: WaiterQueue) -> None:
+        """Retry as many waiters of a queue as its key can serve."""
+        queue.is_postponed = False
+        left = None
+        for waiter in queue.idle_waiters():
+            try:
+                if left is None:
+                    left = queue.available(self.keyspace)
+                if left <= 0:
+                    return
+                if waiter.type_name == b"stream" and self._pacing.holds_back(waiter):
+                    queue.is_postponed = True
+                    self._ready[queue] = None
+                    return
+                self._retry(waiter)
+                if waiter.pending:
+                    left -= waiter.count
+            except Exception as error:
+                self._fail(waiter, error)
 
-    def _has_news(self, waiter: Waiter, key: bytes) -> bool:
-        """Return whether a consumer group has new entries, or is gone, so that its reader gets an error."""
-        stream = self.keyspace.database(waiter.database).values[slot_of(key)].get(key)
-        if type(stream) is not Stream:
-            return True
-        group = stream.groups.get(waiter.group_name)
-        return group is None or stream.entries.last() > group.last_id
+    def _retry(self, waiter: Waiter) -> None:
+        """Retry a waiter for which one of its keys has something."""
+        if waiter.reading is not None:
+            self._read(waiter)
+        elif not self._drops_out(waiter):
+            if waiter.group_name is not None:
+                self._pacing.add(waiter, unread_bytes(self.keyspace.database(waiter.database), waiter.args))
+            self._attempt(waiter)
 
     def _read(self, waiter: Waiter) -> None:
         assert waiter.reading is not None
@@ -460,8 +474,6 @@ class Blocking(Feature, Observer):
         self.group.read_at_applied_time()
         try:
             found = self._new_entries(waiter)
-        except WrongType:
-            return
         except CommandError as error:
             found = error
         if found is not None and not self._drops_out(waiter):
@@ -484,36 +496,45 @@ class Blocking(Feature, Observer):
         """Add the attempts of the waiters for keys that `commands` may fill."""
         pending = deque(filled.items())
         seen: set[Waiter] = set()  # otherwise a waiter with 10,000 keys would be examined 10,000 times
+        size = 0
         while pending:
-            (db_key, maximum) = pending.popleft()
-            queue = list(self.queues.get(db_key, ()))[:ATTEMPTS_MAX]
-            tried = next((waiter for waiter in queue if waiter.pending), None)
-            size = 0
-            for waiter in queue:
-                if maximum <= 0:
-                    break
-                if waiter.pending:
-                    continue
-                if waiter in seen:
-                    break  # `_serve` tries it, and nobody behind it may come first
-                if len(waiter.args) > SHORT_REQUEST:
-                    seen.add(waiter)
-                if self._drops_out(waiter):
-                    continue
-                if tried is not None and not waiter.wants_as(tried):
-                    break  # if that attempt finds nothing, `_serve` tries this waiter
-                if waiter.type_name != b"stream":
-                    maximum -= 1
-                elif self._pacing.holds_back(waiter) or db_key in self._postponed:
-                    continue  # `_serve` tries it later, when the size of all new entries is known
-                self._attempt(waiter, follows=True)
-                if waiter.command.name == "XREADGROUP" and waiter.pending > 0:
-                    size = size or size_of(commands)
-                    self._pacing.add(waiter, size)
-                if MOVES_ELEMENT in waiter.command.own_traits:
-                    onward = waiter.database, waiter.args[2]
-                    if onward in self.queues:
-                        pending.append((onward, 1))
+            db_key, elements = pending.popleft()
+            for queue in [*self.queues.get(db_key, {}).values()]:
+                for waiter in self._follow_queue(queue, elements, seen):
+                    if waiter.group_name is not None:
+                        size = size or size_of(commands)
+                        self._pacing.add(waiter, size)
+                    elif MOVES_ELEMENT in waiter.command.own_traits:
+                        pending.append(((waiter.database, waiter.args[2]), 1))
+
+    def _follow_queue(self, queue: WaiterQueue, elements: int, seen: set[Waiter]) -> Iterator[Waiter]:
+        """Add attempts until the waiters of a queue can take `elements`, and yield each of these waiters.
+
+        If a waiter cannot follow the write, nobody behind it may come first. `_serve` then continues with
+        that waiter once the write is applied.
+        """
+        if queue.is_postponed or not queue.waiters:
+            return
+        is_stream = queue.interest.type_name == b"stream"
+        first = queue.waiters[0]
+        # If an earlier attempt finds nothing, `_overtaken` must be able to give it the reply of a later one.
+        earlier = first if first.pending and not is_stream else None
+        for waiter in queue.idle_waiters():
+            if elements <= 0 or waiter in seen:
+                return
+            if len(waiter.args) > SHORT_REQUEST:
+                seen.add(waiter)
+            if self._drops_out(waiter):
+                continue
+            if earlier is not None and not waiter.wants_as(earlier):
+                return
+            if is_stream and self._pacing.holds_back(waiter):
+                return
+            self._attempt(waiter, follows=True)
+            if not waiter.pending:
+                return
+            elements -= waiter.count
+            yield waiter
 
 
 def _filled_by(commands: Sequence[Args | int], index: int, blocked: Collection[Key]) -> Filled:

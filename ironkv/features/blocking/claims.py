@@ -102,6 +102,7 @@ class Claims:
 @interruptible
 def _longest_idle_ms(database: Database, waiter: Waiter, now_ms: int) -> int | None:
     """Return the longest idle time of an entry that the waiter could claim, or None if there is none."""
+    assert waiter.group_name is not None
     longest_ms = None
     for key in set(waiter.keys):
         stream = database.values[slot_of(key)].get(key)

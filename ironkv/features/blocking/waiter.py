@@ -5,6 +5,7 @@ from __future__ import annotations
 from asyncio import TimerHandle
 from typing import Final, Protocol
 
+from ironkv.features.blocking.waiter_queue import Interest, WaiterQueue
 from ironkv.interruption import interruptible
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
@@ -62,7 +63,12 @@ class Waiter(ReplyReceiver):
         self.future.waits = False
         self.item: Args | Item = []
         """Current attempt, as it was added to the batch."""
-        self.queued = False
+        self.queues: list[WaiterQueue] = []
+        """Queues in which it waits. The list is empty until its first attempt has found nothing."""
+        self.ticket = 0
+        """Its place in these queues: a waiter that has joined later has a higher number."""
+        self.count = 0
+        """Maximum number of elements or entries that it takes from a key. XREAD takes none away."""
         self.overdue: Reply | None = None
         """Reply to send if the current attempt finds nothing, or None.
 
@@ -73,8 +79,8 @@ class Waiter(ReplyReceiver):
         self.until_ms: float | None = None
         """Time of the timeout, in milliseconds of the steady clock."""
         self.timer: TimerHandle | None = None
-        self.group_name = b""
-        """Group of XREADGROUP. Parsing the request again for each of its keys would take quadratic time."""
+        self.group_name: bytes | None = None
+        """Consumer group of XREADGROUP, otherwise None."""
         self.claim_ms: int | None = None
         """CLAIM of XREADGROUP in milliseconds, otherwise None."""
         self.claim_timer: TimerHandle | None = None
@@ -84,6 +90,21 @@ class Waiter(ReplyReceiver):
     @property
     def origin(self) -> Client:
         return self.client
+
+    @property
+    def queued(self) -> bool:
+        return bool(self.queues)
+
+    def interests(self) -> dict[tuple[bytes, Interest], None]:
+        """Return the keys that it waits for, each with what it wants there, in order and without repeats."""
+        if self.reading is None:
+            interest = Interest(self.type_name, self.group_name)
+            return {(key, interest): None for key in self.keys}
+        request, starts = self.reading
+        return {
+            (key, Interest(self.type_name, after_id=start)): None
+            for key, start in zip(request.keys, starts, strict=True)
+        }
 
     def suspend_client(self) -> None:
         """Let the client wait for this command. From now on, `future` must be resolved or cancelled."""

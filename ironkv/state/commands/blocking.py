@@ -80,8 +80,15 @@ def with_less_time(command: Command, args: Args, waited_ms: float, limit_ms: flo
     return args
 
 
+def pop_count(command: Command, args: Args) -> int:
+    """Return the maximum number of elements that a checked blocking pop or move takes."""
+    if TIMEOUT_FIRST in command.own_traits and args[-2].upper() == b"COUNT" and args[-1].isdigit():
+        return int(args[-1])
+    return 1
+
+
 def same_request(command: Command, args: Args, other_command: Command, other_args: Args) -> bool:
-    """Return whether two commands do the same with a key for which both wait."""
+    """Return whether two pops or moves do the same with a key for which both wait."""
     return command is other_command and _wish(command, args) == _wish(command, other_args)
 
 
@@ -91,7 +98,7 @@ def _wish(command: Command, args: Args) -> Args:
         return []
     if TIMEOUT_FIRST in command.own_traits:  # the side and the count
         return [word.upper() for word in args[3 + len(command.key_args(args)) :]]
-    destination, *sides = args[2:-1]  # for streams the result only groups readers, which share no reply
+    destination, *sides = args[2:-1]
     return [destination, *map(bytes.upper, sides)]
 
 

@@ -375,6 +375,13 @@ class Entries:
         blocks = self._blocks[self._block_of(first) : self._block_of(last) + 1]
         return sum(map(len, blocks))
 
+    def count_after(self, id_: Id) -> int:
+        """Return the number of entries with a higher id, without decoding any."""
+        if self.last() <= id_:
+            return 0
+        block, *later = self._blocks[self._block_of(id_) :]
+        return len(self._positions(block, id_ + 1, ID_MAX)) + sum(map(len, later))
+
     def count_from_front(self, last: Id, maximum: int) -> int:
         """Return how many of the first `maximum` entries have an id up to `last`, without decoding any."""
         count = 0

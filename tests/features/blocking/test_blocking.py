@@ -131,6 +131,18 @@ SCENARIOS: dict[str, list[tuple[str, list[str]]]] = {
         ("p", ["XREAD BLOCK 0 STREAMS s $"]), ("r", ["DEL s", "RPUSH s x"]),
         ("r", ["DEL s", "XADD s 3-1 f v"]),
     ],
+    "an earlier stream of another type": [
+        ("p", ["XREAD BLOCK 0 STREAMS t s $ $"]), ("r", ["SET t x"]), ("r", ["XADD s 1-1 f v"]),
+    ],
+    "each entry of a pipeline goes to the next consumer": [
+        ("r", ["XGROUP CREATE s g $ MKSTREAM"]),
+        *((name, [f"XREADGROUP GROUP g {name} BLOCK 0 STREAMS s >"]) for name in "pquv"),
+        ("r", ["XADD s 1-1 f v", "XADD s 2-1 f v", "XADD s 3-1 f v", "XPENDING s g"]), ("r", ["DEL s"]),
+    ],
+    "readers behind different ids": [
+        ("p", ["XREAD BLOCK 0 STREAMS s 2-1"]), ("q", ["XREAD BLOCK 0 STREAMS s s 3-1 $"]),
+        ("r", ["XADD s 1-1 f v"]), ("r", ["XADD s 2-1 f v"]), ("r", ["XADD s 3-1 f v"]),
+    ],
     "groups": [
         ("r", ["XGROUP CREATE s g $ MKSTREAM", "XGROUP CREATE s h $"]),
         ("p", ["XREADGROUP GROUP g me BLOCK 0 STREAMS s >"]),

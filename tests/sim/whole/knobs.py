@@ -98,7 +98,6 @@ CONSTANTS: Final[Table] = {
     "server.read_ahead.JOINED_BYTES": (0, 40),
     "server.shortcut.RUN_MIN": (2, 3),
     "server.reads.DEFER_BEHIND_MAX": (1, 2, 4),
-    "features.blocking.blocking.ATTEMPTS_MAX": (1, 2),
     "features.blocking.blocking.FOLLOWING_NS": (1, 20_000),
     "features.blocking.claims.SLICE_S": (1e-9,),
     "features.transactions.watched_keys.VISITED_MAX": (0, 2),

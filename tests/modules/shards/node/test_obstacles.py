@@ -149,7 +149,8 @@ def test_blocked_client_whose_attempt_follows_the_freeze_is_redirected(
     popper.ask("BLPOP a 0")
     leader = first.leader()
     node = parts_of(first)
-    (waiter,) = leader.features.blocking.queues[0, b"a"]
+    (queue,) = leader.features.blocking.queues[0, b"a"].values()
+    (waiter,) = queue.waiters
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
             leader.features.blocking, "send_back", lambda is_lost: None
