@@ -29,6 +29,7 @@ from ironkv.config.sources import load_here
 from ironkv.errors import Fault
 from ironkv.storage.integrity_check import check_unlocked
 from ironkv.system import clock, log_format, units
+from ironkv.system.log_output import protect_standard_error
 from ironkv.system.open_files import OWN_FILES, raise_open_files_limit
 from ironkv.system.progress import CHECKING
 from ironkv.version import full_version
@@ -38,6 +39,7 @@ REPORT_EVERY_S = 2.0
 
 def main() -> None:
     """Run `ironkv-server`."""
+    protect_standard_error()
     sys.exit(serve(sys.argv[1:], "ironkv-server"))
 
 
@@ -117,7 +119,9 @@ def _begin_log(settings: Settings) -> None:
     try:
         if log.file and Path(log.file).parent == Path(settings.node.data_dir):
             os.makedirs(settings.node.data_dir, exist_ok=True)
-        log_format.begin(log.level, log.format, log.file)
+        output = log_format.begin(log.level, log.format, log.file)
+        if log.file:
+            output.open()  # as in Redis, a wrong path is an error at the start, and only then
     except OSError as error:
         raise ConfigError(f"cannot open {log.file} (log.file): {error.strerror}") from error
 

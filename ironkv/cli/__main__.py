@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from ironkv import exit_status
 from ironkv.cli.parser import parse
+from ironkv.system.log_output import protect_standard_error
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -30,9 +31,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _prepare_streams() -> None:
-    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+    for name, mode in (("stdin", "r"), ("stdout", "w")):
         if getattr(sys, name) is None:  # closed by the caller
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115
+    protect_standard_error()
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):  # marks such as ✓, and file names, in any locale
             stream.reconfigure(errors="backslashreplace")

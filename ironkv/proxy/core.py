@@ -16,6 +16,7 @@ from typing import Final, Protocol
 from ironkv.proxy.known_shards import KnownShards
 from ironkv.proxy.leader_tracker import KnownLeader
 from ironkv.proxy.link import NodeAddress, ProxyNetwork
+from ironkv.system.log_output import log_status
 from ironkv.version import full_version
 
 log = logging.getLogger(__name__)
@@ -175,7 +176,7 @@ class ProxyCore:
             f"{self._identity},clients={len(self.clients)},maxclients={self.options.maxclients},"
             f"uptime={int(self.now)},leaderless={int(silent_s)},stopping={int(self.is_draining)},"
             f"abandoning={self.statistics.abandoning_clients},"
-            f"abandoned_ago={int(self.now - self._abandoned_at)}"
+            f"abandoned_ago={int(self.now - self._abandoned_at)},log_failing={int(bool(log_status().error))}"
         ).encode()
 
     # -- the clients

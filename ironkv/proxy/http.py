@@ -15,6 +15,7 @@ from prometheus_client.registry import Collector, CollectorRegistry
 
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.frontend import Frontend
+from ironkv.system.log_output import log_status
 from ironkv.system.tls import BACKLOG
 
 COUNTERS: Final = {
@@ -44,7 +45,12 @@ class _ProxyMetrics(Collector):
         trackers = [shard.tracker for shard in proxy.shards.all]
         for name, text in COUNTERS.items():
             yield CounterMetricFamily(f"ironkv_proxy_{name}", text, value=getattr(proxy.statistics, name))
+        log = log_status()
+        yield CounterMetricFamily(
+            "ironkv_proxy_log_lost_lines", "Log lines that could not be written.", value=log.lost_lines
+        )
         for name, text, value in (
+            ("log_failing", "1 while the log cannot be written.", bool(log.error)),
             ("connected_clients", "Open connections of clients.", len(proxy.clients)),
             ("client_memory_bytes", "Bytes in the buffers of all clients.", proxy.memory),
             (

@@ -11,10 +11,9 @@ import asyncio
 import os
 import socket
 from collections.abc import Iterable
-from pathlib import Path
 
 from ironkv.system import systemd, tls
-from ironkv.system.listening import listen_unix, open_port
+from ironkv.system.listening import listen_unix, open_port, remove_unix
 
 
 class ListeningSockets:
@@ -90,6 +89,6 @@ class ListeningSockets:
         """Close this process's descriptors. A socket stays open while another process has one for it."""
         for sock in self.in_use:
             if remove_files and not self._is_lent and isinstance(path := sock.getsockname(), str):
-                Path(path).unlink(missing_ok=True)
+                remove_unix(path)
             sock.close()
         self.in_use.clear()

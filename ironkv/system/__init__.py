@@ -16,6 +16,7 @@ The modules know nothing of Raft or Redis, and can be read in any order:
 - `cgroups`: the memory that a container or a service manager allows. `heap` returns free pages to
   the system.
 - `process_info`: command lines of processes, and which one listens on a port.
-- `log_format`: log lines as text or JSON. `units` and `progress` put numbers into words, for logs and tools.
+- `log_format`: log lines as text or JSON. `log_output` writes them, and never raises.
+- `units` and `progress` put numbers into words, for logs and tools.
 - `redaction`: keeps passwords out of error messages.
 """

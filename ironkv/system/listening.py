@@ -74,3 +74,13 @@ async def open_port(
     if not opened:
         raise OSError(f"cannot listen on port {port} ({setting}): this machine has no address of {bind}")
     return opened
+
+
+def remove_unix(path: str) -> None:
+    """Remove the file of a Unix socket. A failure is only logged, so that an orderly stop continues."""
+    try:
+        os.unlink(path)
+    except FileNotFoundError:
+        pass
+    except OSError as error:
+        log.warning("cannot remove the Unix socket %s: %s", path, error.strerror)

@@ -6,7 +6,8 @@ import json
 import logging
 import sys
 from datetime import UTC, datetime
-from logging.handlers import WatchedFileHandler
+
+from ironkv.system.log_output import LogOutput
 
 TEXT = "%(asctime)s %(levelname)-7s %(name)s: %(message)s"
 
@@ -29,16 +30,19 @@ class JsonLines(logging.Formatter):
         return json.dumps(line, ensure_ascii=False)
 
 
-def begin(level: str, format_: str, file: str = "") -> None:
-    """Configure logging, with the values of log.level, log.format and log.file. Raises OSError.
+def begin(level: str, format_: str, file: str = "") -> LogOutput:
+    """Configure logging with the values of log.level, log.format and log.file, and return the output.
 
-    Without a file, the log goes to standard error. A file is opened again after logrotate has moved it, and
-    the reason why a node ends still goes to standard error, too.
+    Without a file, the log goes to standard error. With a file, the reason why a node exits goes to both.
+    The file is opened for the first line. Call `open` on the result to find out whether that will work.
     """
-    handlers: list[logging.Handler] = [logging.StreamHandler(sys.stderr)]
+    output = LogOutput(file)
+    handlers: list[logging.Handler] = [output]
     if file:
-        handlers[0].setLevel(logging.CRITICAL)
-        handlers.append(WatchedFileHandler(file, encoding="utf-8", errors="backslashreplace"))
+        last_words = logging.StreamHandler(sys.stderr)
+        last_words.setLevel(logging.CRITICAL)
+        handlers.append(last_words)
     for handler in handlers:
         handler.setFormatter(JsonLines() if format_ == "json" else logging.Formatter(TEXT))
     logging.basicConfig(level=level.upper(), handlers=handlers)
+    return output

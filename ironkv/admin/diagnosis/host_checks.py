@@ -42,6 +42,17 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         is_reported_elsewhere = check is _room and any(node.lacks_disk_space for node in reporting)
         if reporting and not found and not is_reported_elsewhere:
             yield fine(subject, _all_clear(subject, reporting))
+    for node in reporting:
+        yield from _log(node)
+
+
+def _log(node: NodeStatus) -> Iterator[Finding]:
+    if error := node.info.get("host_log_error"):
+        yield warning(
+            "log",
+            f"{node.id} cannot write its log ({error}), and drops the lines. Check the file's owner and the "
+            "free space, or the program that reads the log. Logging then resumes without a restart",
+        ).about(node.id)
 
 
 def _all_clear(subject: str, reporting: Sequence[NodeStatus]) -> str:

@@ -37,6 +37,8 @@ class ProxyStatus(NamedTuple):
     """Clients that have left with a write in flight since the proxy's start."""
     abandoned_ago_s: int
     """Seconds from the last of these clients to the report."""
+    is_log_failing: bool
+    """Whether the proxy cannot write its log."""
 
     @property
     def state(self) -> str:
@@ -69,6 +71,7 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
             float(each["silent_seconds"]),
             int(each.get("abandoning", 0)),  # version 0.4.0 does not report these
             int(each.get("abandoned_ago", 0)),
+            each.get("log_failing") == "1",
         )
 
     def has_successor(proxy: ProxyStatus) -> bool:
@@ -91,6 +94,12 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
                 "still take effect, and happens twice if the client sends it again. Unless these clients "
                 "were killed, their timeout is too short: make it longer than --failover-timeout, such as "
                 "15 s",
+            )
+        if proxy.is_log_failing and proxy.state != "silent":
+            yield warning(
+                "log",
+                f"the proxy {name} cannot write its log to standard error, and drops the lines. Check the "
+                "free space, or the program that reads the log",
             )
         if proxy.state == "silent":
             yield warning(

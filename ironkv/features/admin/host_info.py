@@ -19,13 +19,14 @@ from typing import Final
 from ironkv.storage.disk_space import mount
 from ironkv.system import clock
 from ironkv.system.cgroups import process_limit
+from ironkv.system.log_output import log_status
 
 THP: Final = Path("/sys/kernel/mm/transparent_hugepage")
 
 
 def host_info(data_dir: Path) -> dict[str, object]:
     """Return the facts by name. Sizes are in bytes; times in microseconds end with `_usec`."""
-    return dict([*_clock(), *_limits(), *_memory(), *_network(), *_disk(data_dir)])
+    return dict([*_clock(), *_limits(), *_memory(), *_network(), *_disk(data_dir), *_log()])
 
 
 def fingerprint(secret: bytes) -> str:
@@ -87,6 +88,12 @@ def _disk(directory: Path) -> Facts:
         space = os.statvfs(directory)
         yield "disk_total", space.f_blocks * space.f_frsize
         yield "disk_free", space.f_bavail * space.f_frsize
+
+
+def _log() -> Facts:
+    status = log_status()
+    yield "log_lost_lines", status.lost_lines
+    yield "log_error", " ".join(status.error.split())
 
 
 def _read(path: str | Path) -> str:

@@ -81,7 +81,9 @@ class AuditFile:
     def _append(self, line: bytes) -> None:
         """Append a line. The file is opened each time, so that other programs may move it."""
         if self._path == STANDARD_OUTPUT:
-            print(line.decode(), end="", file=sys.stdout, flush=True)
+            # Without a buffer: `sys.stdout` would keep a failed record, and fail the exit of the process.
+            while line and sys.stdout is not None:
+                line = line[os.write(sys.stdout.fileno(), line) :]
             return
         with open(self._path, "ab") as file:
             if not (file.seekable() and file.tell()) or file.tell() + len(line) <= self._max_bytes // 2:

@@ -107,6 +107,8 @@ def _node(stats: Stats) -> Iterator[Metric]:
     yield gauge("memory_used_bytes", "Private memory, which maxmemory limits.", memory["used"])
     yield gauge("memory_limit_bytes", "maxmemory; 0 means no limit.", memory["limit"])
     yield gauge("memory_peak_bytes", "Peak of the private memory.", memory["peak"])
+    yield gauge("log_failing", "1 while the log cannot be written.", bool(stats["log"]["error"]))
+    yield counter("log_lost_lines_total", "Log lines that could not be written.", stats["log"]["lost_lines"])
     if stats["tls"]:
         yield from _tls(stats["tls"])
 

@@ -13,6 +13,7 @@ from ironkv.features.cluster.status import raft_status
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.state.commands.table import every
 from ironkv.system import clock
+from ironkv.system.log_output import log_status
 
 if TYPE_CHECKING:
     from ironkv.node.node import Node
@@ -66,6 +67,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "journal": {**group.persistence.journal.view(), "loading": group.loading},
         "snapshot": _snapshot(node),
         "tls": _tls(node),
+        "log": log_status()._asdict(),
         "histograms": _histograms(node),
         **{name: value for part in node.modules.all for name, value in part.stats().items()},
     }  # fmt: skip

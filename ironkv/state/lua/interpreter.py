@@ -16,7 +16,7 @@ import logging
 import re
 import struct
 from collections.abc import Callable, Iterator
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from itertools import islice
 from pathlib import Path
 from secrets import randbits
@@ -370,8 +370,7 @@ class Interpreter:
         table = self._lua.table_from
         sandbox = table({b"host": table(host), b"limit_kb": MEMORY_BYTES >> 10, b"ours": table({})})
         for name in LUA_FILES:
-            text = (LUA_DIRECTORY / f"{name}.lua").read_bytes()
-            self._lua.compile(text, name=f"={name}".encode())(sandbox)
+            self._lua.compile(_source_of(name), name=f"={name}".encode())(sandbox)
             sandbox[b"ours"][f"={name}".encode()] = True
         return sandbox
 
@@ -551,3 +550,9 @@ def _float_bytes(code: bytes, number: float) -> bytes:
     A number that is too large for a float becomes infinite, as in C.
     """
     return struct.pack(code, ctypes.c_float(number).value if code.endswith(b"f") else number)
+
+
+@cache
+def _source_of(name: str) -> bytes:
+    """Return one of `LUA_FILES`. It is read only once, because an upgrade replaces it while the node runs."""
+    return (LUA_DIRECTORY / f"{name}.lua").read_bytes()
