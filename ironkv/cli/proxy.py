@@ -7,8 +7,8 @@ import gc
 import logging
 import re
 import socket
-from functools import partial
-from typing import TYPE_CHECKING, Final
+import ssl
+from typing import Final
 
 from ironkv import exit_status
 from ironkv.cli import arguments
@@ -18,13 +18,18 @@ from ironkv.cli.online import connection_options
 from ironkv.config import parameters
 from ironkv.modules.registry import provided
 from ironkv.system import log_format, tls
+from ironkv.system.certificates import ContextSource
 from ironkv.system.open_files import raise_open_files_limit
-
-if TYPE_CHECKING:
-    from ironkv.proxy.process import Contexts
 
 log = logging.getLogger("ironkv.proxy")
 
+TLS_OPTIONS: Final = {
+    "tls.cert_file": "--tls-cert-file",
+    "tls.key_file": "--tls-key-file",
+    "tls.ca_cert_file": "--tls-ca-cert-file",
+    "tls.auth_clients": "--tls-auth-clients",
+}
+"""Option of the proxy for each setting of a node that an error of TLS can name."""
 MEMORY_MIN: Final = 32 << 20
 FILES_PER_CLIENT: Final = 100
 """Open files that the proxy asks for, for each client: enough for a subscriber at 33 shards.
@@ -134,13 +139,24 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     option("--log-format", choices=("text", "json"), default="text", help="format of the log (default: text)")
 
 
-def _contexts(options: argparse.Namespace, files: tls.Files) -> Contexts:
-    """Return the TLS contexts for clients and for nodes. Raises TlsError, which names the options."""
-    try:
-        return tls.server_context(files) if options.tls_port else None, connection_options.context_of(options)
-    except (tls.TlsError, Refused, OSError) as error:
-        text = re.sub(r"(?<!\S)tls\.([a-z_]+)", lambda m: f"--tls-{m[1].replace('_', '-')}", str(error))
-        raise tls.TlsError(text) from None
+def _tls_of_clients(options: argparse.Namespace) -> ContextSource | None:
+    """Return the files of the TLS port, or None without that port."""
+    if not options.tls_port:
+        return None
+    files = tls.Files(
+        options.tls_cert_file, options.tls_key_file, options.tls_ca_cert_file, options.tls_auth_clients
+    )
+
+    def make() -> ssl.SSLContext:
+        try:
+            return tls.server_context(files)
+        except tls.TlsError as error:
+            text = re.sub(
+                r"(?<!\S)tls\.[a-z_]+", lambda found: TLS_OPTIONS.get(found[0], found[0]), str(error)
+            )
+            raise tls.TlsError(text) from None
+
+    return ContextSource(files, make, TLS_OPTIONS)
 
 
 def _name(options: argparse.Namespace) -> str:
@@ -178,12 +194,6 @@ def run(options: argparse.Namespace) -> int:
     if options.replace and not socket_handover.IS_SUPPORTED:
         raise WrongUsage("--replace needs Linux")
     log_format.begin(options.log_level, options.log_format)
-    files = tls.Files(
-        options.tls_cert_file, options.tls_key_file, options.tls_ca_cert_file, options.tls_auth_clients
-    )
-    own = [files] if options.tls_port else []
-    if options.tls and options.cert:
-        own.append(tls.Files(options.cert, options.key or options.cert, options.cacert or ""))
     maxclients = clients_allowed(options.maxclients)
     if maxclients < options.maxclients:
         log.warning("--maxclients is reduced to %d: raise `ulimit -n` for more", maxclients)
@@ -198,8 +208,8 @@ def run(options: argparse.Namespace) -> int:
     )
     ports = ProxyPorts(
         options.bind, options.port, options.tls_port, options.unixsocket, options.unixsocketperm,
-        options.http_bind, options.http_port, partial(_contexts, options, files), tuple(own),
-        options.sni or "", options.replace,
+        options.http_bind, options.http_port, _tls_of_clients(options),
+        connection_options.context_source(options), options.sni or "", options.replace,
     )  # fmt: skip
     frontends = [each.frontend(options) for each in provided(lambda module: module.proxy_options)]
     gc.freeze()

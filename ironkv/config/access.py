@@ -48,6 +48,8 @@ OF_ONE_NODE: Final = frozenset(
         "cluster.secret_file",
         "tls.cert_file",
         "tls.key_file",
+        "tls.client_cert_file",
+        "tls.client_key_file",
         "http.bind",
         "http.port",
     }

@@ -108,7 +108,6 @@ NO_EFFECT: Final = {
 }
 """Reason -> directives that are accepted with any value and ignored."""
 
-_OWN_CERTIFICATE: Final = "a node uses tls-cert-file and tls-key-file in both directions"
 _CIPHERS: Final = "the node offers the default ciphers of Python's ssl module"
 _RESERVE: Final = "create the filter with BF.RESERVE or BF.INSERT"
 UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
@@ -128,9 +127,7 @@ UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "rdma-port": (("0",), "IronKV has no RDMA"),
     "tls-ca-cert-dir": (("",), "put the certificates into one file, and name it in tls-ca-cert-file"),
     "tls-key-file-pass": (("",), "the key must not be encrypted"),
-    "tls-client-cert-file": (("",), _OWN_CERTIFICATE),
-    "tls-client-key-file": (("",), _OWN_CERTIFICATE),
-    "tls-client-key-file-pass": (("",), _OWN_CERTIFICATE),
+    "tls-client-key-file-pass": (("",), "the key must not be encrypted"),
     "tls-ciphers": (("",), _CIPHERS),
     "tls-ciphersuites": (("",), _CIPHERS),
     "tls-dh-params-file": (("",), _CIPHERS),
@@ -186,6 +183,8 @@ PATHS: Final = (
     "unixsocket",
     "tls-cert-file",
     "tls-key-file",
+    "tls-client-cert-file",
+    "tls-client-key-file",
     "tls-ca-cert-file",
 )
 """Directives whose relative paths begin at `dir`."""

@@ -356,6 +356,8 @@ PARAMETERS: Final[dict[str, Setting]] = {
     "tls-port": Setting("tls.port"),
     "tls-cert-file": FileName("tls.cert_file"),
     "tls-key-file": FileName("tls.key_file"),
+    "tls-client-cert-file": FileName("tls.client_cert_file"),
+    "tls-client-key-file": FileName("tls.client_key_file"),
     "tls-ca-cert-file": FileName("tls.ca_cert_file"),
     "tls-auth-clients": OneOf("tls.auth_clients"),
     "tls-cluster": Setting("tls.cluster"),

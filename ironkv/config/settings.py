@@ -183,6 +183,8 @@ class TlsSection(Struct):
     port: PortOrZero = 0
     cert_file: str = ""
     key_file: str = ""
+    client_cert_file: str = ""
+    client_key_file: str = ""
     ca_cert_file: str = ""
     auth_clients: Literal["no", "yes", "optional"] = "yes"
     min_version: Literal["TLSv1.2", "TLSv1.3"] = "TLSv1.2"
@@ -191,7 +193,15 @@ class TlsSection(Struct):
     @property
     def files(self) -> Files:
         """Files and options of the TLS contexts. All ports use the same files."""
-        return Files(self.cert_file, self.key_file, self.ca_cert_file, self.auth_clients, self.min_version)
+        return Files(
+            self.cert_file,
+            self.key_file,
+            self.ca_cert_file,
+            self.auth_clients,
+            self.min_version,
+            self.client_cert_file,
+            self.client_key_file,
+        )
 
 
 class RaftSection(Struct):
@@ -329,6 +339,8 @@ LIVE: Final = frozenset(
         "limits.rate_limit_burst",
         "tls.cert_file",
         "tls.key_file",
+        "tls.client_cert_file",
+        "tls.client_key_file",
         "tls.ca_cert_file",
         "tls.auth_clients",
         "tls.min_version",

@@ -64,6 +64,10 @@ def join(settings: Settings) -> Configuration:
     """Have this node added as a learner. Raises OSError if a retry may succeed, else Fault."""
     me = next(node for node in settings.cluster.nodes if node.id == settings.node.id)
     try:
+        # The cluster would otherwise get a member that can never connect to it.
+        rejection = tls.peer_rejection(settings.tls.files, me.id, me.host) if settings.tls.cluster else None
+        if rejection is not None and rejection.is_certain:
+            raise Fault(rejection.text)
         with _connect(settings) as client:
             name = mapped(client.call("RAFT", "STATUS"))["cluster"]
             if name != settings.cluster.name:

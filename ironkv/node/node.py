@@ -118,7 +118,7 @@ class Node:
             await self._ports.open_cluster_port(self.group.links)
         await self._ports.open_client_ports(self._listener)
         with naming_port("http.port", self.settings.http.bind, self.settings.http.port):
-            self._ports.http = self._open_http(self, self._ports.of_http())
+            self._ports.http = self._open_http(self, self._ports.of_http(self.settings.tls.files))
         if self.settings.uses_tls:
             self.certificates.watch()
         log.info("%s listens on %s, recovering its state", self.settings.node.id, self._ports.addresses)

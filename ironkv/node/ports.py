@@ -15,7 +15,7 @@ from ironkv.replication.peers.secret import SECRET_MIN
 from ironkv.server.listener import Listener
 from ironkv.system import tls
 from ironkv.system.certificates import Certificates
-from ironkv.system.listening import listen_unix, open_port
+from ironkv.system.listening import listen_unix, open_port, remove_unix
 
 if TYPE_CHECKING:
     from ironkv.config.settings import ClusterSection
@@ -27,6 +27,8 @@ log = logging.getLogger(__name__)
 CERTIFICATES: Final = (
     "tls.cert_file",
     "tls.key_file",
+    "tls.client_cert_file",
+    "tls.client_key_file",
     "tls.ca_cert_file",
     "tls.auth_clients",
     "tls.min_version",
@@ -52,8 +54,8 @@ def cluster_secret(cluster: ClusterSection) -> bytes:
 class HttpPort(Protocol):
     """HTTP server of this node."""
 
-    def renew(self, context: ssl.SSLContext, authority: str) -> None:
-        """Use another TLS context and CA file for new connections. Raises OSError."""
+    def renew(self, context: ssl.SSLContext, of_peers: ssl.SSLContext) -> None:
+        """Use other TLS contexts for new connections to this port, and to the HTTP ports of other nodes."""
 
     def stop(self) -> None: ...
 
@@ -74,7 +76,7 @@ class NodePorts:
         self._renewing: set[asyncio.Task[None]] = set()
         section = self._settings.tls
         names = (self._settings.node.id, server.group.address_book.own.host) if section.cluster else ()
-        self.certificates = Certificates(lambda: section.files, self._install, names=names)
+        self.certificates = Certificates(lambda: section.files, self._prepare, names=names)
         server.live_settings.on_change(self._on_setting, *CERTIFICATES)
         server.info.setdefault("host", []).append(self._report)
 
@@ -82,7 +84,7 @@ class NodePorts:
         """Open the port for other nodes. Raises OSError or Fault."""
         settings = self._settings
         self._links = links
-        accepting, links.dialling_tls = self._of_nodes()
+        accepting, links.dialling_tls = self._of_nodes(settings.tls.files)
         await self._open("cluster.port", links.listen, accepting)
         if links.allow_insecure and accepting is None:
             log.warning(
@@ -95,7 +97,7 @@ class NodePorts:
         """Open the client port, the TLS port if it differs, and the Unix socket. Raises OSError or Fault."""
         server = self._settings.server
         section = self._settings.tls
-        context = self._of_clients()
+        context = self._of_clients(section.files)
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._on_hangup)
         self._plain = plain
         only_tls = section.port == server.port
@@ -129,7 +131,7 @@ class NodePorts:
     def stop_accepting(self) -> None:
         """Stop accepting clients, and remove the Unix socket."""
         if self._unix is not None:
-            Path(self._settings.server.unixsocket).unlink(missing_ok=True)
+            remove_unix(self._settings.server.unixsocket)
         for listener in (self._plain, self._encrypted, self._unix):
             if listener is not None:
                 listener.stop_accepting()
@@ -137,12 +139,12 @@ class NodePorts:
 
     # -- contexts
 
-    def _of_clients(self) -> ssl.SSLContext | None:
+    def _of_clients(self, files: tls.Files) -> ssl.SSLContext | None:
         if not self._settings.tls.port:
             return None
-        return self._checked(tls.server_context)
+        return _checked(tls.server_context, files)
 
-    def of_http(self) -> ssl.SSLContext | None:
+    def of_http(self, files: tls.Files) -> ssl.SSLContext | None:
         """Return the TLS context of the HTTP port, or None. Raises Fault.
 
         It asks for no client certificate: probes and Prometheus have none, and may use a token instead.
@@ -150,22 +152,14 @@ class NodePorts:
         http = self._settings.http
         if not (http.enabled and http.tls):
             return None
-        return self._checked(lambda given: tls.server_context(given._replace(clients="no")))
+        return _checked(tls.server_context, files._replace(clients="no"))
 
-    def _of_nodes(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None]:
+    def _of_nodes(self, files: tls.Files) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None]:
         """Return the contexts for accepting and for dialling. Both sides must always have a certificate."""
         if not self._settings.tls.cluster:
             return None, None
-        return (
-            self._checked(lambda given: tls.server_context(given._replace(clients="yes"))),
-            self._checked(tls.client_context),
-        )
-
-    def _checked(self, make: tls.Maker) -> ssl.SSLContext:
-        try:
-            return make(self._settings.tls.files)
-        except tls.TlsError as error:
-            raise Fault(str(error)) from error.__cause__
+        accepting = _checked(tls.server_context, files._replace(clients="yes"))
+        return accepting, _checked(tls.client_context, files)
 
     # -- new certificates
 
@@ -178,8 +172,7 @@ class NodePorts:
 
     def _on_hangup(self) -> None:
         if self._settings.uses_tls:
-            self.certificates.error = ""  # so that each signal logs its result, even a repeated error
-            self.certificates.try_reload()
+            self.certificates.request_reload()
 
     def _report(self) -> Fields:
         """Yield the fields of INFO on the certificates in use."""
@@ -188,19 +181,28 @@ class NodePorts:
                 yield f"host_tls_{name}_not_before", validity.not_before
                 yield f"host_tls_{name}_not_after", validity.not_after
             yield "host_tls_reload_error", " ".join(self.certificates.error.split())
+            if rejection := self.certificates.rejection:
+                yield "host_tls_rejection", " ".join(rejection.text.split())
+                yield "host_tls_rejection_is_certain", int(rejection.is_certain)
 
-    def _install(self) -> None:
-        """Use new contexts for new connections. Raises TlsError, and then changes none."""
+    def _prepare(self, files: tls.Files) -> Callable[[], None]:
+        """Build all contexts, and return a function that uses them for new connections. Raises TlsError."""
         try:
-            client, (accepting, dialling) = self._of_clients(), self._of_nodes()
-            of_http = self.of_http()
-            if self.http is not None and of_http is not None:
-                self.http.renew(of_http, self._settings.tls.ca_cert_file)
+            client = self._of_clients(files)
+            accepting, dialling = self._of_nodes(files)
+            of_http = self.of_http(files)
+            of_http_peers = of_http and ssl.create_default_context(cafile=files.authority or None)
         except (Fault, OSError) as error:
             raise tls.TlsError(str(error)) from None
-        task = asyncio.get_running_loop().create_task(self._renew(client, accepting, dialling))
-        self._renewing.add(task)
-        task.add_done_callback(self._renewing.discard)
+
+        def install() -> None:
+            if self.http is not None and of_http is not None and of_http_peers is not None:
+                self.http.renew(of_http, of_http_peers)
+            task = asyncio.get_running_loop().create_task(self._renew(client, accepting, dialling))
+            self._renewing.add(task)
+            task.add_done_callback(self._renewing.discard)
+
+        return install
 
     async def _renew(
         self,
@@ -212,3 +214,10 @@ class NodePorts:
             await self._encrypted.renew(client)
         if self._links is not None and accepting is not None:
             await self._links.renew(accepting, dialling)
+
+
+def _checked(make: tls.Maker, files: tls.Files) -> ssl.SSLContext:
+    try:
+        return make(files)
+    except tls.TlsError as error:
+        raise Fault(str(error)) from error.__cause__

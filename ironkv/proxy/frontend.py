@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
 from ironkv.proxy.client import MakeSocket, ProxyClient
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.link import ProxyNetwork
+from ironkv.system.certificates import ContextSource
 
 
 class Frontend:
@@ -41,6 +41,6 @@ class Frontend:
 
 
 MakeFrontend: TypeAlias = Callable[
-    [MakeSocket, ProxyCore, Callable[[ssl.SSLContext | None], ProxyNetwork]], Frontend
+    [MakeSocket, ProxyCore, Callable[[ContextSource | None], ProxyNetwork]], Frontend
 ]
-"""Returns a working frontend. The last argument makes a network for servers that need another TLS context."""
+"""Returns a working frontend. The last argument makes a network for servers that need other TLS settings."""

@@ -25,7 +25,7 @@ from ironkv.proxy.frontend import Frontend, MakeFrontend
 from ironkv.proxy.link import IDLE_HANDSHAKES_MAX, NodeAddress, NodeLink
 from ironkv.proxy.sockets import ListeningSockets
 from ironkv.system import clock, systemd, tls
-from ironkv.system.certificates import Certificates
+from ironkv.system.certificates import Certificates, ContextSource
 from ironkv.system.hangup import end_output, is_delivering
 from ironkv.system.open_files import CLIENT_PORT_LEAVES
 from ironkv.system.resolver import Resolver
@@ -53,9 +53,6 @@ SETTLE_S: Final = 0.1
 FAREWELL_S: Final = 0.5
 """Maximum seconds that a drained proxy waits for its clients to close, and for its last poll."""
 
-Contexts = tuple[ssl.SSLContext | None, ssl.SSLContext | None]
-"""(TLS context for accepting clients, TLS context for connecting to nodes). None means plain TCP."""
-
 
 @dataclass(frozen=True, slots=True)
 class ProxyPorts:
@@ -68,10 +65,10 @@ class ProxyPorts:
     unixsocketperm: int
     http_bind: str
     http_port: int
-    contexts: Callable[[], Contexts]
-    """Function that reads the certificate files anew at each call. It raises TlsError."""
-    own_certificates: tuple[tls.Files, ...]
-    """Certificate files of the proxy itself. When one of them changes, both contexts are made anew."""
+    tls_of_clients: ContextSource | None
+    """Files of the TLS port; None without that port."""
+    tls_to_nodes: ContextSource | None
+    """Files for the connections to the nodes; None for plain TCP."""
     sni: str
     """Name that the nodes' certificates must have; empty for the host of each address."""
     replaces: bool = False
@@ -261,14 +258,15 @@ class _ProxyProcess:
         self._ports = ports
         self._stack = stack
         self._stopping = asyncio.Event()
-        self._of_clients, of_nodes = ports.contexts()
-        self._network = _SocketNetwork(of_nodes, ports.sni)
+        self._certificates: list[Certificates] = []
+        self._of_clients = self._watch(ports.tls_of_clients, self._renew_tls_port)
+        self._network = self._new_network(ports.tls_to_nodes, ports.sni)
         self._proxy = proxy = ProxyCore(options, self._network)
         self._connections = _ClientConnections()
         make_socket = partial(_TunedClientSocket, self._connections)
         self._frontend = Frontend(make_socket, proxy)
         if frontend is not None:
-            self._frontend = frontend(make_socket, proxy, lambda context: _SocketNetwork(context, ""))
+            self._frontend = frontend(make_socket, proxy, self._new_network)
         stack.callback(self._frontend.close)
         limits = tls.PortLimits(
             CLIENT_PORT_LEAVES, lambda: options.maxclients - len(proxy.clients), lambda: TOO_MANY_CLIENTS
@@ -282,7 +280,7 @@ class _ProxyProcess:
         """Whether the proxy that this one is to replace still accepts clients."""
 
     async def run(self) -> None:
-        self._watch_signals_and_files()
+        self._watch_signals()
         self._stack.callback(self._proxy.stop)
         self._stack.callback(asyncio.create_task(return_free_pages()).cancel)
         name = socket_handover.handover_name(self._ports.address)
@@ -301,15 +299,32 @@ class _ProxyProcess:
 
     # -- starting
 
-    def _watch_signals_and_files(self) -> None:
+    def _watch_signals(self) -> None:
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGHUP, self._on_hangup)
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stopping.set)
-        for files in self._ports.own_certificates:
-            certificates = Certificates(partial(tls.Files, *files), self._reload_certificates)
-            certificates.watch()
-            self._stack.callback(certificates.close)
+
+    def _watch(
+        self, source: ContextSource | None, use: Callable[[ssl.SSLContext], None]
+    ) -> ssl.SSLContext | None:
+        """Return the first context, and pass a new one to `use` when its files change. Raises TlsError."""
+        if source is None:
+            return None
+        certificates = Certificates(
+            lambda: source.files, lambda _: partial(use, source.make()), options=source.options
+        )
+        context = source.make()
+        certificates.watch()
+        self._certificates.append(certificates)
+        self._stack.callback(certificates.close)
+        return context
+
+    def _new_network(self, source: ContextSource | None, sni: str = "") -> _SocketNetwork:
+        """Return a network whose new connections use the present files of `source`. Raises TlsError."""
+        network = _SocketNetwork(None, sni)
+        network.use_context(self._watch(source, network.use_context))
+        return network
 
     async def _serve(
         self, sockets: ListeningSockets, name: bytes, predecessor: socket_handover.Predecessor | None
@@ -376,17 +391,13 @@ class _ProxyProcess:
         self._connections.accepted_at = self._network.now()
         return self._frontend.accept()
 
-    def _reload_certificates(self) -> None:
-        self._of_clients, of_nodes = self._ports.contexts()
-        self._network.use_context(of_nodes)
-        self._network.spawn(self._encrypted.renew(self._of_clients))
+    def _renew_tls_port(self, context: ssl.SSLContext) -> None:
+        self._of_clients = context
+        self._network.spawn(self._encrypted.renew(context))
 
     def _on_hangup(self) -> None:
-        try:
-            self._reload_certificates()
-            log.info("certificates reloaded for new connections")
-        except tls.TlsError as error:
-            log.error("keeping the old certificates: %s", error)
+        for certificates in self._certificates:
+            certificates.request_reload()
 
     async def _offer_ports(self, listener: socket.socket, sockets: ListeningSockets) -> None:
         await socket_handover.wait_for_successor(listener, sockets)

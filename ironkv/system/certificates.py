@@ -1,30 +1,39 @@
-"""Certificates in use: loads them again when their files change, and knows when they expire.
+"""Certificates in use: reloads them when their files change, and knows when they expire.
 
-A server gives `Certificates` a function that builds its contexts and passes them to `tls.Port.renew`. It
-calls `watch` once its ports are open. Files that are not valid change nothing: the old contexts stay in use.
+A process gives `Certificates` a function that builds its TLS contexts, and calls `watch` once its ports are
+open. Invalid files change nothing: the old contexts stay in use.
 
 The files are polled, because notifications miss the swap of a symbolic link by which Kubernetes renews a
-Secret.
+Secret. A thread does the polling and the loading. The files may be on a network file system, and the event
+loop must keep serving clients while that hangs.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
-from collections.abc import Callable, Sequence
+import ssl
+import threading
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from ironkv.system import clock, x509
-from ironkv.system.tls import Files, TlsError, peer_rejection
+from ironkv.system.tls import Files, Rejection, TlsError, peer_rejection
 
 log = logging.getLogger(__name__)
 
 CHECK_S: Final = 1.0
 RETRY_CHECKS: Final = 10
 """Checks after which refused files are tried again: a certificate may not have been valid yet."""
+HANGING_S: Final = 5.0
+"""Seconds after which a check that has not returned is reported as an error."""
+
+Action: TypeAlias = Callable[[], None]
 
 
 class Validity(NamedTuple):
@@ -34,91 +43,181 @@ class Validity(NamedTuple):
     not_after: int
 
 
+class ContextSource(NamedTuple):
+    """One TLS context of a program that takes its files from the command line."""
+
+    files: Files
+    make: Callable[[], ssl.SSLContext]
+    """Function that reads the files and returns a new context. It raises TlsError."""
+    options: Mapping[str, str]
+    """Option that stands for each setting in error messages, such as `--cert` for `tls.cert_file`."""
+
+
+class _Loaded(NamedTuple):
+    """Files that have passed all checks, and are ready for use."""
+
+    files: Files
+    versions: list[object]
+    validity: dict[str, Validity]
+    rejection: Rejection | None
+    install: Action
+
+
 class Certificates:
-    """Certificate, key and authorities of one process."""
+    """Certificates, keys and authorities of one process, or of one side of a proxy."""
 
     def __init__(
-        self, files: Callable[[], Files], install: Callable[[], None], *, names: Sequence[str] = ()
+        self,
+        files: Callable[[], Files],
+        prepare: Callable[[Files], Action],
+        *,
+        names: Sequence[str] = (),
+        options: Mapping[str, str] | None = None,
     ) -> None:
         """Note the state of the files. Create this object before the first contexts, to miss no change.
 
-        `install` builds all contexts from `files()` and puts them to use, or raises TlsError and changes
-        none. With `names`, peers verify the certificate with the same authorities, and expect one of these.
+        `prepare` builds all contexts from the files, or raises TlsError. Any thread may call it. It returns a
+        function that puts these contexts to use, which runs in the event loop.
+
+        `names` are the id and the host of a node whose peers verify its certificates. For `options`, see
+        `ContextSource`.
         """
         self._files = files
-        self._install = install
+        self._prepare = prepare
         self._names = names
-        self._loaded = self._seen = self._versions()
+        self._options = options or {}
+        self._loaded = _versions(files())
+        """Versions of the files that were last loaded or refused."""
+        self._seen = self._loaded
+        """Versions of the files at the last check."""
         self._checks = 0
-        self._task: asyncio.Task[None] | None = None
-        self.error = ""
-        """Reason why the present files are not in use; empty if they are."""
-        try:
+        self._check_began_s: float | None = None
+        self._reload_requested = threading.Event()
+        self._is_closed = False
+        self._error = ""
+        self.validity: dict[str, Validity] = {}
+        """Validity of the `certificate` in use, and of the `client_certificate` and `authority`, if any."""
+        self.rejection: Rejection | None = None
+        """Reason why the other nodes would reject the certificates in use."""
+        with contextlib.suppress(TlsError):  # building the first contexts reports this
             self.validity = _validity(files())
-            """Validity of the `certificate` in use, and of its `authority` if the files contain that."""
-            # If even the first files fail this check, the peers must use other authorities or names. Skip the
-            # check then, or no reload could ever succeed.
-            if names and peer_rejection(files(), *names):
-                self._names = ()
-        except TlsError:  # building the first contexts reports this
-            self.validity = {}
+            self._note_rejection(self._rejection_of(files()))
+
+    @property
+    def error(self) -> str:
+        """Reason why the present files are not in use; empty if they are."""
+        began_s = self._check_began_s
+        if began_s is not None and (waited_s := clock.boot_s() - began_s) > HANGING_S:
+            return f"reading the TLS files has not returned for {waited_s:.0f} s. Check their file system"
+        return self._error
 
     def watch(self) -> None:
-        """Call `check` every second in the running event loop, until `close`."""
+        """Check the files every second, until `close`. Call this in the event loop."""
+        loop = asyncio.get_running_loop()
 
-        async def run() -> None:
+        def run_in_loop(action: Action) -> None:
+            with contextlib.suppress(RuntimeError):  # the event loop has been closed
+                loop.call_soon_threadsafe(action)
+
+        def run() -> None:
             while True:
-                await asyncio.sleep(CHECK_S)
-                self.check()
+                self._reload_requested.wait(CHECK_S)
+                if self._is_closed:
+                    return
+                self._check_began_s = clock.boot_s()
+                try:
+                    self.check(run_in_loop)
+                except Exception:  # such as MemoryError; without this thread, the certificate would expire
+                    log.exception("cannot check the TLS files")
+                self._check_began_s = None
 
-        self._task = asyncio.create_task(run())
+        threading.Thread(target=run, name="certificates", daemon=True).start()
 
     def close(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
+        self._is_closed = True
+        self._reload_requested.set()
 
-    def check(self) -> None:
-        """Load changed files, once they have stayed the same since the last check: a writer may be midway."""
+    def request_reload(self) -> None:
+        """Have the files loaded now even if they have not changed, and log the result. SIGHUP does this."""
+        self._error = ""
+        self._reload_requested.set()
+
+    def check(self, run_in_loop: Callable[[Action], None]) -> None:
+        """Load changed files, once they have stayed the same since the last check: a writer may be midway.
+
+        This may block. It passes each change of what is in use to `run_in_loop`.
+        """
+        is_requested = self._reload_requested.is_set()
+        if is_requested:
+            self._reload_requested.clear()
+        files = self._files()
         before = self._seen
-        self._seen = self._versions()
+        self._seen = _versions(files)
         self._checks += 1
-        retries = self.error and self._checks % RETRY_CHECKS == 0
-        if self._seen == before and (self._seen != self._loaded or retries):
-            self.try_reload()
-
-    def try_reload(self) -> None:
-        """Call `reload`, and log a failure in place of raising it."""
-        try:
-            self.reload()
-        except TlsError as error:
-            if str(error) != self.error:
-                log.error("keeping the old certificates: %s", error)
-            self._loaded, self.error = self._seen, str(error)
+        retries = self._error and self._checks % RETRY_CHECKS == 0
+        if is_requested or (self._seen == before and (self._seen != self._loaded or retries)):
+            try:
+                run_in_loop(partial(self._use, self._load(files)))
+            except TlsError as error:
+                run_in_loop(partial(self._refuse, self._seen, str(error)))
 
     def reload(self) -> None:
-        """Use the present files for new connections. Raises TlsError; the old ones then stay in use."""
-        files = self._files()
-        versions = self._versions()
-        validity = _validity(files)
-        own = validity["certificate"]
-        now = clock.wall_s()
-        if not own.not_before <= now <= own.not_after:
-            period = f"{_shown(own.not_before)} to {_shown(own.not_after)}"
-            raise TlsError(f"tls.cert_file {files.certificate} is only valid from {period}")
-        if self._names and (why := peer_rejection(files, *self._names)):
-            raise TlsError(
-                f"the other nodes would reject tls.cert_file {files.certificate}: {why}. It must be valid "
-                "for this node as a server and as a client, and tls.ca_cert_file must contain its issuer"
-            )
-        self._install()
-        self._loaded = versions
-        self.validity = validity
-        self.error = ""
-        log.info("certificates reloaded for new connections; valid until %s", _shown(own.not_after))
+        """Use the present files for new connections, as CONFIG SET does. This may block.
 
-    def _versions(self) -> list[object]:
-        files = self._files()
-        return [_version(path) for path in (files.certificate, files.key, files.authority)]
+        Raises TlsError; the old files then stay in use.
+        """
+        self._use(self._load(self._files()))
+
+    def _load(self, files: Files) -> _Loaded:
+        """Read and check the files, without changing this object. Raises TlsError."""
+        versions = _versions(files)
+        validity = _validity(files)
+        for name, setting, path in _own_certificates(files):
+            own = validity[name]
+            if not own.not_before <= clock.wall_s() <= own.not_after:
+                period = f"{_shown(own.not_before)} to {_shown(own.not_after)}"
+                raise TlsError(f"{setting} {path} is only valid from {period}")
+        rejection = self._rejection_of(files)
+        # Files that are no worse than those in use are accepted. For example, the peers may know this node by
+        # another name than its own settings do, and then no certificate would ever pass.
+        in_use = self.rejection
+        if rejection and (in_use is None or (rejection.is_certain and not in_use.is_certain)):
+            raise TlsError(rejection.text)
+        return _Loaded(files, versions, validity, rejection, self._prepare(files))
+
+    def _rejection_of(self, files: Files) -> Rejection | None:
+        return peer_rejection(files, *self._names) if self._names else None
+
+    def _use(self, loaded: _Loaded) -> None:
+        if self._is_closed or loaded.files != self._files():  # CONFIG SET has named other files meanwhile
+            return
+        loaded.install()
+        self._loaded = loaded.versions
+        self.validity = loaded.validity
+        self._error = ""
+        if own := loaded.validity.get("certificate"):
+            log.info("certificates reloaded for new connections; valid until %s", _shown(own.not_after))
+        else:
+            log.info("certificates reloaded for new connections")
+        self._note_rejection(loaded.rejection)
+
+    def _refuse(self, versions: list[object], reason: str) -> None:
+        for setting, option in self._options.items():
+            reason = reason.replace(setting, option)
+        if reason != self._error:
+            log.error("keeping the old certificates: %s", reason)
+        self._loaded = versions
+        self._error = reason
+
+    def _note_rejection(self, rejection: Rejection | None) -> None:
+        self.rejection = rejection
+        if rejection is not None:
+            log.log(logging.ERROR if rejection.is_certain else logging.WARNING, "%s", rejection.text)
+
+
+def _versions(files: Files) -> list[object]:
+    paths = files.certificate, files.key, files.authority, files.client_certificate, files.client_key
+    return [_version(path) for path in paths]
 
 
 def _version(path: str) -> object:
@@ -130,16 +229,28 @@ def _version(path: str) -> object:
     return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
 
+def _own_certificates(files: Files) -> list[tuple[str, str, str]]:
+    """Return the key in `Certificates.validity`, the setting and the path of each certificate that is set."""
+    both = [
+        ("certificate", "tls.cert_file", files.certificate),
+        ("client_certificate", "tls.client_cert_file", files.client_certificate),
+    ]
+    return [(name, setting, path) for name, setting, path in both if path]
+
+
 def _validity(files: Files) -> dict[str, Validity]:
-    """Return the validity of the certificate, and that of its issuer among the authorities."""
-    chain = _read("tls.cert_file", files.certificate)
-    found = {"certificate": Validity(chain[0].not_before, chain[0].not_after)}
+    """Return the validity of each certificate, and of the issuer that expires first. Raises TlsError."""
+    chains = {name: _read(setting, path) for name, setting, path in _own_certificates(files)}
+    found = {name: Validity(chain[0].not_before, chain[0].not_after) for name, chain in chains.items()}
     trusted = _read("tls.ca_cert_file", files.authority) if files.authority else []
-    names = {each.issuer for each in chain}
-    if issuers := [each for each in trusted if each.subject in names]:
-        # A renewed authority keeps its name. An intermediate certificate may end before it.
-        newest = max(issuers, key=lambda each: each.not_after)
-        first = min([newest, *chain[1:]], key=lambda each: each.not_after)
+    needed: list[x509.Certificate] = []
+    for chain in chains.values():
+        names = {each.issuer for each in chain}
+        if issuers := [each for each in trusted if each.subject in names]:
+            # A renewed authority keeps its name. An intermediate certificate may expire before it.
+            needed += [max(issuers, key=lambda each: each.not_after), *chain[1:]]
+    if needed:
+        first = min(needed, key=lambda each: each.not_after)
         found["authority"] = Validity(first.not_before, first.not_after)
     return found
 

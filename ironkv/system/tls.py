@@ -37,10 +37,23 @@ AT_ONCE: Final = 16
 NO_FILE_S: Final = 1.0
 """Seconds without accepting connections after the process has run out of file descriptors."""
 _NO_FILE: Final = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
+_INVALID_PURPOSE: Final = 26
+"""OpenSSL's X509_V_ERR_INVALID_PURPOSE."""
+_OUTSIDE_OF_VALIDITY: Final = (9, 10)
+"""OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
 
 
 class TlsError(IronKVError):
     """The files do not form a valid context."""
+
+
+class OwnCertificate(NamedTuple):
+    """Paths of a certificate and its key, and the names of their settings for error messages."""
+
+    path: str
+    key_path: str
+    setting: str
+    key_setting: str
 
 
 class Files(NamedTuple):
@@ -54,6 +67,17 @@ class Files(NamedTuple):
     clients: str = "yes"
     """Whether clients must present a certificate: `yes`, `optional` or `no`."""
     minimum: str = "TLSv1.2"
+    client_certificate: str = ""
+    """File with the certificate for outgoing connections; empty to use `certificate` for these, too."""
+    client_key: str = ""
+
+    def own(self, *, as_client: bool) -> OwnCertificate:
+        """Return the certificate to present in outgoing connections, or in incoming ones."""
+        if as_client and self.client_certificate:
+            return OwnCertificate(
+                self.client_certificate, self.client_key, "tls.client_cert_file", "tls.client_key_file"
+            )
+        return OwnCertificate(self.certificate, self.key, "tls.cert_file", "tls.key_file")
 
 
 Maker = Callable[[Files], ssl.SSLContext]
@@ -62,7 +86,7 @@ Maker = Callable[[Files], ssl.SSLContext]
 def server_context(files: Files) -> ssl.SSLContext:
     """Create the context of a listening port. Raises TlsError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    _load(context, files)
+    _load(context, files, files.own(as_client=False))
     context.verify_mode = CLIENT_CERTIFICATES[files.clients]
     if context.verify_mode is not ssl.CERT_NONE and not files.authority:
         raise TlsError(f"tls.auth_clients is {files.clients!r}: this requires tls.ca_cert_file")
@@ -80,26 +104,26 @@ def client_context(files: Files) -> ssl.SSLContext:
     context.verify_mode = ssl.CERT_REQUIRED
     if not files.authority:
         raise TlsError("TLS between nodes needs tls.ca_cert_file")
-    _load(context, files)
+    _load(context, files, files.own(as_client=True))
     return context
 
 
-def _load(context: ssl.SSLContext, files: Files) -> None:
+def _load(context: ssl.SSLContext, files: Files, own: OwnCertificate) -> None:
     context.minimum_version = VERSIONS[files.minimum]
-    for name, path in (("cert_file", files.certificate), ("key_file", files.key)):
+    for setting, path in ((own.setting, own.path), (own.key_setting, own.key_path)):
         if not path:
-            raise TlsError(f"TLS needs tls.{name}")
-    doing = f"tls.cert_file {files.certificate}, tls.key_file {files.key}"
+            raise TlsError(f"TLS needs {setting}")
+    doing = f"{own.setting} {own.path}, {own.key_setting} {own.key_path}"
     try:
-        context.load_cert_chain(files.certificate, files.key, password=_no_password)
+        context.load_cert_chain(own.path, own.key_path, password=_no_password)
+        mode = os.stat(own.key_path).st_mode
         if files.authority:
             doing = f"tls.ca_cert_file {files.authority}"
             context.load_verify_locations(files.authority)
-        mode = os.stat(files.key).st_mode
     except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
         raise TlsError(f"{doing}: {getattr(error, 'strerror', None) or error}") from error
     if mode & 0o007:
-        log.warning("tls.key_file %s is readable by all users: restrict its permissions", files.key)
+        log.warning("%s %s is readable by all users: restrict its permissions", own.key_setting, own.key_path)
 
 
 def _no_password() -> str:
@@ -128,22 +152,65 @@ def is_for(certificate: Any, *wanted: str) -> bool:
     return False
 
 
-def peer_rejection(files: Files, *wanted: str) -> str:
-    """Return why a node with the same authorities would reject these files; empty if it would not.
+class Rejection(NamedTuple):
+    """Reason why other nodes would reject a node's certificate."""
 
-    This runs a handshake in memory, so it covers all that OpenSSL checks. Raises TlsError.
+    text: str
+    """The file, the cause and the remedy."""
+    is_certain: bool
+    """False if the certificate may still work, because the other nodes trust other authorities than this one,
+    or know it by another name."""
+
+
+def peer_rejection(files: Files, *wanted: str) -> Rejection | None:
+    """Return why a node with the same authorities would reject these files, or None if it would not.
+
+    `wanted` are the names under which the other nodes know this one. A node both accepts connections and
+    makes them, so this function runs a handshake of the node with itself, in memory. That covers all that
+    OpenSSL checks. Raises TlsError.
     """
     there = ssl.MemoryBIO()
     back = ssl.MemoryBIO()
     dialler = client_context(files).wrap_bio(back, there)
     acceptor = server_context(files._replace(clients="yes")).wrap_bio(there, back, server_side=True)
-    try:
-        for end in (dialler, acceptor) * 3:
-            with contextlib.suppress(ssl.SSLWantReadError):
-                end.do_handshake()
-    except ssl.SSLError as error:
-        return str(getattr(error, "verify_message", None) or error.reason)
-    return "" if is_for(dialler.getpeercert(), *wanted) else f"it is not for {' or '.join(wanted)}"
+    for end in (dialler, acceptor) * 3:
+        try:
+            end.do_handshake()
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError as error:
+            return _explain(error, files, as_client=end is acceptor)
+    for end in (dialler, acceptor):
+        if not is_for(end.getpeercert(), *wanted):
+            own = files.own(as_client=end is acceptor)
+            return Rejection(
+                f"the other nodes would reject {own.setting} {own.path}: it is not for "
+                f"{' or '.join(wanted)}. Use a certificate for the node's id or host",
+                is_certain=False,
+            )
+    return None
+
+
+def _explain(error: ssl.SSLError, files: Files, *, as_client: bool) -> Rejection:
+    """Return the cause and the remedy for a certificate that has failed the verification."""
+    own = files.own(as_client=as_client)
+    code = getattr(error, "verify_code", None)
+    cause = getattr(error, "verify_message", None) or error.reason
+    if code == _INVALID_PURPOSE and as_client:
+        remedy = (
+            "Nodes connect to each other as TLS clients. Use a certificate whose extendedKeyUsage includes "
+            "clientAuth, or set a second one in tls.client_cert_file and tls.client_key_file"
+        )
+    elif code == _INVALID_PURPOSE:
+        remedy = "Use a certificate whose extendedKeyUsage includes serverAuth"
+    elif code in _OUTSIDE_OF_VALIDITY:
+        remedy = "Renew the certificate or its authority, or correct this machine's clock"
+    else:
+        remedy = "tls.ca_cert_file must contain its issuer, and the certificate's file any intermediate ones"
+    return Rejection(
+        f"the other nodes would reject {own.setting} {own.path}: {cause}. {remedy}",
+        is_certain=code == _INVALID_PURPOSE,
+    )
 
 
 def interrupted_sessions() -> list[object]:

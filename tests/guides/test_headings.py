@@ -1,4 +1,4 @@
-"""A new section of the two guides needs a test in this folder."""
+"""A new section of these guides needs a test in this folder."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ WITHOUT_COMMANDS = {
     "Keep a standby in another region",
     "Read from it",
     "Standbys of shards",
+    "Renew certificates and rotate secrets",
 }
 """Sections that only introduce others, or whose tests take their commands from those to which they refer."""
 
 
-@pytest.mark.parametrize("page", ["repair.md", "members.md"])
+@pytest.mark.parametrize("page", ["repair.md", "members.md", "security.md"])
 def test_each_section_is_named_by_a_test(page: str) -> None:
     this = Path(__file__)
-    code = "".join(file.read_text() for file in this.parent.glob("test_*.py") if file != this)
+    code = "".join(file.read_text() for file in this.parent.glob("*.py") if file != this)
     assert {heading for heading in sections_of(page) if f'"{heading}"' not in code} <= WITHOUT_COMMANDS

@@ -18,7 +18,7 @@ from tests.replication.peers.test_links import run, until
 def test_departed_clients_do_not_wait_for_pythons_own_collection() -> None:
     async def test() -> None:
         options = ProxyOptions((NodeAddress("127.0.0.1", 1),))
-        ports = ProxyPorts("127.0.0.1", 0, 0, "", 0, "", 0, lambda: (None, None), (), "")
+        ports = ProxyPorts("127.0.0.1", 0, 0, "", 0, "", 0, None, None, "")
         process = _ProxyProcess(options, ports, None, contextlib.AsyncExitStack())
         for _ in range(DEPARTED_MIN):
             ours, theirs = socket.socketpair()

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -34,9 +35,13 @@ class MountedSecret:
         *trusted: trustme.CA,
         host: str = "127.0.0.1",
         more_hosts: Sequence[str] = (),
+        edit: Callable[[Path], None] | None = None,
         **options: Any,
     ) -> int:
-        """Replace all files at once, and return the expiry of the new certificate."""
+        """Replace all files at once, and return the expiry of the new certificate.
+
+        `edit` may change the file of the certificate before that.
+        """
         self._version += 1
         folder = self.path / f"..{self._version}"
         folder.mkdir()
@@ -47,6 +52,8 @@ class MountedSecret:
         (folder / "tls.key").write_bytes(made.private_key_pem.bytes())
         (folder / "tls.key").chmod(0o600)
         (folder / "ca.crt").write_bytes(b"".join(each.cert_pem.bytes() for each in trusted or [issuer]))
+        if edit is not None:
+            edit(folder / "tls.crt")
         (self.path / "..new").symlink_to(folder.name)
         (self.path / "..new").replace(self.path / "..data")
         return int(options["not_after"].timestamp())
@@ -60,26 +67,37 @@ class Watched:
         self.secret = MountedSecret(path)
         self.installed = 0
         self.first = self.secret.renew(self.authority)
-        self.certificates = Certificates(lambda: self.secret.files, self._install, names=names)
+        self.certificates = Certificates(lambda: self.secret.files, self._prepare, names=names)
+
+    def _prepare(self, files: tls.Files) -> Callable[[], None]:
+        tls.server_context(files)
+        return self._install
 
     def _install(self) -> None:
-        tls.server_context(self.secret.files)
         self.installed += 1
 
     def expiry_after(self, checks: int) -> int:
         for _ in range(checks):
-            self.certificates.check()
+            self.certificates.check(lambda action: action())
         return self.certificates.validity["certificate"].not_after
 
 
 def for_servers_only(file: Path, authority: trustme.CA) -> None:
     """Replace a certificate by one that is not valid for clients, as public authorities issue them."""
+    _restrict(file, authority, x509.ExtendedKeyUsageOID.SERVER_AUTH)
+
+
+def for_clients_only(file: Path, authority: trustme.CA) -> None:
+    _restrict(file, authority, x509.ExtendedKeyUsageOID.CLIENT_AUTH)
+
+
+def _restrict(file: Path, authority: trustme.CA, usage: x509.ObjectIdentifier) -> None:
     old = x509.load_pem_x509_certificate(file.read_bytes())
     period = old.not_valid_before_utc, old.not_valid_after_utc
     builder = x509.CertificateBuilder(old.issuer, old.subject, old.public_key(), 1, *period)
     for each in old.extensions:
         is_usage = isinstance(each.value, x509.ExtendedKeyUsage)
-        value = x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH]) if is_usage else each.value
+        value = x509.ExtendedKeyUsage([usage]) if is_usage else each.value
         builder = builder.add_extension(value, each.critical)
     key: Any = serialization.load_pem_private_key(authority.private_key_pem.bytes(), None)
     file.write_bytes(builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
@@ -153,3 +171,65 @@ def test_authority_is_found_behind_an_intermediate_certificate(tmp_path: Path) -
     second = server.secret.renew(server.authority.create_child_ca(), trustme.CA(), server.authority)
     assert server.expiry_after(2) == second
     assert server.certificates.validity["authority"].not_after == datetime(3000, 1, 1, tzinfo=UTC).timestamp()
+
+
+def test_first_certificate_for_servers_only_is_reported_until_it_is_replaced(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    server = Watched(tmp_path)
+    secret = server.secret
+    for_servers_only(tmp_path / "tls.crt", server.authority)
+    server.certificates = Certificates(lambda: secret.files, server._prepare, names=["127.0.0.1"])
+    rejection = server.certificates.rejection
+    assert rejection is not None
+    assert rejection.is_certain
+    assert "clientAuth, or set a second one in tls.client_cert_file" in caplog.text
+    assert secret.renew(server.authority) == server.expiry_after(2)
+    assert server.certificates.rejection is None
+    for_servers_only(tmp_path / "tls.crt", server.authority)
+    server.expiry_after(2)
+    assert "purpose" in server.certificates.error, "the check applies again"
+
+
+def test_node_with_another_name_still_refuses_a_certificate_that_cannot_work(tmp_path: Path) -> None:
+    server = Watched(tmp_path, names=("node1", "localhost"))
+    for_servers_only(tmp_path / "tls.crt", server.authority)
+    server.expiry_after(2)
+    assert "purpose" in server.certificates.error
+
+
+@pytest.mark.parametrize(
+    ("fault", "reason"),
+    [
+        ("none", ""),
+        ("servers only", "tls.client_cert_file .*: .*purpose"),
+        ("other name", "tls.client_cert_file .*: it is not for node1 or 127.0.0.1"),
+        ("untrusted", "tls.client_cert_file .* must contain its issuer"),
+        ("expired", "tls.client_cert_file .* is only valid from"),
+    ],
+)
+def test_client_certificate_is_watched_and_checked(tmp_path: Path, fault: str, reason: str) -> None:
+    server = Watched(tmp_path / "server")
+    authority = server.authority
+    client = MountedSecret(tmp_path / "client")
+    path = Path(client.files.certificate)
+    first = client.renew(authority)
+    for_clients_only(path, authority)
+    for_servers_only(Path(server.secret.files.certificate), authority)
+    server.secret.files = server.secret.files._replace(
+        client_certificate=str(path), client_key=client.files.key
+    )
+    server.expiry_after(2)
+    assert server.certificates.validity["client_certificate"].not_after == first
+
+    options: dict[str, Any] = {}
+    if fault == "other name":
+        options["host"] = "www.example"
+    elif fault == "expired":
+        options["not_after"] = datetime.now(UTC) - timedelta(days=1)
+    second = client.renew(trustme.CA() if fault == "untrusted" else authority, **options)
+    if fault == "servers only":
+        for_servers_only(path, authority)
+    server.expiry_after(2)
+    assert re.search(reason or "^$", server.certificates.error)
+    assert server.certificates.validity["client_certificate"].not_after == (first if reason else second)

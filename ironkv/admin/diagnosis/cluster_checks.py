@@ -6,6 +6,7 @@ import statistics
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from ironkv.admin.diagnosis.credential_checks import certificate_rejection
 from ironkv.admin.diagnosis.findings import SINCE, Finding, advice, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import RECENTLY, NodeStatus, by_value, fields, leader_of
 from ironkv.system.clock import FAR_AHEAD_MS, seconds_to_lose
@@ -200,6 +201,8 @@ def _leader(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[F
             why = "Nodes wait for an operator, because addresses have changed"
         elif any(node.loading for node in nodes):
             why = "Nodes are still loading"
+        elif rejected := [node.id for node in up if certificate_rejection(node)]:
+            why = f"The nodes cannot connect, because the certificates of {', '.join(rejected)} are rejected"
         if full := [node.id for node in up if node.journal_waits]:
             why = f"An election must be stored, and the disk is full on {', '.join(full)}"
         yield trouble("leader", f"no node leads, so nothing can be written. {why}")

@@ -15,6 +15,12 @@ SECRETS: Final = (
     ("server.requirepass", "password", trouble, "Clients cannot log in at all nodes, or need not at some"),
 )
 """Secrets that all nodes must share: setting, name in INFO, severity, and what follows from a difference."""
+EXPIRING: Final = {
+    "certificate": "its certificate",
+    "client_certificate": "its client certificate",
+    "authority": "its certificate authority",
+}
+"""Words for each certificate whose validity a node reports, by its name in INFO."""
 DAY_S: Final = 86_400
 SOON_S: Final = 14 * DAY_S
 SOON_SHARE: Final = 0.2
@@ -77,19 +83,36 @@ def _acl_files(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             )
 
 
+def certificate_rejection(node: NodeStatus) -> str:
+    """Return why the other nodes reject this node's certificate, with the remedy; empty if they do not.
+
+    The node can only check its certificate against its own authorities and names. So unless the node is
+    certain, its suspicion counts only while it is connected to none of the others.
+    """
+    others = [each for each in node.members if each["id"] != node.id]
+    is_cut_off = bool(others) and not any(each["online"] for each in others)
+    if is_cut_off or node.info.get("host_tls_rejection_is_certain") == "1":
+        return node.info.get("host_tls_rejection", "")
+    return ""
+
+
 def _certificates(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     lasting = []
-    is_due = False
+    has_problem = False
     for node in there:
         if error := node.info.get("host_tls_reload_error"):
+            has_problem = True
             yield trouble("certificates", f"{node.id} keeps its old certificates: {error}")
-        for field, what in (("certificate", "its certificate"), ("authority", "its certificate authority")):
+        if rejection := certificate_rejection(node):
+            has_problem = True
+            yield trouble("certificates", f"{node.id}: {rejection}").about(node.id)
+        for field, what in EXPIRING.items():
             begin, end = (node.number(f"host_tls_{field}_not_{side}") for side in ("before", "after"))
             left = end - node.number("host_clock_usec") / 1e6
             if end < 0:
                 continue
             is_soon = left < min(SOON_S, SOON_SHARE * (end - begin))
-            is_due |= is_soon
+            has_problem |= is_soon
             if left <= 0:
                 yield trouble(
                     "certificates",
@@ -101,7 +124,7 @@ def _certificates(there: Sequence[NodeStatus]) -> Iterator[Finding]:
                 )
             else:
                 lasting.append(left)
-    if lasting and not is_due:
+    if lasting and not has_problem:
         yield fine("certificates", f"the next one expires in {_period(min(lasting))}")
 
 

@@ -75,6 +75,10 @@ def _membership(node: NodeStatus) -> Iterator[Finding]:
             f"{node.id} is not a member of the cluster, and serves no keys. Stop it if it was removed. "
             "Otherwise add it with `ironkv members add`",
         )
+    elif node.is_recovering and not node.info.get("raft_leader"):
+        yield trouble(
+            "state", f"{node.id} has started with an empty data directory, and has not reached a leader yet"
+        )
     elif node.is_recovering:
         yield trouble(
             "state", f"{node.id} is recovering: its disk is new or was lost, and it has not caught up yet"

@@ -56,6 +56,18 @@ class NodeFileSettings:
     has_token: bool = False
     """True if the file sets the token of the HTTP port."""
 
+    @property
+    def client_certificate(self) -> tuple[str, str] | None:
+        """Files of the node's certificate for outgoing connections and of its key, if clients need one.
+
+        An optional certificate is not presented. If it were valid for servers only, the node would refuse the
+        very tools that can report that.
+        """
+        if self.tls is None or self.tls.get("auth_clients", "yes") != "yes":
+            return None
+        prefix = "client_" if self.tls.get("client_cert_file") else ""
+        return self.tls.get(f"{prefix}cert_file", ""), self.tls.get(f"{prefix}key_file", "")
+
     @classmethod
     def read(cls, path: Path) -> NodeFileSettings:
         document = tomllib.loads(path.read_text(encoding="utf-8"))
@@ -222,14 +234,15 @@ class Node(BackgroundProgram):
         section = self.settings.tls
         if section is None:
             return None
-        files = {name: str(self.directory / file) for name, file in section.items() if name.endswith("_file")}
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-        if "ca_cert_file" in files:
-            context.load_verify_locations(files["ca_cert_file"])
+        if authorities := section.get("ca_cert_file"):
+            context.load_verify_locations(self.directory / authorities)
             context.verify_mode = ssl.CERT_REQUIRED
-        context.load_cert_chain(files.get("cert_file", ""), files.get("key_file"))
+        if own := self.settings.client_certificate:
+            certificate, key = own
+            context.load_cert_chain(self.directory / certificate, self.directory / key)
         return context
 
     def facts(self, timeout: float = 2.0) -> Facts | None:

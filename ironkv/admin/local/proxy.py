@@ -48,10 +48,10 @@ def proxy_command_line(port: int, node: Node) -> list[str]:
     tls = node.settings.tls
     if tls is None:
         return words
-    certificate = tls["cert_file"]
-    key = tls["key_file"]
-    words += ["--tls", "--cert", certificate, "--key", key]
-    words += ["--tls-port", str(port), "--tls-cert-file", certificate, "--tls-key-file", key]
+    words += ["--tls"]
+    if own := node.settings.client_certificate:
+        words += ["--cert", own[0], "--key", own[1]]
+    words += ["--tls-port", str(port), "--tls-cert-file", tls["cert_file"], "--tls-key-file", tls["key_file"]]
     words += ["--tls-auth-clients", tls.get("auth_clients", "yes")]
     if authorities := tls.get("ca_cert_file"):
         words += ["--cacert", authorities, "--tls-ca-cert-file", authorities]

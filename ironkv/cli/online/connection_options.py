@@ -19,6 +19,8 @@ from ironkv.admin.client.connection import PASSWORDS
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local.directory import ClusterDirectory
+from ironkv.system import tls
+from ironkv.system.certificates import ContextSource
 
 DEFAULTS: Final[dict[str, object]] = {
     "host": "127.0.0.1", "port": 6379, "user": "", "password": None, "askpass": False, "tls": False,
@@ -165,6 +167,23 @@ def context_of(given: argparse.Namespace) -> ssl.SSLContext | None:
             except ssl.SSLError:
                 raise WrongUsage("--cert and --key must be a certificate and its key in PEM format") from None
     return context
+
+
+def context_source(given: argparse.Namespace) -> ContextSource | None:
+    """Return the files behind `context_of`, for a program that reloads them. Return None without TLS."""
+    if not given.tls:
+        return None
+
+    def make() -> ssl.SSLContext:
+        try:
+            context = context_of(given)
+        except (Refused, OSError) as error:
+            raise tls.TlsError(str(error)) from None
+        assert context is not None
+        return context
+
+    files = tls.Files(given.cert or "", given.key or "", given.cacert or "")
+    return ContextSource(files, make, {"tls.cert_file": "--cert", "tls.ca_cert_file": "--cacert"})
 
 
 def tls_context(cacert: str | None, cacertdir: str | None = None) -> ssl.SSLContext:

@@ -34,14 +34,14 @@ class PeerClient:
         """The current token, and the previous one for nodes that do not know the current one yet."""
         self._context: ssl.SSLContext | None = None
         if authority is not None:
-            self.trust(authority)
+            self._context = ssl.create_default_context(cafile=authority or None)
         self._session: aiohttp.ClientSession | None = None
         self._certified: dict[str, str] = {}
         """Certificate name that last matched, by node id."""
 
-    def trust(self, authority: str) -> None:
-        """Load the CA file for new connections. Raises OSError."""
-        self._context = ssl.create_default_context(cafile=authority or None)
+    def use_context(self, context: ssl.SSLContext) -> None:
+        """Make new connections with this TLS context."""
+        self._context = context
 
     async def close(self) -> None:
         if self._session is not None:

@@ -108,9 +108,9 @@ class HttpServer:
             self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(1.0)
 
-    def renew(self, context: ssl.SSLContext, authority: str) -> None:
-        """Use another TLS context and CA file for new connections. Raises OSError. Any thread may call it."""
-        self._peers.trust(authority)
+    def renew(self, context: ssl.SSLContext, of_peers: ssl.SSLContext) -> None:
+        """Use other TLS contexts for new connections, incoming and outgoing. Any thread may call it."""
+        self._peers.use_context(of_peers)
         self._context = context
         if self._port is not None:
             asyncio.run_coroutine_threadsafe(self._port.renew(context), self._loop)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
-import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -24,6 +23,7 @@ if TYPE_CHECKING:
     from ironkv.proxy.core import ProxyCore
     from ironkv.proxy.frontend import Frontend, MakeFrontend
     from ironkv.proxy.link import ProxyNetwork
+    from ironkv.system.certificates import ContextSource
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -50,23 +50,25 @@ def frontend(options: argparse.Namespace) -> MakeFrontend | None:
     # --insecure is only for the nodes. The clients' passwords must not go to an unverified server.
     given = argparse.Namespace(**{**vars(options), "tls": url.tls, "insecure": False})
     context = connection_options.context_of(given)
+    tls_source = connection_options.context_source(given)
     server: NodeAddress | SentinelPoller
     if isinstance(url, SentinelUrl):
         names = source_names(url.addresses, url.master_name)
         password = os.environ.get(sentinel_source.PASSWORD) or None
-        login = Access(user=options.sentinel_user or "", password=password, context=context)
-        server = SentinelPoller([login.for_node(*address) for address in url.addresses], url.master_name)
+        login = Access(user=options.sentinel_user or "", password=password)
+        sentinels = [login.for_node(*address) for address in url.addresses]
+        server = SentinelPoller(sentinels, url.master_name, tls_source.make if tls_source else None)
     else:
         names = source_names([(url.host, url.port)])
         server = NodeAddress(url.host, url.port)
         _refuse_redis_cluster(Access(context=context).for_node(url.host, url.port))
 
     def make(
-        make_socket: MakeSocket, proxy: ProxyCore, network: Callable[[ssl.SSLContext | None], ProxyNetwork]
+        make_socket: MakeSocket, proxy: ProxyCore, network: Callable[[ContextSource | None], ProxyNetwork]
     ) -> Frontend:
         if isinstance(server, SentinelPoller):
             server.start()
-        return Relay(make_socket, proxy, RelaySource(names, server, network(context)))
+        return Relay(make_socket, proxy, RelaySource(names, server, network(tls_source)))
 
     return make
 

@@ -8,8 +8,10 @@ Each Sentinel has a thread of its own, so one that hangs delays no other.
 
 from __future__ import annotations
 
+import ssl
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Final
 
 from ironkv.admin.client.access import Access
@@ -29,7 +31,14 @@ POLL_S: Final = 0.5
 class SentinelPoller:
     """The latest answers of some Sentinels. All methods except `_poll` are for the event loop."""
 
-    def __init__(self, sentinels: Sequence[Access], master_name: str) -> None:
+    def __init__(
+        self,
+        sentinels: Sequence[Access],
+        master_name: str,
+        make_context: Callable[[], ssl.SSLContext] | None = None,
+    ) -> None:
+        """Prepare the poller. With TLS, `make_context` reads the certificates anew for each connection."""
+        self._make_context = make_context
         self._sentinels = sentinels
         self._master_name = master_name
         self._answers: list[SentinelView | str | None] = [None] * len(sentinels)
@@ -50,6 +59,8 @@ class SentinelPoller:
         address = format_address(sentinel.host, sentinel.port)
         while not self._closed.is_set():
             try:
+                if self._make_context is not None:
+                    sentinel = replace(sentinel, context=self._make_context())
                 with sentinel.connect(timeout=ANSWER_S) as client:
                     while not self._closed.is_set():
                         self._answers[position] = ask_for_primary(client, self._master_name)

@@ -273,9 +273,11 @@ class RedisImporter(Feature, ReplyReceiver):
 
     def _start_polling(self, state: Migration, sentinels: SourceSentinels) -> SentinelPoller:
         password = self._password_of(sentinels) or None
-        login = Access(user=sentinels.user, password=password, context=self._tls_context(state))
+        login = Access(user=sentinels.user, password=password)
         poller = SentinelPoller(
-            [login.for_node(*each) for each in sentinels.endpoints()], sentinels.master_name
+            [login.for_node(*each) for each in sentinels.endpoints()],
+            sentinels.master_name,
+            self._tls_context if state.tls else None,
         )
         try:
             poller.start()
@@ -294,32 +296,33 @@ class RedisImporter(Feature, ReplyReceiver):
 
     def _connect(self, state: Migration) -> None:
         """Start a link in a new thread. Raises _CannotConnect."""
-        context = self._tls_context(state)
+        make_context = self._tls_context if state.tls else None
         state = replace(state, password=self._password_of(state), is_sealed=False)
         if not self._trouble:  # else this is one of many attempts, and the log already has the reason
             log.info("following the Redis server %s from offset %d", state.address, state.offset)
         port = self.settings.server.port
         limit = self.settings.limits.max_json_document_bytes
-        link = SourceLink(state, context, port, secrets.token_bytes(8), self._post, self._has_ended, limit)
+        link = SourceLink(
+            state, make_context, port, secrets.token_bytes(8), self._post, self._has_ended, limit
+        )
         self._link = link
         try:
             threading.Thread(target=link.run, name="migration", daemon=True).start()
         except RuntimeError as error:  # the system has no thread left
             self._end(link, str(error))
 
-    def _tls_context(self, state: Migration) -> ssl.SSLContext | None:
-        """Return the context for the source and its Sentinels; None without TLS. Raises _CannotConnect."""
-        if not state.tls:
-            return None
-        tls = self.settings.tls
+    def _tls_context(self) -> ssl.SSLContext:
+        """Return a context for the source or a Sentinel. Their threads call this. Raises OSError."""
+        files = self.settings.tls.files
+        own = files.own(as_client=True)
         setting = "tls.ca_cert_file"
         try:
-            context = ssl.create_default_context(cafile=tls.ca_cert_file or None)
-            if tls.cert_file:  # by default, Redis and Sentinel demand a certificate of each client
-                setting = "tls.cert_file"
-                context.load_cert_chain(tls.cert_file, tls.key_file or None, password="")
+            context = ssl.create_default_context(cafile=files.authority or None)
+            if own.path:  # by default, Redis and Sentinel demand a certificate of each client
+                setting = own.setting
+                context.load_cert_chain(own.path, own.key_path or None, password="")
         except OSError as error:
-            raise _CannotConnect(f"{setting}: {error}") from None
+            raise OSError(f"{setting}: {error}") from None
         return context
 
     def _password_of(self, login: Migration | SourceSentinels) -> str:

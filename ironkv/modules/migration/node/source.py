@@ -204,7 +204,7 @@ class SourceLink:
     def __init__(
         self,
         state: Migration,
-        context: ssl.SSLContext | None,
+        make_context: Callable[[], ssl.SSLContext] | None,
         port: int,
         token: bytes,
         post: Callable[[SourceLink, Received], None],
@@ -212,6 +212,8 @@ class SourceLink:
         document_bytes_max: int,
     ) -> None:
         """Prepare a link that continues the migration from `state`.
+
+        `make_context` is None without TLS. It reads files, so it is called in the thread, and raises OSError.
 
         `post` is called with each part. `ended` is called once, with the reason for the end and whether a new
         link would fail as well. Both are called in the thread. `port` is this node's client port, which the
@@ -221,7 +223,8 @@ class SourceLink:
         self.state = state
         self.token = state.token
         """Token of the transfer to which the parts belong that are posted now."""
-        self._context = context
+        self._make_context = make_context
+        self._context: ssl.SSLContext | None = None
         self._port = port
         self._new_token = token
         self._post = post
@@ -288,6 +291,8 @@ class SourceLink:
         why = ""
         is_final = False
         try:
+            if self._make_context is not None:
+                self._context = self._make_context()
             with socket.create_connection((self.state.host, self.state.port), CONNECT_S) as plain:
                 plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 if self._context is None:
