@@ -1,8 +1,13 @@
 """Writes: passes a request that the leader has admitted to the group, which delivers the reply.
 
-A write that would change nothing is answered like a read, without an entry. Redis does not log it either.
-Examples are a member that is already in the set, or a lock that another client holds. Such a reply is
+A write that would change nothing, a *no-op*, is answered like a read, without an entry. Redis does not log it
+either. Examples are SET NX of a lock that another client holds, and RPOP of an empty queue. Such a reply is
 linearizable for the same reason as a read: while the lease holds, the state has every acknowledged write.
+
+A session treats the reply like that of a read, too (`state.machine.receipts`). If a logged write follows in
+the same request group, its receipt keeps the reply. Otherwise the session has no trace of the request. That
+is safe, because a sender repeats only the requests whose replies it has not passed on: a no-op that is
+repeated may take effect then, but only once, and the client gets the reply of that second run.
 """
 
 from __future__ import annotations
@@ -195,37 +200,45 @@ class Writes:
         self._group.submit(owner, [args], cost, client.db_index)
         return self.beyond_group.current(args, self._barriers.everywhere(owner.future))
 
-    def answer_noops(self, client: Client, command: Command, requests: list[Args]) -> int:
-        """Answer admitted writes up to the first one that may change something. Return their number.
+    def may_skip_log(self, client: Client) -> bool:
+        """Return whether the applied state may decide that the client's next write changes nothing."""
+        if client.pending:  # after LPUSH q a in the same pipeline, RPOP q must find the element
+            return False
+        if self._group.keyspace.upstream is not None:  # during a migration, every write gets READONLY
+            return False
+        return self._group.has_lease()
 
-        The result is 0 while the client has unacknowledged writes, because these may change the reply.
-        """
-        if command.noop_check is None or client.pending or client.is_intercepted:
+    def answer_noops(self, client: Client, command: Command, requests: list[Args]) -> int:
+        """Answer admitted writes up to the first one that may change something. Return their number."""
+        check = command.noop_check
+        if check is None or not self.may_skip_log(client):
             return 0
-        if not self._group.has_lease():
-            return 0
-        count_noops, reply = command.noop_check
         keyspace = self._group.keyspace
         database = keyspace.database(client.db_index)
         hits = keyspace.counters.hits
         misses = keyspace.counters.misses
         began = clock.stopwatch_ns()
         try:
-            count = count_noops(database, requests)
+            answers = check(database, requests)
         except (CommandError, ExpiryNotLogged):  # the log decides
             return 0
         except Exception as error:  # this check only saves an entry, so the write does not need it
-            self._group.scheduler.report(count_noops, error)
+            self._group.scheduler.report(check, error)
             return 0
         finally:
             # They count reads only.
             keyspace.counters.hits = hits
             keyspace.counters.misses = misses
-        if count:
-            command.usage.took(clock.stopwatch_ns() - began, count)
-            client.answer(reply)  # as any other reply; only its repetitions are encoded in bulk
-        if count > 1:
-            client.answer_encoded(replies.encode(reply, client.proto) * (count - 1))
+        count = len(answers)
+        if not count:
+            return 0
+        command.usage.took(clock.stopwatch_ns() - began, count)
+        # A session's recorder, the audit log and CLIENT REPLY must see the replies one by one.
+        if count > 1 and not client.is_intercepted and answers.count(answers[0]) == count:
+            client.answer_encoded(replies.encode(answers[0], client.proto) * count)
+        else:
+            for reply in answers:
+                client.answer(reply)
         return count
 
     def not_leader(self, client: Client, command: Command, args: Args) -> NotAvailable:

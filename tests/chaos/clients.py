@@ -25,7 +25,7 @@ OPEN_MAX: Final = 5
 OPS_MAX: Final = 150
 NOT_DONE: Final = (b"NOTLEADER", b"CLUSTERDOWN", b"LOADING", b"TRYAGAIN", b"MISCONF", b"READONLY")
 KINDS: Final = {
-    "register": ("set", "get", "getset", "getdel", "setnx", "get"),
+    "register": ("set", "get", "getset", "getdel", "del", "setnx", "setnx", "get"),
     "text": ("append", "append and get", "get"),
     "number": ("incr", "incr", "get"),
     "list": ("push", "push", "pop", "list"),
@@ -38,6 +38,7 @@ COMMANDS: Final[dict[str, tuple[bytes, ...]]] = {
     "get": (b"GET", b"K"),
     "getset": (b"GETSET", b"K", b"V"),
     "getdel": (b"GETDEL", b"K"),
+    "del": (b"DEL", b"K"),
     "setnx": (b"SET", b"K", b"V", b"NX"),
     "append": (b"APPEND", b"K", b"V"),
     "append and get": (b"EVAL", APPEND_AND_GET, b"1", b"K", b"V"),

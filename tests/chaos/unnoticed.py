@@ -138,6 +138,31 @@ class Workload:
                     op.ended, op.reply = clients.now_ms(), clients.meaning(op.kind, reply)
                 await self._rest()
 
+    async def lock(self, name: str, address: Address, over: asyncio.Event) -> None:
+        """Take and release a lock that no other client uses, in pipelines whose replies are predictable.
+
+        A request that changes nothing has no entry, unless it follows a write of the same pipeline.
+        """
+        key = b"lock %d" % next(self._values)
+        holder = None
+        async with connected(name, address, self._faults) as connection:
+            while not over.is_set():
+                requests = []
+                expected: list[Any] = []
+                for _ in range(self._chance.choice((1, 2, 5))):
+                    if self._chance.random() < 0.5:
+                        value = b"%d" % next(self._values)
+                        requests.append([b"SET", key, value, b"NX"])
+                        expected.append(None if holder else b"OK")
+                        holder = holder or value
+                    else:
+                        requests.append([b"DEL", key])
+                        expected.append(1 if holder else 0)
+                        holder = None
+                replies = await connection.ask(*requests, [b"GET", key])
+                must(replies == [*expected, holder], f"{name}: {requests}: {replies}")
+                await self._rest()
+
     def _draw(self, kind: str) -> Op:
         key = b"%s %d %d" % (kind.encode(), time.monotonic() // clients.EPOCH_S, self._chance.randrange(2))
         value = b"%d;" % next(self._values)
@@ -251,6 +276,7 @@ async def _work(workload: Workload, faults: Faults, hosts: Hosts, proxy: Address
         for number in range(CLIENTS):
             group.create_task(workload.operate(f"client {number} of {way}", address, over))
         group.create_task(workload.queue(f"the queue at {way}", address, over))
+        group.create_task(workload.lock(f"the lock at {way}", address, over))
 
     end = asyncio.Event()
     async with asyncio.TaskGroup() as whole_run:

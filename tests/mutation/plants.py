@@ -1926,15 +1926,22 @@ PLANTS: Final = (
     Plant(
         "a no-op write is answered without a lease",
         "server/writes.py",
-        "if not self._group.has_lease():",
-        "if False:",
+        "return self._group.has_lease()",
+        "return True",
         ("tests/server/test_noop_writes.py",),
     ),
     Plant(
         "a no-op write overtakes its client's earlier writes",
         "server/writes.py",
-        "command.noop_check is None or client.pending or",
-        "command.noop_check is None or",
+        "if client.pending:  # after LPUSH",
+        "if False:  # after LPUSH",
+        ("tests/server/test_noop_writes.py",),
+    ),
+    Plant(
+        "a session does not count the replies to a pipeline of no-op writes",
+        "server/writes.py",
+        "count > 1 and not client.is_intercepted and",
+        "count > 1 and",
         ("tests/server/test_noop_writes.py",),
     ),
     Plant(

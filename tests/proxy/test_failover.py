@@ -32,6 +32,29 @@ def test_writes_that_were_not_committed_are_sent_again(
     assert app.take() == [2, 3]
 
 
+def test_no_ops_in_front_of_a_committed_write_keep_their_replies(
+    cluster: Cluster, proxy: VirtualProxy, app: Application
+) -> None:
+    assert app.ask("SET other 1") == [b"OK"]
+    proxy.mute("node2")
+    app.send("DEL n", "RPOP list", "INCR n", "RPUSH list a")  # a second run would undo the two writes
+    proxy.fail_over()
+    assert app.take() == [0, None, 1, 1]
+    assert app.ask("GET n", "LLEN list") == [b"1", 1]
+
+
+def test_a_no_op_whose_reply_was_lost_runs_once_at_the_next_leader(
+    cluster: Cluster, proxy: VirtualProxy, app: Application
+) -> None:
+    assert app.ask("SET other 1") == [b"OK"]
+    proxy.mute("node2")
+    app.send("RPOP list")
+    assert cluster.leader().client().ask("RPUSH list a b") == [2]
+    proxy.fail_over()
+    assert app.take() == [b"b"]
+    assert app.ask("LRANGE list 0 -1") == [[b"a"]]
+
+
 @pytest.mark.parametrize("fault", ["stopped", "cut off", "transfer"])
 def test_a_leader_that_stays_alive_is_left(
     cluster: Cluster, proxy: VirtualProxy, app: Application, fault: str

@@ -9,10 +9,12 @@ from typing import Any, Final
 
 from ironkv.modules.migration.commands.follow import SOURCE
 from ironkv.raft.messages import Entry, EntryKind
+from ironkv.resp.replies import NULL_ARRAY
 from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.machine import entry_codec
+from ironkv.state.machine.state_machine import StateMachine
 from tests.serial.operations import MARK_KEY, Kind, Operation, Outcome, shown
-from tests.serial.workload import Words, row_of, words_of
+from tests.serial.workload import Words, reply_shows_noop, row_of, words_of
 from tests.sim.checks import must
 
 WITHOUT_KEYS: Final = frozenset(
@@ -30,6 +32,8 @@ class Logged:
     now_ms: int
     item: list[Any]
     operation: Operation | None = None
+    is_noop: bool = False
+    """Whether it is a write such as RPOP that has found nothing (`_without_noops`)."""
 
     @property
     def is_attempt(self) -> bool:
@@ -56,24 +60,55 @@ def match(entries: Iterable[Entry], operations: list[Operation]) -> list[tuple[i
             _match_mark(each, by_mark)
         elif not _is_foreign(each.item):
             logged[words_of(each.item)].append(each)
-    for words, items in logged.items():
-        _match_words(items, sent[words])
+    for words, all_items in logged.items():
+        items, candidates = _without_noops(all_items, sent[words])
+        if items:
+            _match_words(items, candidates)
     return log
 
 
 def _items(entries: Iterable[Entry]) -> Iterator[tuple[int, Logged]]:
     now_ms = 0
+    machine = StateMachine()
     for entry in entries:
         if entry.kind is EntryKind.BATCH:
             stamp_ms, items = entry_codec.decode(entry.data)
+            replies = iter(machine.run(machine.applied + 1, stamp_ms, items))
             now_ms = max(now_ms, stamp_ms)
             database = 0
             yield 0, Logged(entry.index, now_ms, [])
             for item in items:
                 if isinstance(item, int):
                     database = item
-                elif not _is_own(item):
-                    yield database, Logged(entry.index, now_ms, item)
+                    continue
+                is_noop = _is_nothing(next(replies)) and reply_shows_noop(item)
+                if not _is_own(item):
+                    yield database, Logged(entry.index, now_ms, item, is_noop=is_noop)
+    machine.keyspace.close()  # or the simulation would take it for a leak of a node
+
+
+def _is_nothing(reply: object) -> bool:
+    return reply is None or reply is NULL_ARRAY or (isinstance(reply, int | list) and not reply)
+
+
+def _without_noops(items: list[Logged], operations: list[Operation]) -> tuple[list[Logged], list[Operation]]:
+    """Return the items and the operations with the same words, except those that have found nothing.
+
+    The leader logs an RPOP of an empty list only sometimes, for example without a lease. If clients have got
+    null three times and the log has one such RPOP, nothing tells whose it is. So all three are judged like
+    reads, and the item is left out of the replay. IronKV's own state machine says which items have found
+    nothing. If it is wrong, Redis disagrees with a reply or with the final state.
+    """
+    others = [each for each in items if not each.is_noop]
+    if not reply_shows_noop(items[0].item):
+        return others, operations
+    words = shown(items[-1].item)
+    must(len(items) <= len(operations), f"the log has a write that nobody may expect: {words}")
+    return others, [
+        each
+        for each in operations
+        if each.outcome is not Outcome.ANSWERED or not _is_nothing(each.replies[-1])
+    ]
 
 
 def _lone_pop(item: list[Any]) -> list[bytes] | None:

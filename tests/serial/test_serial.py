@@ -81,6 +81,13 @@ def test_a_write_without_an_entry_may_depend_on_a_key_that_an_odd_command_has_ma
         judge(redis, ["SET x a"], ("SET x a", b"OK"), ("SET x b XX", None))
 
 
+@pytest.mark.system
+def test_a_poll_that_finds_nothing_may_be_in_the_log_or_not(redis: Path) -> None:
+    history = [("LPOP l1", None), ("LPOP l1", None), ("RPUSH l1 a", 1), ("LPOP l1", b"a"), ("LPOP l1", None)]
+    judge(redis, ["RPUSH l1 a", "LPOP l1"], *history)
+    judge(redis, ["LPOP l1", "RPUSH l1 a", "LPOP l1", "LPOP l1"], *history)
+
+
 @pytest.mark.parametrize("option", ["UBOUND n", "PX ms", "EXAT at", "PXAT atms"])
 def test_a_stray_ex_makes_no_deadline_that_the_replay_cannot_compare(option: str) -> None:
     grammar = Grammar(Random(1))
@@ -107,6 +114,8 @@ def test_a_stray_ex_makes_no_deadline_that_the_replay_cannot_compare(option: str
             [("SET s1 a", UNKNOWN), ("GET s1", b"a"), ("GET s1", None)],
         ),
         ("would not have answered", [], [("SET s1 a NX GET", None)]),
+        ("would not have answered", ["RPUSH l1 a"], [("RPUSH l1 a", 1), ("LPOP l1", None)]),
+        ("nobody may expect", ["RPUSH l1 a", "LPOP l1"], [("RPUSH l1 a", 1), ("LPOP l1", None)]),
         (
             "would not have answered",
             ["JSON.SET j1 $ [1]", "JSON.ARRAPPEND j1 $ 2"],

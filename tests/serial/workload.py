@@ -1,7 +1,8 @@
 """Random pipelines of commands, transactions, WATCH and scripts.
 
 The log does not name clients, so a write is found there by its words. Two writes with the same words are
-therefore sent only if their order is certain. A transaction or script that writes also assigns a mark.
+therefore sent only if their order is certain, and if it is clear which of them the log must have. A
+transaction or script that writes also assigns a mark.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from itertools import count
 from random import Random
 from typing import Any, Final
 
-from ironkv.state.commands import registry  # noqa: F401  (fills the table)
+from ironkv.state.commands import missing_keys, registry  # noqa: F401  (`registry` fills the table)
 from ironkv.state.commands.table import TABLE, WRITE, Command
 from tests.serial import documents, filters, grammar
 from tests.serial.grammar import (
@@ -90,7 +91,17 @@ def writes(args: Args) -> bool:
 def may_be_noop(args: Args) -> bool:
     """Return whether the leader may answer a valid write without logging it."""
     row = row_of(args)
-    return row is not None and (len(args) >= row.noop_args_min or row.name == "SPOP")
+    return row is not None and len(args) >= row.noop_args_min
+
+
+def reply_shows_noop(args: Args) -> bool:
+    """Return whether a write has changed nothing exactly if its reply is null, 0 or empty, as for RPOP.
+
+    SPOP is left out because the log has its effects instead of the request, and EXPIRE because the replay
+    needs the time of the entry.
+    """
+    name = args[0].upper().decode(errors="replace")
+    return name in missing_keys.NAMES and name != "SPOP" and "EXPIRE" not in name
 
 
 class Workload:
@@ -232,7 +243,7 @@ class Workload:
         if not writes(args):
             return [Operation(session, Kind.READ, [args]) for _ in range(times)]
         earlier = self._same_words[words_of(args)]
-        if may_be_noop(args):
+        if may_be_noop(args) and not reply_shows_noop(args):
             times = 0 if earlier else 1
         elif any(each.outcome not in (Outcome.ANSWERED, Outcome.NOT_DONE) for each in earlier):
             times = 0

@@ -92,6 +92,7 @@ def test_table_of_tracked_keys_is_bounded_by_its_bytes(leader: VirtualNode) -> N
 def test_delete_whose_entry_the_machine_cannot_hold_is_refused(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    leader.client().ask(f"SET {'k' * 100_000} 1")
     monkeypatch.setattr(proposals, "LARGE_ENTRY", 100_000)
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 200_000)
     for node in (leader, cluster.followers()[0]):
@@ -105,6 +106,7 @@ def test_entry_is_not_encoded_without_memory_for_it(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The encoder crashes the process if it cannot enlarge its buffer."""
+    leader.client().ask(f"SET {'k' * 100_000} 1")
     monkeypatch.setattr(proposals, "LARGE_ENTRY", 100_000)
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 100_000)
     monkeypatch.setattr(entry_codec, "encode", None)

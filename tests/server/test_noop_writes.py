@@ -2,7 +2,136 @@
 
 from __future__ import annotations
 
-from tests.node.virtual import Maker
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from ironkv.resp import replies
+from ironkv.state.commands import missing_keys
+from ironkv.state.commands.table import TABLE
+from ironkv.state.machine.state_machine import StateMachine
+from tests.node.virtual import Cluster, Maker
+from tests.proxy.virtual import VirtualProxy
+
+ON_MISSING_KEYS = [
+    "LPOP a", "RPOP a", "LPOP a 2", "RPOP a 0", "SPOP a", "SPOP a 2", "ZPOPMIN a", "ZPOPMAX a", "ZPOPMIN a 2",
+    "LMPOP 2 a b LEFT", "ZMPOP 2 a b MIN COUNT 2", "RPOPLPUSH a held", "LMOVE a held LEFT LEFT", "GETDEL a",
+    "DEL a", "DEL a b", "UNLINK a b", "PERSIST a", "HDEL a f", "SREM a m n", "ZREM a m",
+    "ZREMRANGEBYSCORE a 0 1", "EXPIRE a 5", "PEXPIRE a -5 GT", "EXPIREAT a 5", "PEXPIREAT a 5",
+]  # fmt: skip
+"""Requests that change nothing while only the string `held` exists."""
+WAYS = ["direct", "follower", "proxy"]
+
+
+def _connect(make_cluster: Maker, way: str, reads: str = "lease") -> tuple[Cluster, Any]:
+    """Return a cluster that node1 leads, and a client that has set the key `held`."""
+    cluster = make_cluster(on_follower_write="forward", reads=reads).boot()
+    cluster.elect("node1")
+    client: Any
+    if way == "proxy":
+        client = VirtualProxy(cluster).client()
+    else:
+        client = cluster.nodes["node1" if way == "direct" else "node2"].client()
+    assert client.ask("SET held me") == [b"OK"]
+    return cluster, client
+
+
+def _entry_counter(cluster: Cluster) -> Callable[[], int]:
+    """Return a function that counts the entries which the leader has applied from now on."""
+    machine = cluster.leader().state_machine
+    before = machine.applied
+    return lambda: machine.applied - before
+
+
+@pytest.mark.parametrize("proto", [2, 3])
+def test_the_replies_for_missing_keys_are_those_of_the_handlers(proto: int) -> None:
+    assert {line.split()[0] for line in ON_MISSING_KEYS} == missing_keys.NAMES
+    machine = StateMachine()
+    machine.run(1, 1_000, [[b"SET", b"held", b"me"]])
+    for index, line in enumerate(ON_MISSING_KEYS, 2):
+        args = line.encode().split()
+        check = TABLE[args[0]].noop_check
+        assert check is not None
+        (checked,) = check(machine.keyspace.database(0), [args])
+        (applied,) = machine.run(index, 1_000, [args])
+        assert replies.encode(checked, proto) == replies.encode(applied, proto), line
+    assert machine.keyspace.counters.changes == 1
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_no_ops_have_no_entry_on_any_way(make_cluster: Maker, way: str) -> None:
+    cluster, client = _connect(make_cluster, way)
+    entries = _entry_counter(cluster)
+    for line in "SET held you NX", *ON_MISSING_KEYS:
+        (reply,) = client.ask(line)
+        assert not reply, line
+        assert client.ask(*[line] * 5) == [reply] * 5, line
+    assert client.ask("RPOP a", "GET held", "del a", "expire a 5") == [None, b"me", 0, 0]
+    assert entries() == 0
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_no_ops_are_logged_without_a_lease(make_cluster: Maker, way: str) -> None:
+    cluster, client = _connect(make_cluster, way, reads="read_index")
+    entries = _entry_counter(cluster)
+    assert client.ask("SET held you NX") + client.ask("RPOP a") + client.ask("DEL a") == [None, None, 0]
+    assert entries() == 3
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_write_in_flight_is_seen_by_the_next_request_of_its_client(make_cluster: Maker, way: str) -> None:
+    _, client = _connect(make_cluster, way)
+    pipeline = ["RPOP a", "RPUSH a x", "RPOP a", "SET b 1", "EXPIRE b 5", "DEL b held", "SET held you NX"]
+    assert client.ask(*pipeline) == [None, 1, b"x", b"OK", 1, 2, b"OK"]
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_missing_key_hides_no_error_and_no_other_key(make_cluster: Maker, way: str) -> None:
+    _, client = _connect(make_cluster, way)
+    for line in "PEXPIRE a 9223372036854775807", "LPOP a -1", "LPOP held", "LMPOP 2 a held LEFT":
+        assert str(client.ask(line)[0]).startswith(("-ERR", "-WRONGTYPE")), line
+    assert client.ask("DEL a held") == [1]
+
+
+@pytest.mark.parametrize("way", ["follower", "proxy"])
+def test_a_deposed_leader_answers_no_forwarded_no_op(make_cluster: Maker, way: str) -> None:
+    cluster, client = _connect(make_cluster, way)
+    old = cluster.leader()
+    cluster.cut |= {("node2", "node1"), ("node3", "node1")}  # its heartbeats arrive, but get no answer
+    while old.driver.readable_until > cluster.now:
+        cluster.advance(5)
+    assert old.driver.leading
+    assert client.send("RPOP a").take() == []
+    cluster.advance(3_000)
+    cluster.heal()
+    cluster.advance(1_000)
+    assert client.take() == [None]
+
+
+def test_a_session_counts_each_reply_of_a_pipeline_of_no_ops(make_cluster: Maker) -> None:
+    client = make_cluster().boot().elect().client()
+    term = client.ask("IRONKV LEADER")[0][0]
+    session = client.ask("IRONKV SESSION-OPEN")[0].decode()
+    assert client.ask(f"IRONKV SESSION-RUN {session} {term} 0 1 6") == [b"OK"]
+    assert client.ask(*["DEL n"] * 5) == [0] * 5  # a chunk of its own, which the shortcut takes
+    assert client.ask("INCR n") == [1]
+    assert client.ask(f"IRONKV SESSION-RESUME {session} 0 1") == [[b":0\r\n"] * 5 + [b":1\r\n"]]
+
+
+def test_a_no_op_is_refused_during_a_migration_like_any_write(make_cluster: Maker) -> None:
+    client = make_cluster().boot().elect().client()
+    assert client.ask("IRONKV FOLLOW redis 6379") == [b"OK"]
+    for line in "DEL a", "RPOP a", "DELEX a":
+        assert client.ask(line)[0].startswith("-READONLY"), line
+
+
+def test_an_expired_key_is_left_to_the_log(make_cluster: Maker) -> None:
+    cluster = make_cluster().boot()
+    client = cluster.elect().client()
+    assert client.ask("SET a 1 PX 5") == [b"OK"]
+    cluster.advance(6)
+    assert client.ask("DEL a") + client.ask("DBSIZE") == [0, 0]
 
 
 def test_noop_writes_are_not_logged(make_cluster: Maker) -> None:

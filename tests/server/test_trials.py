@@ -82,6 +82,7 @@ def test_faulty_write_is_never_logged(
         with monkeypatch.context() as patch:
             patch.setattr(row, "handler", faulty(node, fault))
             patch.setattr(row, "small_form", None)
+            patch.setattr(row, "noop_check", None)  # the keys are missing, so no handler would run
             client = node.client().raw(b"".join(map(encode, WAYS[way](requests[row]))))
             other.raw(encode(INNOCENT))
             cluster.advance(30)

@@ -153,7 +153,12 @@ def test_slow_plain_writes_end_the_entry_of_a_trial(
 ) -> None:
     make_costly(monkeypatch, node, "LPOP", ms=60)
     before = node.core.last_index
-    assert node.client().ask(*["LPOP l", "RPOP l"] * 6, "SUNIONSTORE a b") == [None] * 12 + [0]
+    pipeline = [
+        "SET c 1",
+        *["LPOP l", "RPOP l"] * 6,
+        "SUNIONSTORE a b",
+    ]  # behind a write, the pops are logged
+    assert node.client().ask(*pipeline) == [b"OK", *[None] * 12, 0]
     assert node.core.last_index - before >= 3
 
 

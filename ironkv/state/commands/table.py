@@ -51,8 +51,12 @@ Handler: TypeAlias = Callable[..., Reply]
 A command that `runs_on_leader` or `runs_lua` also takes the keyword `context` (`redis_call.Context`).
 """
 
-NoopCheck: TypeAlias = tuple[Callable[[Any, Sequence[Args]], int], Reply]
-"""Finds no-op writes: (Database, requests) -> how many requests at the front are one; the reply to each."""
+NoopCheck: TypeAlias = Callable[[Any, Sequence[Args]], list[Reply]]
+"""(Database, requests) -> the replies to the leading requests that would change nothing.
+
+The requests have passed `Command.check`. The function may raise CommandError and ExpiryNotLogged, as a read
+does.
+"""
 
 Check: TypeAlias = Callable[[Args], Any]
 """Parses the arguments, raises CommandError. It runs before a write is logged, so no malformed write is."""
@@ -492,18 +496,14 @@ def command(
     return enter
 
 
-def noop_when(name: str, reply: Reply, *, minimum: int) -> Callable[[F], F]:
-    """Add a function that counts the no-op writes at the front of a run of requests for one WRITE command.
+def noop_when(name: str, *, minimum: int) -> Callable[[F], F]:
+    """Add the `NoopCheck` of a WRITE command. A no-op has at least `minimum` arguments, with the name."""
 
-    `reply` is the reply to each of them, and `minimum` their minimum number of arguments with the name. The
-    arguments have passed `check`. The function may raise CommandError and ExpiryNotLogged, as a read does.
-    """
-
-    def enter(sees: F) -> F:
+    def enter(check: F) -> F:
         command = TABLE[name.encode()]
-        command.noop_check = (sees, reply)
+        command.noop_check = check
         command.noop_args_min = minimum
-        return sees
+        return check
 
     return enter
 

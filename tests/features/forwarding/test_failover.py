@@ -22,6 +22,11 @@ CASES: dict[str, tuple[list[str], list[Any], bytes]] = {
         [1, b"1", "-ERR", "-ERR", 0, 2, b"2"],
         b"2",
     ),
+    "no-ops in front of a write": (
+        ["DEL n", "RPOP none", "SET jobs x NX", "INCR n", "SET n 5 NX", "DEL none"],
+        [0, None, None, 1, None, 0],
+        b"1",
+    ),
     "transaction": (["MULTI", "INCR n", "INCR n", "EXEC"], [b"OK", b"QUEUED", b"QUEUED", [1, 2]], b"2"),
     "transaction with reads": (
         ["MULTI", "INCR n", "GET n", "PING", "CLIENT GETNAME", "INCR n", "EXEC"],

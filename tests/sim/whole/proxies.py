@@ -3,6 +3,9 @@
 Each client pushes numbered values to a list of its own, in all forms of a write, and passes others through a
 shared queue with BLPOP. Every reply must be the one that a single execution gives. At the end,
 the lists must hold each acknowledged value once, and none that was refused.
+
+Each client also takes and releases a lock that no other client uses, so it can predict every reply. Many of
+these requests change nothing and have no entry, and many follow the client's own writes in one pipeline.
 """
 
 from __future__ import annotations
@@ -282,6 +285,12 @@ class Application(asyncio.Protocol):
         """Whether the proxy closes the connection as if it stopped. No unanswered write may happen then."""
         self._done: list[bytes] = []
         self._unknown: set[bytes] = set()
+        self._locking = proxies.cluster.knobs.chance(f"lock of {self.name}")
+        self._lock_share = 0.0
+        if proxies.cluster.seed not in seeds.WITHOUT_LOCKS:
+            self._lock_share = self._locking.choice((0.0, 0.3, 0.7))
+        self._is_locked: bool | None = False
+        """Whether its lock exists; None once a request for it has an unknown outcome."""
 
     def go_on(self) -> None:
         proxies = self._proxies
@@ -333,6 +342,11 @@ class Application(asyncio.Protocol):
                 ("pop", [[b"BLPOP", QUEUE, b"0.05"]]),
             )
         )
+        if self._locking.random() < self._lock_share:
+            lock = key + b" lock"
+            kind, commands = self._locking.choice(
+                (("lock", [[b"SET", lock, value, b"NX"]]), ("unlock", [[b"DEL", lock]]))
+            )
         self._waiting.append((kind, value, len(commands) - 1))
         self._sent_in[value] = self._proxies.note_term()
         return commands
@@ -383,6 +397,10 @@ class Application(asyncio.Protocol):
             proxies.queued[value] = True
         elif kind == "pop" and reply is not None:
             proxies.popped.append(reply[1])
+        elif kind in ("lock", "unlock") and self._is_locked is not None:
+            changes = self._is_locked == (kind == "unlock")
+            must(bool(reply) == changes, f"{self.name} is told {reply!r} for {kind} {value!r}")
+            self._is_locked = kind == "lock"
 
     def _is_unknown(self, kind: str, value: bytes) -> None:
         if kind == "enqueue":
@@ -391,6 +409,8 @@ class Application(asyncio.Protocol):
             self._proxies.unknown_pops += 1
         elif kind in ("push", "watch"):
             self._unknown.add(value)
+        elif kind in ("lock", "unlock"):
+            self._is_locked = None
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._proxies.may_be_unknown or self._is_turned_away:

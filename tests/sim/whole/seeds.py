@@ -55,3 +55,5 @@ WITHOUT_FULL_DISKS: Final = frozenset(FAILED[: FAILED.index(15) + 1])
 """Seeds that failed before runs had the troubles of `full_disks`."""
 WITHOUT_GROWING_SCRIPTS: Final = frozenset(FAILED[: FAILED.index(2419) + 1])
 """Seeds that failed before a script in its thread could take the last free memory."""
+WITHOUT_LOCKS: Final = frozenset(FAILED[: FAILED.index(2419) + 1])
+"""Seeds that failed before the applications of the proxy took locks."""

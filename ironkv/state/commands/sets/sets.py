@@ -57,9 +57,9 @@ def sadd(db: Database, args: Args, now_ms: int) -> Reply:
     return added
 
 
-@noop_when("SADD", 0, minimum=3)
-def adding_members(db: Database, requests: Sequence[Args]) -> int:
-    """Count the leading requests that would only add existing members."""
+@noop_when("SADD", minimum=3)
+def adding_members(db: Database, requests: Sequence[Args]) -> list[Reply]:
+    """Answer the leading requests that would only add existing members."""
     key = requests[0][1]
     set_ = find_set(db, requests[0][1])
     for count, args in enumerate(requests):
@@ -67,10 +67,10 @@ def adding_members(db: Database, requests: Sequence[Args]) -> int:
             key = args[1]
             set_ = find_set(db, args[1])
         if set_ is None:
-            return count
+            return [0] * count
         if args[2] not in set_ or (len(args) > 3 and not all(map(set_.__contains__, args[3:]))):
-            return count
-    return len(requests)
+            return [0] * count
+    return [0] * len(requests)
 
 
 @command(

@@ -104,10 +104,10 @@ def delex(db: Database, args: Args, now_ms: int) -> Reply:
     return int(_may_delete(db, args) and delete(db, args[1]))
 
 
-@noop_when("DELEX", 0, minimum=2)
-def deleting_nothing(db: Database, requests: Sequence[Args]) -> int:
-    """Count the leading requests whose condition is false."""
-    return sum(1 for _ in takewhile(lambda args: not _may_delete(db, args), requests))
+@noop_when("DELEX", minimum=2)
+def deleting_nothing(db: Database, requests: Sequence[Args]) -> list[Reply]:
+    """Answer the leading requests whose condition is false."""
+    return [0 for _ in takewhile(lambda args: not _may_delete(db, args), requests)]
 
 
 @command(
@@ -123,7 +123,7 @@ def delifeq(db: Database, args: Args, now_ms: int) -> Reply:
     return int(db.string(args[1]) == args[2] and delete(db, args[1]))
 
 
-@noop_when("DELIFEQ", 0, minimum=3)
-def finding_other_values(db: Database, requests: Sequence[Args]) -> int:
-    """Count the leading requests that would delete nothing."""
-    return sum(1 for _ in takewhile(lambda args: db.string(args[1]) != args[2], requests))
+@noop_when("DELIFEQ", minimum=3)
+def finding_other_values(db: Database, requests: Sequence[Args]) -> list[Reply]:
+    """Answer the leading requests that would delete nothing."""
+    return [0 for _ in takewhile(lambda args: db.string(args[1]) != args[2], requests)]
