@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import re
 import resource
 from functools import cache
-from pathlib import Path
 from typing import Final
 
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.costs.model import UNKNOWN
 from ironkv.system.cgroups import memory_limit
 
+_find_sizes: Final = re.compile(rb"\n(MemAvailable|RssAnon|VmSize|VmData):\s+(\d+) kB").findall
+"""Finds the fields of /proc/meminfo and /proc/self/status that this module uses."""
 UNLIMITED: Final = UNKNOWN
 SHARE_OF_MACHINE: Final = 0.25
 """Share of the machine's available memory that writes may take at once. Other nodes may need as much."""
@@ -114,9 +116,13 @@ def has_limit_on_addresses() -> bool:
 
 
 def _fields(path: str) -> dict[str, int]:
-    """Return the sizes in a file of /proc in bytes, by name. There are none without this file."""
+    """Return the sizes that `_find_sizes` names from a file of /proc, in bytes. A missing file has none.
+
+    A script may ask every 10 ms, so the other fifty lines are not parsed.
+    """
     try:
-        lines = [line.split() for line in Path(path).read_text(errors="replace").splitlines()]
+        with open(path, "rb", buffering=0) as file:
+            text = file.readall()
     except OSError:
         return {}
-    return {words[0].rstrip(":"): int(words[1]) << 10 for words in lines if words[2:] == ["kB"]}
+    return {name.decode(): int(size) << 10 for name, size in _find_sizes(b"\n" + text)}

@@ -20,7 +20,7 @@ are compared by their bytes. The estimate is that of Otmar Ertl, https://arxiv.o
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from math import floor, inf, sqrt
 from struct import iter_unpack
 from typing import Final
@@ -278,6 +278,40 @@ def _run(value: int, length: int) -> bytes:
     return bytes((length - 1,))
 
 
+def _sparse_runs(values: dict[int, int]) -> tuple[bytes, int, int]:
+    """Encode registers, given as index -> value, in as few runs as possible. No value may be too high.
+
+    Return the runs, their size if no two registers shared a run, and the most adjacent registers above 0.
+    """
+    runs: list[bytes] = []
+    merges = 0
+    adjacent = 0
+    most_adjacent = 0
+    end = 0
+    run_value = 0
+    run_length = 0
+    for index in sorted(values):
+        value = values[index]
+        if index > end:
+            runs.append(_run(0, index - end))
+            adjacent = 0
+        adjacent += 1
+        if adjacent > 1:
+            most_adjacent = max(most_adjacent, adjacent)
+        if adjacent > 1 and value == run_value and run_length < _VALUES_MAX:
+            run_length += 1
+            merges += 1
+            runs[-1] = _run(value, run_length)
+        else:
+            run_value = value
+            run_length = 1
+            runs.append(_run(value, 1))
+        end = index + 1
+    runs.append(_run(0, REGISTERS - end))
+    body = b"".join(runs)
+    return body, len(body) + merges, most_adjacent
+
+
 class HyperLogLog:
     """A HyperLogLog while it is changed."""
 
@@ -304,6 +338,39 @@ class HyperLogLog:
     def add(self, element: bytes) -> bool:
         """Add an element, and return whether a register changed. Raises CorruptHyperLogLog."""
         return self.raise_to(*register_of(element))
+
+    def add_all(self, elements: Sequence[bytes]) -> bool:
+        """Add elements, and return whether a register changed. Raises CorruptHyperLogLog."""
+        is_empty = isinstance(self._registers, Sparse) and self._registers.encoded() == EMPTY[HEADER:]
+        if is_empty and elements and self._fill(elements):
+            return True
+        return sum(map(self.add, elements)) > 0
+
+    def _fill(self, elements: Sequence[bytes]) -> bool:
+        """Set all registers of an empty HyperLogLog at once. Return False, and change nothing, if in doubt.
+
+        Finding each element's run takes five times as long as its hash. But the bytes must be those that
+        Redis gets by adding the elements one by one, and these can depend on the order in two ways:
+
+        - Five adjacent registers of the same value need two runs, which may be split as 4 + 1, 3 + 2 and so
+          on. Up to four adjacent registers always end up in the fewest runs.
+        - The format becomes dense as soon as the runs are too long, even if a later element would merge two
+          of them. The runs are never longer than the final ones without any merges.
+        """
+        values: dict[int, int] = {}
+        for index, value in map(register_of, elements):
+            if value > values.get(index, 0):
+                values[index] = value
+        if max(values.values()) > _VALUE_MAX:
+            return False
+        body, unmerged_size, most_adjacent = _sparse_runs(values)
+        is_dense = len(body) > self._sparse_max
+        if not is_dense and (unmerged_size > self._sparse_max or most_adjacent > _VALUES_MAX):
+            return False
+        self._registers = Sparse(body)
+        if is_dense:
+            self.become_dense()
+        return True
 
     def merge(self, values: bytes) -> None:
         """Raise all registers to these values, none of which is lower than its register.

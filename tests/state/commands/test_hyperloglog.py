@@ -45,6 +45,37 @@ def test_the_bytes_are_those_of_redis(oracle: Oracle, seed: int) -> None:
     assert local.ask([b"STRLEN", b"a"]) == b":12304\r\n"
 
 
+def _one_by_one(elements: list[bytes], sparse_max: int) -> bytes:
+    log = hyperloglog.HyperLogLog(hyperloglog.EMPTY, sparse_max)
+    for element in elements:
+        log.add(element)
+    return log.encoded()
+
+
+def _at_once(elements: list[bytes], sparse_max: int) -> bytes:
+    log = hyperloglog.HyperLogLog(hyperloglog.EMPTY, sparse_max)
+    assert log.add_all(elements)
+    return log.encoded()
+
+
+@pytest.mark.parametrize("count", [1, 2, 100, 1_000, 1_600, 2_500])
+def test_many_elements_for_a_new_key_give_the_bytes_of_single_ones(count: int) -> None:
+    elements = [b"%d:%d" % (count, number) for number in range(count)]
+    assert _at_once(elements, 3_000) == _one_by_one(elements, 3_000)
+
+
+def test_so_do_crowded_registers_at_any_limit_of_the_sparse_form(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An element is its register's index and value here, so that runs meet and merge all the time."""
+    rng = Random(1)
+    for _ in range(1_500):
+        first = rng.choice((0, 63, 64, hyperloglog.REGISTERS - 12))
+        values = rng.choice(((1,), (1, 1, 2), (1, 2, 3), (1, 32, 33)))
+        monkeypatch.setattr(hyperloglog, "register_of", lambda word, first=first: (first + word[0], word[1]))
+        elements = [bytes((rng.randrange(12), rng.choice(values))) for _ in range(rng.randrange(1, 16))]
+        sparse_max = rng.choice((0, 3_000, hyperloglog.HEADER + rng.randrange(14)))
+        assert _at_once(elements, sparse_max) == _one_by_one(elements, sparse_max)
+
+
 def test_pfcount_trusts_the_count_that_the_string_contains(oracle: Oracle) -> None:
     local = Local()
     value = b"HYLL\x01" + bytes(3) + b"\x2a" + bytes(7) + b"\x7f\xff"

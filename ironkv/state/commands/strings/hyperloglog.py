@@ -31,7 +31,7 @@ def pfadd(db: Database, args: Args, now_ms: int) -> Reply:
     """
     old = _find(db, args[1])
     log = HyperLogLog(old or hyperloglog.EMPTY, encoding_limits.active.hyperloglog_bytes)
-    updated = sum(map(log.add, args[2:])) or old is None
+    updated = log.add_all(args[2:]) or old is None
     if not updated:
         return 0
     db.update(args[1], log.encoded())
