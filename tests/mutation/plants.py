@@ -1938,6 +1938,13 @@ PLANTS: Final = (
         ("tests/server/test_noop_writes.py",),
     ),
     Plant(
+        "a blocking pop skips its first attempt without a lease, or behind its client's writes",
+        "features/blocking/blocking.py",
+        " and self.server.writes.may_skip_log(waiter.client)",
+        "",
+        ("tests/server/test_noop_writes.py",),
+    ),
+    Plant(
         "a session does not count the replies to a pipeline of no-op writes",
         "server/writes.py",
         "count > 1 and not client.is_intercepted and",

@@ -109,6 +109,50 @@ def test_a_deposed_leader_answers_no_forwarded_no_op(make_cluster: Maker, way: s
     assert client.take() == [None]
 
 
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("pop", ["BRPOP a b 0", "BLMOVE b c RIGHT LEFT 0", "BLMPOP 0 2 a b LEFT"])
+def test_a_job_for_a_waiting_worker_costs_one_entry(make_cluster: Maker, way: str, pop: str) -> None:
+    cluster, worker = _connect(make_cluster, way)
+    entries = _entry_counter(cluster)
+    worker.send(pop)
+    cluster.settle()
+    assert (worker.take(), entries()) == ([], 0)
+    assert cluster.leader().client().ask("LPUSH b job") == [1]
+    cluster.advance(1)
+    assert "job" in str(worker.take())
+    assert entries() == 1
+
+
+def test_a_worker_gets_a_job_that_was_in_flight_when_it_began_to_wait(make_cluster: Maker) -> None:
+    cluster, worker = _connect(make_cluster, "direct")
+    cluster.isolate("node1")
+    producer = cluster.leader().client().send("LPUSH a job")
+    cluster.settle()
+    worker.send("BRPOP a 0")
+    cluster.settle()
+    assert worker.connection.blocked
+    cluster.heal()
+    cluster.advance(200)
+    assert (producer.take(), worker.take()) == ([1], [[b"a", b"job"]])
+
+
+def test_a_blocking_pop_sees_the_writes_of_its_own_pipeline(make_cluster: Maker) -> None:
+    _, client = _connect(make_cluster, "direct")
+    assert client.ask("SET a 1", "BRPOP a 0")[1].startswith("-WRONGTYPE")
+
+
+def test_a_blocking_pop_does_not_time_out_on_the_state_of_a_deposed_leader(make_cluster: Maker) -> None:
+    cluster, client = _connect(make_cluster, "direct")
+    old = cluster.leader()
+    cluster.isolate("node1")
+    while old.driver.readable_until > cluster.now:
+        cluster.advance(5)
+    client.send("BRPOP a 0.001")
+    cluster.advance(10)
+    assert old.driver.leading
+    assert client.take() == []
+
+
 def test_a_session_counts_each_reply_of_a_pipeline_of_no_ops(make_cluster: Maker) -> None:
     client = make_cluster().boot().elect().client()
     term = client.ask("IRONKV LEADER")[0][0]

@@ -95,11 +95,11 @@ def test_effects_are_charged_by_their_size(leader: VirtualNode) -> None:
     "requests",
     [
         ["ACL SETUSER app ~{}"],
-        ["BLPOP {} 0"],
+        ["RPUSH k a", "BLPOP {} 0"],
         ["MULTI", "SET k {}", "PING", "EXEC"],
         ["EVAL return(redis.call('set','k',string.rep('x',100000))) 0"],
     ],
-    ids=lambda requests: requests[0][:5],
+    ids=lambda requests: requests[-1][:5],
 )
 def test_bytes_of_an_entry_in_flight_hold_back_other_writes(make_cluster: Maker, requests: list[str]) -> None:
     cluster = make_cluster().boot()
@@ -135,9 +135,10 @@ def test_effects_need_room_unless_their_submitter_says_otherwise(leader: Virtual
 def test_large_requests_without_data_need_room_for_their_copies(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 5 << 20)
     client = leader.client()
     name = "x" * (4 << 20)
+    client.ask(f"SET {name} 1")
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 5 << 20)
     client.ask("CONFIG SET maxmemory 0")
     session = client.ask("IRONKV SESSION-OPEN")[0].decode()
     before = leader.core.last_index

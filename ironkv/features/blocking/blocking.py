@@ -2,7 +2,8 @@
 
 Only the leader has blocked writes. Applying an entry can never wait, so the leader logs a blocking command
 as an *attempt*, which is applied like its non-blocking form. If the attempt finds nothing, the client joins a
-queue for each of its keys, in log order. While the client waits, the leader logs further attempts:
+queue for each of its keys, in log order. If the keys are missing, the client usually joins the queues without
+an attempt (`Blocking._finds_nothing`). While the client waits, the leader logs further attempts:
 
     at once      When a command that fills one of the keys joins a batch. The retry follows directly behind
                  it in the same batch, so that no other client comes between.
@@ -42,6 +43,7 @@ from ironkv.state.commands.blocking import pop_count, wait_ms, with_less_time
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.costs.stream_estimates import unread_bytes
 from ironkv.state.commands.fills import ANY_NUMBER
+from ironkv.state.commands.missing_keys import are_missing
 from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.streams.stream_reads import parse_read
 from ironkv.state.commands.table import READ, SHORT_REQUEST, WRITE, Args, Command, Filled, Key, command_named
@@ -101,8 +103,19 @@ class Blocking(Feature, Observer):
             return True
         client.written_name = args[0]
         args[0] = command.wire_name
-        self._block(Waiter(self, client, command, args), max_ms, try_it=True)
+        waiter = Waiter(self, client, command, args)
+        self._block(waiter, max_ms, try_it=not self._finds_nothing(waiter))
         return True
+
+    def _finds_nothing(self, waiter: Waiter) -> bool:
+        """Return whether a first attempt would be a no-op (`server.writes`), so that it needs no entry.
+
+        Another client's write in flight may still fill a key. `_serve` then makes the attempt.
+        """
+        if waiter.type_name == b"stream":  # without its stream, XREADGROUP is an error
+            return False
+        database = self.keyspace.database(waiter.database)
+        return are_missing(database, waiter.keys) and self.server.writes.may_skip_log(waiter.client)
 
     def _run_read(self, client: Client, command: Command, args: Args) -> bool:
         """Run XREAD, and wait for new stream entries if there are none. This is a `Step`."""

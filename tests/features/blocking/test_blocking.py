@@ -373,7 +373,7 @@ def test_blocked_clients_counts_queued_and_paused_clients(leader: VirtualNode) -
     client = leader.client()
     other = leader.client()
     leader.cluster.automatic_disk = False
-    client.send("BLPOP k 0")
+    client.send("SET a 0", "BLPOP k 0")  # behind a write, the first attempt is logged
     leader.cluster.turn()
     assert b"blocked_clients:0\r" in other.ask("INFO clients")[0]
     leader.cluster.automatic_disk = True
