@@ -42,6 +42,7 @@ from ironkv.storage.journal import Journal
 from ironkv.storage.journal_writer import JournalWriter
 from ironkv.storage.page_cache import drop_cached_pages
 from ironkv.storage.snapshots import transfer
+from ironkv.storage.snapshots.encoder import CaptureEncoder
 from ironkv.storage.snapshots.hasher import StateHasher
 from ironkv.storage.snapshots.journal_check import find_mismatch
 from ironkv.storage.snapshots.policy import SnapshotPolicy
@@ -159,6 +160,8 @@ class Persistence:
         self._is_requested = False
         """Whether the next snapshot begins as soon as it can."""
         self._armed = False
+        self._is_hurried = False
+        """Whether the snapshot or the check in progress must end before the memory runs out."""
         self._is_awaited = False
         """Whether a member serves nothing until the current check is complete."""
         self._request_at = self._saved_ms = 0.0
@@ -204,6 +207,10 @@ class Persistence:
     def is_saving(self) -> bool:
         """Whether a snapshot is being taken."""
         return self._snapshotting.active
+
+    def encoders(self) -> list[CaptureEncoder]:
+        """Return the encoders of the snapshot and of the check, as far as these are in progress."""
+        return [each for each in (self._snapshotting.encoder, self.hasher.encoder) if each is not None]
 
     def run_periodic(self, now: float) -> None:
         """Take, offer and request snapshots, and trim the journal. This is due a few times a second."""
@@ -252,6 +259,10 @@ class Persistence:
         self._snapshotting.has_room = has_room
         self.hasher.has_room = has_room
         self._receiving.has_room = has_room
+
+    def hurry_snapshot(self) -> None:
+        """Run the snapshot and the check in progress at full speed, whatever the load."""
+        self._is_hurried = self._armed
 
     def give_up_snapshot(self) -> None:
         """End a snapshot or a check that holds old values, to free their memory. It is repeated later."""
@@ -408,12 +419,13 @@ class Persistence:
         self.hasher.step(slice_ms)
         self._is_awaited = self._is_awaited and self.hasher.active
         self._armed = self._snapshotting.active or self.hasher.active
+        self._is_hurried = self._is_hurried and self._armed
         if self._armed:
             self.run_later(pacer.end_slice(self._longest_pause_ms()), partial(self._step, pacer))
 
     def _longest_pause_ms(self) -> float:
         """Return the pause between two slices under full load."""
-        if self._is_awaited or self.disk.is_pressed:
+        if self._is_awaited or self._is_hurried or self.disk.is_pressed:
             return pacing.PAUSE_MS
         return pacing.HURRIED_PAUSE_MS if self.compaction.behind else pacing.BUSY_PAUSE_MS
 

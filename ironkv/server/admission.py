@@ -126,7 +126,7 @@ class MemoryGauge(Protocol):
     def process_bytes(self) -> int:
         """Return the present size of the process, in some microseconds."""
 
-    def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:
+    def room_for_import(self, *, is_frozen: bool) -> int:
         """Return the bytes that the keys of a move may add (`RoomForWrites.room_for_import`)."""
 
     def free_at_once(self) -> bool:

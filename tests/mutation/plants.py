@@ -3584,8 +3584,8 @@ PLANTS: Final = (
     Plant(
         "pressure: a snapshot keeps old values on a full node",
         "features/memory/pressure.py",
-        "self._persistence.give_up_snapshot()\n            keyspace",
-        "keyspace",
+        "self._persistence.give_up_snapshot()\n            self._keyspace",
+        "self._keyspace",
         PRESSURE,
     ),
     Plant(
@@ -3661,7 +3661,7 @@ PLANTS: Final = (
     Plant(
         "pressure: a write changes the slot that a snapshot reads in place",
         "storage/snapshots/capture.py",
-        "None if place == self._in_place else ",
+        "place == self._in_place or ",
         "",
         PRESSURE,
     ),

@@ -38,10 +38,18 @@ def cache_size(maxmemory: int, empty: int, free: int) -> int:
     function of the free memory, with a floor. The floor is two thirds of `maxmemory`, or less if that would
     not fit into the container beside the pages of a whole former content.
     """
+    return min(_floor(maxmemory, empty) + SLOPE * max(free - HEADROOM, 0), maxmemory)
+
+
+def free_for_full_cache(maxmemory: int, empty: int) -> int:
+    """Return the free bytes below which `cache_size` is less than `maxmemory`."""
+    return HEADROOM + (maxmemory - _floor(maxmemory, empty)) // SLOPE
+
+
+def _floor(maxmemory: int, empty: int) -> int:
     data = maxmemory - empty
     floor = min(maxmemory * 2 // 3, machine_memory.usable_in_container() - HEADROOM - BUFFERS - data)
-    floor = max(floor, empty + data // 4)
-    return min(floor + SLOPE * max(free - HEADROOM, 0), maxmemory)
+    return max(floor, empty + data // 4)
 
 
 class ReachableLimit:

@@ -87,12 +87,11 @@ class RoomForWrites:
             return MemoryRoom(data, machine, table, data, max(0, used - memory.empty))
         return MemoryRoom(data, machine, table, max(limit - used, UNNOTICED_MIN), 0)
 
-    def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:
+    def room_for_import(self, *, is_frozen: bool) -> int:
         """Return the bytes that the keys of a move may add, which may be negative. Nothing is evicted for it.
 
         Once the moving slots are frozen, their clients wait for the move to end. So the last keys may also
-        take half of the margin. `transient` bytes of the process do not count, because they are freed when
-        the snapshot in progress ends.
+        take half of the margin.
         """
         limit = self._settings.limits.maxmemory
         memory = self._memory
@@ -100,7 +99,7 @@ class RoomForWrites:
         if not limit:
             return machine
         memory.notice_clears()
-        used = memory.bytes(IMPORTING) - transient
+        used = memory.bytes(IMPORTING)
         highest = limit + MARGIN_MIN // 2 if is_frozen else import_limit(limit, memory.empty)
         return min(highest - used, machine)
 

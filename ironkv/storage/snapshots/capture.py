@@ -13,7 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import compress
+from operator import length_hint
 from typing import Any, Final
+
+from msgspec import Struct
 
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import (
@@ -32,6 +35,25 @@ Place = tuple[int, int]
 
 UNCHECKED_BYTES: Final = 1 << 20
 """Bytes of copies after which a capture asks again whether there is room."""
+SLOT_BYTES: Final = 400
+"""Approximate bytes of a detached slot without its dicts."""
+TABLE_BYTES_PER_SLOT: Final = 120
+"""Approximate bytes that a capture needs for each slot that it covers."""
+
+
+class HeldSlot(Struct, gc=False):
+    """Former contents of a slot that are still in memory (`features.memory.held_memory`)."""
+
+    contents: Any
+    references: int
+    """Approximate bytes of the dicts and lists that refer to the keys, values and elements."""
+    weight: int
+    """Rough size of the slot in bytes, including the values that it shares with the keyspace."""
+
+
+def weight_of(values: dict[bytes, Value], references: int) -> int:
+    """Return `HeldSlot.weight`. Most values are strings or packed, so their length is about their size."""
+    return references + sum(map(length_hint, values.values()))
 
 
 class Capture:
@@ -53,8 +75,10 @@ class Capture:
         """
         self._keyspace = keyspace
         self.has_room = has_room
-        self._unchecked = 0
-        """Bytes that were copied since the last call of `has_room`."""
+        self._copied = 0
+        """Bytes of all copies so far."""
+        self._checked = 0
+        """Value of `_copied` at the last call of `has_room`."""
         self._in_place: Place | None = None
         """Last slot that `walk` has begun to read without a copy."""
         self.has_given_up = False
@@ -88,8 +112,11 @@ class Capture:
                     todo[first : first + GROUP_SLOTS] = b"\1" * GROUP_SLOTS
             numbers = range(index * SLOTS, (index + 1) * SLOTS)
             self._where.update(zip(map(id, compress(values, todo)), compress(numbers, todo), strict=True))
-        self._early: dict[Place, Iterator[bytes]] = {}
-        """Images of the slots that have changed before `walk` has reached them."""
+        self.detached: dict[int, HeldSlot] = {}
+        """Slots that are detached and not completely encoded yet, by the identity of their original dict.
+
+        The contents of each are an iterator over the parts of its image.
+        """
         self._walked = 0
         keyspace.add_capture(self.before_write)
 
@@ -101,29 +128,29 @@ class Capture:
         index, slot = place = divmod(number, SLOTS)
         if not self._todo[index][slot]:
             return
-        image = None if place == self._in_place else self._detach(index, slot)
-        if image is None:
+        if place == self._in_place or not self._detach(index, slot):
             self.has_given_up = True
             self.end()
-        else:
-            self._early[place] = image
 
-    def _detach(self, index: int, slot: int) -> Iterator[bytes] | None:
-        """Return an image of a slot that later changes do not affect, or None if memory is too short."""
-        try:
-            image = encode_detached(
-                self._values[index][slot], self._deadlines[index][slot], self._before_copy
-            )
-        except MemoryError:
-            return None
+    def _detach(self, index: int, slot: int) -> bool:
+        """Keep an image of a slot that later changes do not affect. Return False if memory is too short."""
+        values = self._values[index][slot]
+        if values:
+            copied = self._copied
+            try:
+                image = encode_detached(values, self._deadlines[index][slot], self._before_copy)
+            except MemoryError:
+                return False
+            references = SLOT_BYTES + self._copied - copied
+            self.detached[id(values)] = HeldSlot(image, references, weight_of(values, references))
         self._todo[index][slot] = 0
-        return image
+        return True
 
     def _before_copy(self, size: int) -> None:
         """Raise MemoryError if a copy does not fit. In a container, the allocation would kill the node."""
-        self._unchecked += size
-        if self._unchecked >= UNCHECKED_BYTES:
-            self._unchecked = 0
+        self._copied += size
+        if self._copied - self._checked >= UNCHECKED_BYTES:
+            self._checked = self._copied
             if not self.has_room(size):
                 raise MemoryError
 
@@ -143,14 +170,19 @@ class Capture:
 
     def _parts(self, place: Place) -> Iterator[bytes]:
         index, slot = place
-        if not self._todo[index][slot]:
-            return self._early.pop(place)
-        return self._detach(index, slot) or self._read_in_place(index, slot)
+        values = self._values[index][slot]
+        if self._todo[index][slot] and not self._detach(index, slot):
+            self._in_place = place
+            yield from encode_slot(values, self._deadlines[index][slot])
+            self._todo[index][slot] = 0
+        elif id(values) in self.detached:
+            yield from self.detached[id(values)].contents
+            del self.detached[id(values)]
 
-    def _read_in_place(self, index: int, slot: int) -> Iterator[bytes]:
-        self._in_place = index, slot
-        yield from encode_slot(self._values[index][slot], self._deadlines[index][slot])
-        self._todo[index][slot] = 0
+    @property
+    def table_bytes(self) -> int:
+        """Approximate bytes of the capture's own tables."""
+        return TABLE_BYTES_PER_SLOT * len(self._where)
 
     @property
     def progress(self) -> float:
@@ -163,7 +195,7 @@ class Capture:
         self._values = {}
         self._deadlines = {}
         self._where = {}
-        self._early = {}
+        self.detached = {}
 
     def abandon(self) -> None:
         """Abort the capture. Its groups remain due for the next one."""

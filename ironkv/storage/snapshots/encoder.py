@@ -67,6 +67,10 @@ class CaptureEncoder:
         """Number of tasks that the disk thread has not finished."""
         self._queued = 0
         """Image bytes waiting for the disk."""
+        self._encoded = 0
+        """Image bytes encoded so far."""
+        self._released = 0
+        """Image bytes that the disk thread has stored and freed. Only that thread changes the value."""
         self.digests = Digests()
         self.bytes_written = 0
         self.error: str | None = None
@@ -83,6 +87,12 @@ class CaptureEncoder:
     def work_ms(self) -> float:
         """Processor time in ms that the slices and the tasks have taken so far."""
         return 1000 * (self._loop_s + self._thread_s)
+
+    @property
+    def buffer_bytes(self) -> int:
+        """Approximate bytes of memory that the encoding needs, apart from the detached slots."""
+        of_disk_thread = WRITE_COPIES * min(self._encoded, ORDER_BYTES)
+        return self._encoded - self._released + of_disk_thread + self.capture.table_bytes
 
     def step(self, slice_ms: float) -> bool:
         """Encode for about `slice_ms`. Return False if there was nothing to do but to wait."""
@@ -141,6 +151,7 @@ class CaptureEncoder:
                 if size > ORDER_BYTES and not self.capture.has_room(WRITE_COPIES * size):
                     raise MemoryError
                 self._chunks_bytes += size
+                self._encoded += size
             if (chunk := take(group, piece)) is not None:
                 self._chunks.append(chunk)
                 if self._chunks_bytes >= ORDER_BYTES:
@@ -162,5 +173,7 @@ class CaptureEncoder:
             for chunk in chunks:
                 self.digests.add(chunk)
             self.bytes_written += self._store(chunks)
+            chunks.clear()
+            self._released += size
 
         self.add_task(write, size)

@@ -28,7 +28,8 @@ class StateHasher:
         self._env = env
         self._machine = machine
         self._hashed = hashed
-        self._encoder: CaptureEncoder | None = None
+        self.encoder: CaptureEncoder | None = None
+        """Encoder of the check in progress, if there is one."""
         self._index = 0
         self._work_ms = 0.0
         """Processor time in ms of the last complete check."""
@@ -39,7 +40,7 @@ class StateHasher:
 
     @property
     def active(self) -> bool:
-        return self._encoder is not None
+        return self.encoder is not None
 
     @property
     def index(self) -> int | None:
@@ -60,25 +61,25 @@ class StateHasher:
 
     def begin(self) -> None:
         """Begin to hash the current state, unless a check is in progress."""
-        if self._encoder is None:
+        if self.encoder is None:
             self._index = self._machine.applied
             capture = Capture(self._machine.keyspace, self.has_room, for_check=True)
-            self._encoder = CaptureEncoder(self._env, capture)
+            self.encoder = CaptureEncoder(self._env, capture)
 
     def abandon(self) -> None:
         """Abort the check in progress, if there is one."""
-        if self._encoder is not None:
-            self._encoder.stop()
-            self._encoder = None
+        if self.encoder is not None:
+            self.encoder.stop()
+            self.encoder = None
 
     def give_up(self) -> None:
         """Let the check fail for lack of memory, unless it has encoded everything."""
-        if self._encoder is not None:
-            self._encoder.give_up()
+        if self.encoder is not None:
+            self.encoder.give_up()
 
     def step(self, slice_ms: float) -> None:
         """Do one slice of the check in progress, if there is one."""
-        encoder = self._encoder
+        encoder = self.encoder
         if encoder is None:
             return
         encoder.step(slice_ms)
@@ -87,7 +88,7 @@ class StateHasher:
             self.failures += 1
             self.abandon()
         elif encoder.is_complete:
-            self._encoder = None
+            self.encoder = None
             self._work_ms = encoder.work_ms
             self.failures = 0
             capture = encoder.capture

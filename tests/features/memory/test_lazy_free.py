@@ -100,24 +100,6 @@ def test_a_flush_of_many_small_keys_makes_only_the_room_that_they_hold(
     assert not leader.keyspace.garbage.is_pending
 
 
-@pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])
-def test_a_flush_of_few_large_values_makes_room_while_a_snapshot_holds_them(
-    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, policy: str
-) -> None:
-    gauge = installed_gauge(cluster, monkeypatch)
-    client = leader.client()
-    fill(client, 200)
-    monkeypatch.setattr(leader.keyspace, "captures", (lambda *_: None,))
-    client.ask("SELECT 1", *[f"SET page{number} {'v' * 20_000}" for number in range(5)], "FLUSHDB")
-    of_keys = gauge.bytes
-    monkeypatch.setattr(gauge, "bytes", lambda share: of_keys(share) + 5 * 20_000)
-    limit(cluster, policy)
-    for _ in range(3):
-        assert fill(client, 150) == [b"OK"] * 150
-        cluster.advance(1_100)
-    assert keys_of(leader) == 350
-
-
 @pytest.mark.parametrize("command", ["FT.DROPINDEX i", "FLUSHALL"])
 def test_the_contents_of_an_index_are_freed_later(
     cluster: Cluster, leader: VirtualNode, command: str

@@ -117,6 +117,39 @@ def test_a_cache_gives_up_a_growing_snapshot_before_it_refuses_writes(
     assert pressure.holds_extra(leader.keyspace) is not ends
 
 
+@pytest.mark.parametrize(
+    ("policy", "free_mb", "taken_mb", "ends"),
+    [
+        ("noeviction", 20, 100, True),
+        ("noeviction", 20, 30, False),
+        ("noeviction", 100, 100, False),
+        ("allkeys-lru", 100, 100, True),  # a cache of 1 GB shrinks with less than 130 MB
+        ("allkeys-lru", 200, 100, False),
+    ],
+)
+def test_a_snapshot_with_many_old_values_gives_way_before_it_costs_keys_or_writes(
+    cluster: Cluster,
+    leader: VirtualNode,
+    monkeypatch: pytest.MonkeyPatch,
+    policy: str,
+    free_mb: int,
+    taken_mb: int,
+    ends: bool,
+) -> None:
+    monkeypatch.setattr(encoder, "QUEUED_MAX", 0)  # the snapshot stays in progress
+    assert (
+        leader.client().ask(f"CONFIG SET maxmemory 1gb maxmemory-policy {policy}", "SET k v") == [b"OK"] * 2
+    )
+    assert leader.persistence.begin()
+    leave(monkeypatch, free_mb << 20)
+    monkeypatch.setattr(process_memory, "bytes", lambda share=0.0: 0)
+    cluster.advance(200)
+    monkeypatch.setattr(machine_memory, "until_full", lambda unused: free_mb << 20)
+    monkeypatch.setattr(process_memory, "bytes", lambda share=0.0: taken_mb << 20)
+    cluster.advance(500)
+    assert pressure.holds_extra(leader.keyspace) is not ends
+
+
 @pytest.mark.parametrize("is_written", [False, True])
 def test_a_slot_that_cannot_be_copied_fails_a_snapshot_only_if_it_is_written(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, is_written: bool

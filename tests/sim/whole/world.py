@@ -15,6 +15,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest import mock
 
+from ironkv.features.memory.held_memory import HeldMemory
 from ironkv.system import clock
 from tests.sim.whole import outside
 
@@ -129,7 +130,15 @@ class World:
             other_cpu_s=lambda: self.steady_ms() / 1000.0,
             sleep=self.stopwatch.advance,
         )
+        estimate = HeldMemory.estimate
+
+        def estimate_nothing(held: HeldMemory, encoders: Any) -> int:
+            """Run the estimate on whatever the captures hold. But `memory` counts only the data."""
+            assert estimate(held, encoders) >= 0
+            return 0
+
         replaced = {
+            "ironkv.features.memory.held_memory.HeldMemory.estimate": estimate_nothing,
             "ironkv.features.memory.counted_memory.process_memory": memory,
             "ironkv.state.commands.admin.process_memory._resident": lambda: (
                 1 << 26,

@@ -115,14 +115,7 @@ class Importer:
 
     def _room_for(self, part: Part) -> int:
         """Return the number of bytes that this shard may still import."""
-        keyspace = self._group.keyspace
-        transient = 0
-        if keyspace.captures:
-            # A snapshot is running, and may hold an older copy of the fragments that this part continues.
-            transient = _waiting_bytes(part, keyspace.database(0))
-        return self._admission.memory.current.room_for_import(
-            is_frozen=part.frozen_at_ms > 0, transient=transient
-        )
+        return self._admission.memory.current.room_for_import(is_frozen=part.frozen_at_ms > 0)
 
     def _obstacle(self, offer: PartOffer) -> str:
         """Return a reason other than memory why a part cannot be logged now, or an empty string."""

@@ -386,21 +386,6 @@ def test_frozen_slots_thaw_if_the_target_runs_out_of_room(
     assert_replicas_agree(shards)
 
 
-def test_snapshot_that_holds_older_fragments_does_not_stop_the_move(
-    shards: Shards, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    first = shards.add(2)
-    second = shards.add(2)
-    first.ask(f"SETRANGE a {2 * VALUE} x")
-    limit_memory(second, 4 * VALUE, monkeypatch)
-    counted = second.leader().features.memory.counted
-    of_keys = counted.bytes
-    monkeypatch.setattr(counted, "bytes", lambda share=0.0: EMPTY + 2 * (of_keys() - EMPTY))
-    second.leader().keyspace.add_capture(lambda values: None)  # as during a long snapshot
-    shards.move(str(A), second)
-    assert second.ask("STRLEN a") == [2 * VALUE + 1]
-
-
 def test_fragments_are_joined_without_a_copy() -> None:
     size = 1_000 * PIECE_BYTES
     db = Keyspace().database(0)
