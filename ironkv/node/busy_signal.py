@@ -12,6 +12,7 @@ from types import FrameType
 from typing import Final
 
 from ironkv.features.memory.machine_memory import free_for_query
+from ironkv.features.pubsub.exchange import MessageExchange
 from ironkv.features.scripts.runner import Runner, TakesLong
 from ironkv.interruption import interrupt, reader_of
 from ironkv.replication.batch import RUNNING
@@ -30,13 +31,14 @@ GROWTH_BYTES: Final = 256 << 10
 class BusySignal:
     """Handler of the signal. It may run between any two steps of other code, and so changes very little."""
 
-    def __init__(self, server: Server, runner: Runner) -> None:
+    def __init__(self, server: Server, runner: Runner, exchange: MessageExchange) -> None:
         self._group = server.group
         self._reads = server.reads
         self._loop = server.loop
         self._admission = server.admission
         self._blocked = server.blocked
         self._runner = runner
+        self._exchange = exchange
         self._size = process_memory.resident_bytes()
         """Bytes of the process at the last signal."""
         self._has_grown = False
@@ -78,7 +80,9 @@ class BusySignal:
         if reader is None and self._runner.running is None:
             # A draft runs the writes of a batch before they are logged.
             is_writing |= any(batch.state is RUNNING for batch in self._group.proposals.closed[:1])
-        if is_writing or self._admission.is_checking or blocked_s < OTHER_WORK_S or not timer.is_replaceable:
+        # Nor would another leader spare this node the messages for its subscribers.
+        is_unavoidable = is_writing or self._admission.is_checking or self._exchange.is_delivering
+        if is_unavoidable or blocked_s < OTHER_WORK_S or not timer.is_replaceable:
             self._group.links.send_busy_heartbeat()
         if reader is not None and self._runner.is_overdue:
             interrupt(frame, TakesLong)  # the script begins again in its thread

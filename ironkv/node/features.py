@@ -58,6 +58,7 @@ from ironkv.features.proxied_clients import ProxiedClients
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.pubsub.subscription_links import SubscriptionLinkCommands
 from ironkv.features.pubsub.subscriptions import Subscriptions
+from ironkv.features.pubsub.throttle import PublisherThrottle
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.scripts import Scripts, WantsDebugger
 from ironkv.features.sessions.commands import SessionCommands
@@ -88,6 +89,7 @@ GATES: Final = (
     AllPaused,  # waits
     PausedForLevel,  # waits
     AwaitingUsers,  # waits
+    PublisherThrottle,  # waits
     TransactionQueue,  # QUEUED
     WritesPaused,  # waits
     PausedForTransfer,  # waits

@@ -70,7 +70,9 @@ class Node:
         self._listener = Listener(self.server)
         self._ports = NodePorts(self.server)
         self.certificates = self._ports.certificates
-        self.busy_signal = BusySignal(self.server, self.features.scripts.runner)
+        self.busy_signal = BusySignal(
+            self.server, self.features.scripts.runner, self.features.pubsub.exchange
+        )
         self._cpu_timer = CpuTimer(self.busy_signal.handle)
         self._stall_watch = StallWatch(self.group.machine, self.group.persistence.directory.path)
 

@@ -137,15 +137,15 @@ class MemoryGauge(Protocol):
 
 
 class Surcharge(Protocol):
-    """Cost that a module adds to the writes of other commands, and that no trial would show.
+    """Cost that a feature adds to the writes of other commands, and that no trial would show.
 
     For example, a change feed copies the value of each SET into a stream, but only when the entry is applied.
     Without a surcharge, a pipeline of small writes could take every replica far beyond `maxmemory`. A module
     calls `Admission.add_surcharge` only while it has such a cost, so that other clusters pay nothing.
     """
 
-    def bound(self, command: Command, requests: Sequence[Args]) -> Cost:
-        """Return an upper bound for requests of one write, from their arguments alone."""
+    def bound(self, command: Command, requests: Sequence[Args], database: int) -> Cost:
+        """Return an upper bound for requests of one write, from their arguments and their database alone."""
 
     def on_draft(self, draft: Keyspace, effects: Sequence[Any]) -> Iterable[Cost]:
         """Yield the cost of writes that have run on a draft, in small steps. Any thread may call this.
@@ -395,7 +395,7 @@ class Admission:
                 needs_trial = False
         cost = Cost(work, memory, 0, needs_trial, enlarging)
         for surcharge in self.surcharges:
-            cost += surcharge.bound(command, requests)
+            cost += surcharge.bound(command, requests, index)
         return cost
 
     def _cost_if_small(
@@ -535,7 +535,7 @@ class Admission:
                 if command.needs_trial(args):
                     tried.append((command, args, index))
                 for surcharge in self.surcharges:
-                    cost += surcharge.bound(command, [args])
+                    cost += surcharge.bound(command, [args], index)
             if command.route is not WRITE or command.holds_strings:
                 reads.append((command, args, index))
         # The bound of a surcharge may be far too high, so exceeding the limit proves nothing yet. The request

@@ -14,7 +14,7 @@ from ironkv.admin.client.connection import encode
 from ironkv.errors import CommandError
 from ironkv.features.blocking import blocking
 from ironkv.features.memory import machine_memory
-from ironkv.features.pubsub import pubsub
+from ironkv.features.pubsub import pattern_index
 from ironkv.features.tracking.mode import TrackingMode, joined
 from ironkv.replication import proposals
 from ironkv.server.admission import ENTRY_WORK_NS
@@ -178,7 +178,7 @@ def test_blocked_read_of_many_streams_is_not_parsed_for_each(
 def test_messages_behind_a_write_pause_if_there_are_many_patterns(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pubsub, "PATTERN_NS", ENTRY_WORK_NS // 10, raising=False)
+    monkeypatch.setattr(pattern_index, "PATTERN_NS", ENTRY_WORK_NS // 10)
     leader.client().ask("PSUBSCRIBE c*")
     within_entry: list[bool] = []
     leader.features.pubsub.published.subscribe(lambda *_: within_entry.append(leader.keyspace.applying))

@@ -4,7 +4,9 @@ Read the modules in this order:
 
     pubsub              the commands, and the delivery to the subscribers of this node
     subscriptions       the states of a subscribed client
+    pattern_index       finds the patterns that match a channel
     exchange            sends published messages to the other nodes
+    throttle            slows publishers down when another node does not keep up
     subscriber_counts   tells every node about the subscriptions of the others
     subscription_links  the connections on which `ironkv proxy` receives messages for its clients
 

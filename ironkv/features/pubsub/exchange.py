@@ -2,14 +2,15 @@
 
 As in Redis Cluster, these messages are neither acknowledged nor sent again. They are numbered, though. Each
 process of a node is an *origin* with a random id, and numbers its messages from 1. So a message has the same
-identity on all nodes, and a receiver notices when it has missed one. The proxy needs both to merge the
-messages of two nodes (`subscription_links`).
+identity on all nodes, and a receiver notices when it has missed one. It then closes its
+subscribers. The proxy needs both facts to merge the messages of two nodes (`subscription_links`).
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from ironkv.replication.events import Event
@@ -40,6 +41,8 @@ class MessageExchange:
         """Origin -> (number of its last message, steady time of arrival in ms), most recently heard last."""
         self.missed: Event[[]] = Event()
         """Some messages of a peer will never arrive. This fires before its later ones are delivered."""
+        self.is_delivering = False
+        """Whether messages of another node are being delivered (`delivering`)."""
         if self._has_peers:
             group.events.published.subscribe(self._on_published)
             group.events.peer_connected.subscribe(lambda peer: self._announce())
@@ -90,10 +93,23 @@ class MessageExchange:
             return
         if previous > known:
             self.missed()
-        self._remember(origin, last)
-        for number, (sharded, channel, message) in enumerate(messages, previous + 1):
-            if number > known:
-                self._deliver(sharded, channel, message, (origin, number, 0))
+        with self.delivering():
+            for number, (sharded, channel, message) in enumerate(messages, previous + 1):
+                if number > known:
+                    self._deliver(sharded, channel, message, (origin, number, 0))
+        self._remember(origin, last)  # only now, so that an exception above shows as a gap
+
+    @contextmanager
+    def delivering(self) -> Iterator[None]:
+        """Mark the delivery of another node's messages, during which `node.busy_signal` sends heartbeats.
+
+        With thousands of patterns that have no literal prefix, one frame can take seconds.
+        """
+        self.is_delivering = True
+        try:
+            yield
+        finally:
+            self.is_delivering = False
 
     def _remember(self, origin: int, number: int) -> None:
         """Record an origin's last message. Beyond `ORIGINS_MAX`, forget the longest silent origin."""

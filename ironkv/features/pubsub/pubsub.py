@@ -9,17 +9,22 @@ them. So these commands are LOCAL, and work without a leader. The exception is a
 follower may send again after a failover. The messages of such a request go into the log (`effects.MESSAGE`).
 Otherwise the next leader could not tell whether they were published, and they would be lost or doubled.
 
+A Redis client learns of lost messages only by the end of its connection. So a node that notices that it has
+missed messages closes its subscribers.
+
 https://redis.io/docs/latest/develop/interact/pubsub/
 """
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Callable, Mapping, Sized
 from functools import partial
 from typing import Final, TypeAlias
 
 from ironkv.features.pubsub.exchange import MessageExchange
+from ironkv.features.pubsub.pattern_index import PatternIndex
 from ironkv.features.pubsub.subscriber_counts import SubscriberCounts
 from ironkv.features.pubsub.subscriptions import (
     DirectMessage,
@@ -31,27 +36,27 @@ from ironkv.features.pubsub.subscriptions import (
     Subscriptions,
     memory_of,
 )
+from ironkv.features.pubsub.throttle import PublisherThrottle
 from ironkv.interruption import interruptible
 from ironkv.replication.events import Event
 from ironkv.resp.positions import LOG, Position
-from ironkv.resp.replies import Push, Pushes, Reply, encode
+from ironkv.resp.replies import NULL_ARRAY, Push, Pushes, Reply, encode
 from ironkv.server.client import HELD, Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
 from ironkv.state.commands.containers import wrong_subcommand
 from ironkv.state.commands.patterns import matcher
 from ironkv.state.commands.table import Args, Command
-from ironkv.state.keyspace.observers import Observer
+from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.machine.items import Deferred
+
+log = logging.getLogger(__name__)
 
 Audience: TypeAlias = dict[bytes, dict[Client, bool]]
 """Channel or pattern -> this node's subscribers, each with whether it is a subscription link of a proxy.
 
 The subscribers are in the order of subscription, in which Redis serves them, too.
 """
-
-PATTERN_NS: Final = 500
-"""Estimated nanoseconds for comparing the channel of a message with one pattern."""
 
 _HEADS: Final = {
     SubscriptionKind.CHANNEL: {2: b"*3\r\n$7\r\nmessage\r\n", 3: b">3\r\n$7\r\nmessage\r\n"},
@@ -75,6 +80,10 @@ class PubSub(Feature, Observer):
         self._wake = self.group.wake
         self.counts = SubscriberCounts(self.group)
         self.exchange = MessageExchange(self.group, self.deliver)
+        self.exchange.missed.subscribe(
+            lambda: self.close_direct_subscribers("missed messages of another node")
+        )
+        self.throttle = PublisherThrottle(server.clients)
         self._last_logged: Position = (LOG, 0, 0)
         """Position of the last message that was delivered from the log."""
         self._channels: Audience = {}
@@ -85,7 +94,7 @@ class PubSub(Feature, Observer):
             SubscriptionKind.PATTERN: self._patterns,
             SubscriptionKind.SHARD: self._shards,
         }
-        self._matchers: dict[bytes, Callable[[bytes], object]] = {}
+        self._pattern_index: PatternIndex[dict[Client, bool]] = PatternIndex()
         self._holds: Counter[Client] = Counter()
         """Number of requests of each client whose confirmations wait for the other nodes."""
         self.audience_changed: Event[[]] = Event()
@@ -122,8 +131,8 @@ class PubSub(Feature, Observer):
                 subscriptions.add(kind, name, client.id if is_counted else None)
                 if not is_request_link:
                     self._by_kind[kind].setdefault(name, {})[client] = is_subscription_link
-                    if kind is SubscriptionKind.PATTERN and name not in self._matchers:
-                        self._matchers[name] = matcher(name)
+                    if kind is SubscriptionKind.PATTERN and name not in self._pattern_index:
+                        self._pattern_index.add(name, self._patterns[name])
                 if is_counted:
                     self.counts.change(kind, name, client.id, 1)
             confirmations.append(Push([word, name, subscriptions.count(kind)]))
@@ -165,7 +174,7 @@ class PubSub(Feature, Observer):
         if not audience[name]:
             del audience[name]
             if kind is SubscriptionKind.PATTERN:
-                del self._matchers[name]
+                self._pattern_index.discard(name)
         if counted_as is not None:
             self.counts.change(kind, name, counted_as, -1)
         if heard != self.heard:
@@ -177,6 +186,27 @@ class PubSub(Feature, Observer):
             for client in [*self._shards[channel]]:
                 client.push(encode(self.unsubscribe(client, [b"sunsubscribe", channel]), client.proto))
             self._wake()
+
+    def keys_replaced(self, replacement: Replacement) -> None:
+        if replacement.cause in (Cause.SNAPSHOT, Cause.REFETCH):
+            self.close_direct_subscribers("skipped entries by a snapshot")
+
+    def close_direct_subscribers(self, reason: str) -> None:
+        """Close the subscribers that no proxy stands behind, because this node may have missed a message."""
+        subscribers = {
+            client: None
+            for audience in self._by_kind.values()
+            for clients in audience.values()
+            for client, is_subscription_link in clients.items()
+            if not (is_subscription_link or client.closing)
+        }
+        if subscribers:
+            log.warning(
+                "this node has %s: closing the connections of %d subscribers", reason, len(subscribers)
+            )
+        for client in subscribers:
+            client.close_after_replies()
+            client.unblock(NULL_ARRAY)  # in RESP3, a subscriber may also wait in BLPOP, and for any time
 
     def hold_until_counted(self, client: Client) -> None:
         """Hold back a client's output until the other nodes count its present subscriptions.
@@ -264,9 +294,9 @@ class PubSub(Feature, Observer):
         loop = self.server.loop
         if not client.pending:
             return loop.run_local(client, command, args)
-        # All deferred messages of a batch are published in one go, and each is compared with every pattern.
+        # All deferred messages of a batch are published in one go, and each may meet thousands of patterns.
         # Unless that work is charged to the batch, a long pipeline could stall the node.
-        work_ns = PATTERN_NS * len(self.counts.subscribers[SubscriptionKind.PATTERN])
+        work_ns = self.counts.patterns.work_ns(args[1])
         if work_ns and self.server.admission.must_wait(client, work_ns):
             return False
         self.group.defer(client, Deferred(args, partial(loop.call, client, command, args), reads=False))
@@ -293,6 +323,7 @@ class PubSub(Feature, Observer):
         self.deliver(sharded, channel, message, self.exchange.send(sharded, channel, message), publisher)
         if self.published.callbacks and not sharded:
             self.published(channel, message)
+        self.throttle.charge(publisher, len(channel) + len(message))
 
     def message_logged(self, sharded: bool, channel: bytes, message: bytes) -> None:
         """Deliver a message of the entry that is being applied. Every node does this for its own clients."""
@@ -310,6 +341,9 @@ class PubSub(Feature, Observer):
             driver = self.group.driver
             if self.group.leading and driver.applied_term == driver.core.term:
                 self.published(channel, message)
+                author = self.group.proposals.in_flight.author
+                publisher = author if isinstance(author, Client) else None
+                self.throttle.charge(publisher, len(channel) + len(message))
 
     def deliver(
         self,
@@ -331,11 +365,10 @@ class PubSub(Feature, Observer):
             self._push(subscribers, kind, _encode_body(channel, message), position, publisher)
         if self._patterns and not sharded:
             body = b""
-            for pattern, subscribers in self._patterns.items():
-                if self._matchers[pattern](channel):
-                    body = body or _encode_body(channel, message)
-                    named = b"$%d\r\n%b\r\n%b" % (len(pattern), pattern, body)
-                    self._push(subscribers, SubscriptionKind.PATTERN, named, position, publisher)
+            for pattern, subscribers in self._pattern_index.matching(channel):
+                body = body or _encode_body(channel, message)
+                named = b"$%d\r\n%b\r\n%b" % (len(pattern), pattern, body)
+                self._push(subscribers, SubscriptionKind.PATTERN, named, position, publisher)
 
     def announce(self, channel: bytes, message: bytes, is_tls: bool) -> None:
         """Deliver a message of this node itself, only to the subscribers with or without TLS."""
@@ -345,10 +378,9 @@ class PubSub(Feature, Observer):
 
         body = _encode_body(channel, message)
         self._push(of_kind(self._channels.get(channel, {})), SubscriptionKind.CHANNEL, body, None, None)
-        for pattern, subscribers in self._patterns.items():
-            if self._matchers[pattern](channel):
-                named = b"$%d\r\n%b\r\n%b" % (len(pattern), pattern, body)
-                self._push(of_kind(subscribers), SubscriptionKind.PATTERN, named, None, None)
+        for pattern, subscribers in self._pattern_index.matching(channel):
+            named = b"$%d\r\n%b\r\n%b" % (len(pattern), pattern, body)
+            self._push(of_kind(subscribers), SubscriptionKind.PATTERN, named, None, None)
 
     def _push(
         self,

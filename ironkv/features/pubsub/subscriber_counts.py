@@ -20,10 +20,12 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias, TypeVar
 
+from ironkv.features.pubsub.pattern_index import PatternIndex
 from ironkv.features.pubsub.subscriptions import Subscriber, SubscriptionKind
+from ironkv.replication.events import Event
 from ironkv.replication.group import Group
 from ironkv.replication.messages import COUNTED, RECOUNT, SUBSCRIBERS, Message
-from ironkv.state.commands.patterns import compile_ns, matcher
+from ironkv.state.commands.patterns import compile_ns
 
 BEAT_S: Final = 0.5
 """Seconds between the empty updates by which a node with subscribers shows that it is alive."""
@@ -72,10 +74,11 @@ class SubscriberCounts:
         """Subscribers in the whole cluster, by kind and by channel or pattern."""
         self._channels = self.subscribers[SubscriptionKind.CHANNEL]
         self._shards = self.subscribers[SubscriptionKind.SHARD]
-        self._patterns: dict[bytes, tuple[Callable[[bytes], object], Subscribers]] = {}
-        """Pattern -> (its compiled matcher, its subscribers)."""
+        self.patterns: PatternIndex[Subscribers] = PatternIndex()
+        self.patterns_changed: Event[[]] = Event()
+        """`patterns` may have changed."""
         self._uncompiled: deque[bytes] = deque()
-        """Patterns of a recount that are not in `_patterns` yet. Their subscribers may have left since."""
+        """Patterns of a recount that are not in `patterns` yet. Their subscribers may have left since."""
         # The first number is random. If it were 0, a peer could take an update of a restarted node for the
         # continuation of that node's former updates, and would keep counting subscribers that are gone.
         self._own = _NodeSubscriptions(group.settings.node.id, random.SystemRandom().getrandbits(60))
@@ -104,11 +107,8 @@ class SubscriberCounts:
         if sharded:
             return len(self._shards.get(channel, ()))
         count = len(self._channels.get(channel, ()))
-        if self._patterns:
-            # Use a copy: the event loop may change the patterns while a script's thread is here.
-            for matches, subscribers in [*self._patterns.values()]:
-                if matches(channel):
-                    count += len(subscribers)
+        for _, subscribers in self.patterns.matching(channel):
+            count += len(subscribers)
         return count
 
     def _apply(self, owner: _NodeSubscriptions, changes: Iterable[Change], *, is_recount: bool) -> None:
@@ -128,12 +128,13 @@ class SubscriberCounts:
             if not subscribers:
                 del self.subscribers[kind][name]
                 if kind is SubscriptionKind.PATTERN:
-                    self._patterns.pop(name, None)
-            elif kind is SubscriptionKind.PATTERN and count > 0 and name not in self._patterns:
+                    self.patterns.discard(name)
+            elif kind is SubscriptionKind.PATTERN and count > 0 and name not in self.patterns:
                 if is_recount:
                     self._uncompiled.append(name)
                 else:
-                    self._patterns[name] = (matcher(name), subscribers)
+                    self.patterns.add(name, subscribers)
+        self.patterns_changed()
 
     def _compile_slice(self) -> None:
         """Compile some patterns of a recount, and leave the others to the next turn of the event loop.
@@ -145,9 +146,10 @@ class SubscriberCounts:
         while self._uncompiled and spent_ns < SLICE_NS:
             name = self._uncompiled.popleft()
             subscribers = self.subscribers[SubscriptionKind.PATTERN].get(name)
-            if subscribers is not None and name not in self._patterns:
-                self._patterns[name] = (matcher(name), subscribers)
+            if subscribers is not None and name not in self.patterns:
+                self.patterns.add(name, subscribers)
                 spent_ns += compile_ns(name)
+        self.patterns_changed()
         if self._uncompiled:
             self._group.scheduler.call_later(0, self._compile_slice)
 

@@ -87,7 +87,7 @@ class SubscriptionLinkCommands(Feature, Observer):
         return OK
 
     def keys_replaced(self, replacement: Replacement) -> None:
-        if replacement.cause is Cause.SNAPSHOT:
+        if replacement.cause in (Cause.SNAPSHOT, Cause.REFETCH):
             self._close_all("skipped entries by a snapshot")
 
     def _close_all(self, reason: str) -> None:

@@ -9,6 +9,7 @@ Reading order
     wire                  frames, and the messages in them
     events                what the links report to the node
     links                 the connections to each peer: dialling, greeting, queues
+    backlog               whether a peer keeps up with published messages
     secret, certificates  how a peer proves its identity
     probes                how a busy node shows that it is alive
 """

@@ -26,6 +26,7 @@ from typing import Any, Final, NamedTuple, Protocol, cast
 
 from ironkv.raft.messages import Message
 from ironkv.replication.peers import wire
+from ironkv.replication.peers.backlog import Backlog
 from ironkv.replication.peers.certificates import check_certificate
 from ironkv.replication.peers.events import LinkEvents
 from ironkv.replication.peers.probes import PeerProber
@@ -69,8 +70,6 @@ at the peer's address. Otherwise a replaced machine that boots again would keep 
 """
 QUEUED_MAX: Final = 64 << 20
 """Maximum bytes waiting for a peer. Beyond that, messages are dropped."""
-PUBLISHED_QUEUED_MAX: Final = 16 << 20
-"""Maximum bytes waiting when published messages are added. They must not delay Raft messages for long."""
 FORWARDED_QUEUED_MAX: Final = 4 << 20
 """Maximum bytes waiting when forwarded requests or replies are added. The sender keeps the rest."""
 PUBLISHED_FRAME: Final = 1 << 20
@@ -187,7 +186,7 @@ class Links:
         self._published_on: dict[str, int] = {}
         self._forwarded_on: dict[str, int] = {}
         self.missed = 0
-        """Number of published messages that were not sent to a peer because it was too far behind."""
+        """Number of published messages that were not sent to a peer because it had stalled."""
         self._log_missed_at = 0.0
 
     def accept_shards(self, shards: OtherShards) -> None:
@@ -328,27 +327,29 @@ class Links:
     def publish(self, published: wire.Published) -> None:
         """Send messages that clients have published to every peer, in order.
 
-        A peer that cannot be reached or does not keep up misses them. If there are no messages, only their
-        count so far is sent.
+        A peer that cannot be reached or has stalled misses them. If there are no messages, only their count
+        so far is sent. The caller must limit what it sends by `has_backlog`.
         """
         messages, origin, before = published
         for some in _of_size(messages, PUBLISHED_FRAME) if messages else [messages]:
             frame = wire.published(some, origin, before)
             before += len(some)
             for peer, link in self._dialled.items():
-                if link.transport.get_write_buffer_size() >= PUBLISHED_QUEUED_MAX:
+                if not link.backlog.write(frame):
                     self._missed(peer, len(some))
-                else:
-                    link.transport.write(frame)
+
+    def has_backlog(self) -> bool:
+        """Return whether publishers must wait for a peer that is behind, but has not stalled."""
+        # Ask every link, so that the time of a stall is counted for all of them at once.
+        answers = [link.backlog.holds_up_publishers() for link in self._dialled.values()]
+        return any(answers)
 
     def _missed(self, peer: str, count: int) -> None:
         now = clock.boot_s()
         self.missed += count
         if count and now >= self._log_missed_at:
             self._log_missed_at = now + LOG_MISSED_S
-            log.warning(
-                "%s does not keep up: published messages for it are lost (%d so far)", peer, self.missed
-            )
+            log.warning("%s has stalled: dropping its published messages (%d so far)", peer, self.missed)
 
     def is_busy(self, peer: str) -> bool:
         """Return whether a silent peer still runs, and probe it again."""
@@ -551,6 +552,7 @@ class PeerLink(asyncio.Protocol):
     """
 
     transport: asyncio.Transport
+    backlog: Backlog
     dialled: bool
 
     def __init__(self, links: Links) -> None:
@@ -578,6 +580,7 @@ class PeerLink(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
+        self.backlog = Backlog(self.transport)
         sock = transport.get_extra_info("socket")
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         _notice_silence(sock)

@@ -60,6 +60,12 @@ def beginning(pattern: bytes) -> bytes | None:
     return fixed
 
 
+def literal_prefix(pattern: bytes) -> bytes:
+    """Return the bytes in front of the first special character. Every match begins with them."""
+    special = _special(pattern)
+    return pattern if special is None else pattern[: special.start()]
+
+
 _SIGN: Final = 0x80
 """Bit that, if flipped, orders bytes as signed chars."""
 _special: Final = re.compile(rb"[*?\[\\]").search

@@ -73,9 +73,7 @@ def test_links_count_once_for_each_name_and_only_when_asked(cluster: Cluster) ->
 def test_link_is_closed_when_its_node_has_missed_a_message(cluster: Cluster, is_last: bool) -> None:
     hit = open_link(cluster, "node3", "SUBSCRIBE a")
     other = open_link(cluster, "node1", "SUBSCRIBE a")
-    plain = cluster.nodes["node3"].client()
     publisher = cluster.nodes["node2"].client()
-    plain.ask("SUBSCRIBE a")
     cluster.cut = {("node2", "node3")}
     publisher.ask("PUBLISH a lost")
     cluster.heal(lose=True)
@@ -85,7 +83,6 @@ def test_link_is_closed_when_its_node_has_missed_a_message(cluster: Cluster, is_
         publisher.ask("PUBLISH a next")
     assert (hit.transport.closed, hit.take()) == (True, [])
     assert not other.transport.closed
-    assert not plain.transport.closed
 
 
 def test_link_is_closed_when_a_snapshot_skips_entries(cluster: Cluster) -> None:

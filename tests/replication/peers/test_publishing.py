@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 
 from ironkv.raft.messages import Vote
-from ironkv.replication.peers import links as module
-from ironkv.replication.peers import wire
+from ironkv.replication.peers import backlog, wire
 from tests.replication.peers.test_links import before_b, ends, run, until
 
 pytestmark = pytest.mark.system
@@ -65,8 +64,11 @@ def test_publishing_without_peers_misses_nothing() -> None:
 
 
 @pytest.mark.smoke
-def test_a_slow_peer_misses_messages_but_raft_continues(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "PUBLISHED_QUEUED_MAX", 1 << 20)
+@pytest.mark.parametrize("stalls", [False, True])
+def test_peer_misses_messages_only_after_it_has_stalled(
+    monkeypatch: pytest.MonkeyPatch, stalls: bool
+) -> None:
+    monkeypatch.setattr(backlog, "STALLED_S", 0.2)
 
     async def test() -> None:
         async with ends("a", "b") as (a, b):
@@ -75,17 +77,22 @@ def test_a_slow_peer_misses_messages_but_raft_continues(monkeypatch: pytest.Monk
             listen(b, heard)
             for accepted in b.links._accepted:
                 accepted.transport.pause_reading()
-            for n in range(200):
-                a.links.publish(wire.Published([(False, b"a", b"%06d" % n + bytes(100_000))], 77, 0))
-            assert 0 < a.links.missed < 200
-            assert a.links._dialled["b"].transport.get_write_buffer_size() < (1 << 20) + 200_000
+            sent = [(False, b"%d" % number, bytes(6 << 20)) for number in range(5)]
+            a.links.publish(wire.Published(sent, 77, 0))
+            assert a.links.has_backlog()
+            if stalls:
+                await until(lambda: not a.links.has_backlog(), "publishers no longer wait")
+                a.links.publish(wire.Published([(False, b"a", b"dropped")], 77, 5))
             a.say("b", 7)
             for accepted in b.links._accepted:
                 accepted.transport.resume_reading()
             await until(lambda: b.mail, "Raft's message was not refused")
-            numbers = [int(message[2][:6]) for message in heard]
-            assert len(numbers) == 200 - a.links.missed
-            assert numbers == sorted(set(numbers))
+            assert not a.links.has_backlog()
+            sent.append((False, b"a", b"last"))
+            a.links.publish(wire.Published(sent[-1:], 77, 6))
+            await until(lambda: len(heard) == len(sent), "the peer gets messages again")
+            assert heard == sent
+            assert a.links.missed == stalls
 
     run(test)
 

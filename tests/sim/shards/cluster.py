@@ -296,7 +296,7 @@ class Cluster:
             delay += chance.uniform(0, 60)
         self.world.after(delay, lambda: to.do(receive))
 
-    def send(self, node: str, address: Address, data: bytes) -> None:
+    def send(self, node: str, address: Address, data: bytes, *, is_published: bool = False) -> None:
         """Do what `ShardLinks.send` does, for the node whose turn it is."""
         sender = self._turn()
         to = self.by_port[address[1] - CLUSTER_PORTS]
@@ -333,7 +333,7 @@ class Cluster:
     @contextlib.contextmanager
     def applied(self) -> Iterator[None]:
         """Make this the world of all nodes during the block."""
-        links = SimpleNamespace(send=self.send, expect=lambda nodes, clients: None)
+        links = SimpleNamespace(send=self.send, expect=lambda nodes, clients: None, has_backlog=lambda: False)
         with (
             self.world.applied(
                 Lmdb(self._disk_of),

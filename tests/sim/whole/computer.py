@@ -399,6 +399,8 @@ class Process(OpenNode):
         self.persistence.directory.incarnation = computer.incarnation
         self.loop: Any = Loop(computer)
         self.scheduler._loop = self.loop
+        backlogs = computer.cluster.knobs.chance(f"backlogs of {computer.name}")
+        self.links.has_backlog = lambda: backlogs.random() < 0.7  # type: ignore[method-assign]
         self._creep = 0.0
         self.persistence.steady_ms = self._creeping_ms  # type: ignore[method-assign]
 

@@ -36,7 +36,7 @@ from tests.sim.whole.former_user import FormerUser
 from tests.sim.whole.intruder import Intruder
 from tests.sim.whole.obstacles import DISCARDED, Obstacles
 from tests.sim.whole.refusals import check_refusal, is_refusal
-from tests.sim.whole.subscribers import Listener, Publisher
+from tests.sim.whole.subscribers import Listener, NodeListener, Publisher
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -103,6 +103,8 @@ class Proxies:
             each.go_on()
         self.listener.go_on()
         self.publisher.go_on()
+        if self.cluster.seed not in seeds.WITHOUT_NODE_LISTENER:
+            NodeListener(self).go_on()
         if self.cluster.knobs.chance("has intruder").random() < 0.5:
             Intruder(self.cluster).go_on()
         may_revoke = not self.cluster.upgrading and self.cluster.seed not in seeds.WITHOUT_FORMER_USER

@@ -57,3 +57,5 @@ WITHOUT_GROWING_SCRIPTS: Final = frozenset(FAILED[: FAILED.index(2419) + 1])
 """Seeds that failed before a script in its thread could take the last free memory."""
 WITHOUT_LOCKS: Final = frozenset(FAILED[: FAILED.index(2419) + 1])
 """Seeds that failed before the applications of the proxy took locks."""
+WITHOUT_NODE_LISTENER: Final = frozenset(FAILED[: FAILED.index(2419) + 1])
+"""Seeds that failed before runs checked the messages of a subscriber that is connected to a node."""

@@ -3,6 +3,7 @@
 Behind the proxy, a listener changes its subscriptions all the time, while series of numbered messages are
 published through the proxy and at the nodes. A subscription must get each series without a gap or a double.
 The listener is often away when a leader dies, so `Messages` also checks at the nodes that none is doubled.
+A second listener is connected directly to a node, which must close it rather than leave a gap.
 """
 
 from __future__ import annotations
@@ -193,6 +194,40 @@ class Listener(SequentialClient):
         for key, each in self.subscriptions.items():
             lost = {series: n for series, n in each.due.items() if each.heard.get(series, 0) < n}
             must(not lost, f"the listener's subscription {key} lacks {lost}, and is not closed")
+
+
+class NodeListener(asyncio.Protocol):
+    """A subscriber at a drawn node. It connects again when it is closed."""
+
+    def __init__(self, proxies: Proxies) -> None:
+        self._proxies = proxies
+        self._chance = proxies.cluster.knobs.chance("node listener")
+        self._reader = hiredis.Reader(replyError=Error)
+        self._heard: dict[bytes, int] = {}
+        """Last number of each series on the present connection."""
+
+    def go_on(self) -> None:
+        cluster = self._proxies.cluster
+        if cluster.stormy:
+            self._proxies.connect_to(self._chance.choice([*cluster.computers.values()]), self)
+
+    def connection_made(self, transport: Any) -> None:
+        self._reader = hiredis.Reader(replyError=Error)
+        self._heard = {}
+        transport.write(encode([b"SUBSCRIBE", CHANNEL]))
+
+    def data_received(self, data: bytes) -> None:
+        self._proxies.cluster.note(data)
+        self._reader.feed(data)
+        while (reply := self._reader.gets()) is not False:
+            if isinstance(reply, list) and reply[0] == b"message":
+                series, number = reply[-1].split()
+                last = self._heard.get(series)
+                self._heard[series] = int(number)
+                must(last in (None, int(number) - 1), f"a node's listener gets {reply} after number {last}")
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._proxies.world.after(self._chance.uniform(50, 300), self.go_on)
 
 
 class Publisher(SequentialClient):

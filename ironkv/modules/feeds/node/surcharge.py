@@ -43,7 +43,7 @@ class RecordSurcharge(Feature, Observer):
         else:
             self.server.admission.remove_surcharge(self)
 
-    def bound(self, command: Command, requests: Sequence[Args]) -> Cost:
+    def bound(self, command: Command, requests: Sequence[Args], database: int) -> Cost:
         """Return a bound for the records that change feeds make of requests of one write.
 
         This includes the rules in flight. The state does not have such a rule yet, but it will record the

@@ -14,6 +14,7 @@ DESIGN.md follows one slot move through the code. Read the files in this order:
     messages        what shards send to each other
     directory       delivers messages, and finds the leader of each shard
     shard_links     the connections on which they travel
+    publishing      carries the messages of PUBLISH to the other shards
     gate            answers MOVED, or holds a request while its slot changes owner
     stopped_links   what a proxy gets in place of MOVED
 

@@ -25,6 +25,7 @@ from ironkv.modules.shards.node.messages import (
     MemberReport,
     MoveProgress,
     Objection,
+    PublishedMessages,
     decode_envelope,
 )
 from ironkv.modules.shards.node.own_log import OwnLog
@@ -228,7 +229,8 @@ class Directory:
                 self._group.scheduler.call_later(0, lambda: self._dispatch(envelope))
             else:
                 data = data or pack_fast(envelope)
-                self.links.send(node.id, (node.cluster_host, node.cluster_port), data)
+                address = node.cluster_host, node.cluster_port
+                self.links.send(node.id, address, data, is_published=type(body) is PublishedMessages)
 
     def to_leader(self, shard: Shard, body: Body) -> None:
         """Send a message to the last known leader of a shard."""

@@ -66,8 +66,12 @@ class ShardLinks:
                 self._wanted + OWN_FILES,
             )
 
-    def send(self, node: str, address: Address, data: bytes) -> None:
-        """Send a message to a node. It is dropped if the node cannot be reached, or does not read."""
+    def send(self, node: str, address: Address, data: bytes, *, is_published: bool = False) -> None:
+        """Send a message to a node. It is dropped if the node cannot be reached, or is far behind.
+
+        With `is_published`, a node that is behind still gets it, unless that node has stalled. The caller
+        must then limit what it sends by `has_backlog`.
+        """
         link = self._to.get((node, address))
         if link is None:
             if unreserved() <= self._dialling:
@@ -77,7 +81,13 @@ class ShardLinks:
             task = asyncio.create_task(self._dial(address, link))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
-        link.send(wire.shard_message(data))
+        link.send(wire.shard_message(data), is_published=is_published)
+
+    def has_backlog(self) -> bool:
+        """Return whether publishers must wait for a node that is behind, but has not stalled."""
+        # Ask every link, so that the time of a stall is counted for all of them at once.
+        answers = [link.holds_up_publishers() for link in self._to.values()]
+        return any(answers)
 
     async def _dial(self, address: Address, link: _ToShard) -> None:
         try:
@@ -126,13 +136,23 @@ class _ToShard(PeerLink):
         self.was_used = False
         self._waiting: bytearray | None = bytearray()
 
-    def send(self, frame: bytes) -> None:
+    def send(self, frame: bytes, *, is_published: bool) -> None:
         self.was_used = True
-        if self._waiting is None:
-            if self.can_send() and not self.transport.is_closing():
-                self.transport.write(frame)
-        elif len(self._waiting) < QUEUED_MAX:
-            self._waiting += frame
+        if self._waiting is not None:
+            if len(self._waiting) < QUEUED_MAX:
+                self._waiting += frame
+        elif self.transport.is_closing():
+            pass
+        elif is_published:
+            self.backlog.write(frame)
+        elif self.can_send():
+            self.transport.write(frame)
+
+    def holds_up_publishers(self) -> bool:
+        """Return whether there is a backlog. A handshake does not count: the node may well be down."""
+        return (
+            self._waiting is None and not self.transport.is_closing() and self.backlog.holds_up_publishers()
+        )
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)

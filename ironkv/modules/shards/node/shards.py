@@ -17,9 +17,9 @@ from ironkv.modules.shards.node.export import Export
 from ironkv.modules.shards.node.gate import SlotGate
 from ironkv.modules.shards.node.histories import HistoryCheck
 from ironkv.modules.shards.node.importer import Importer
-from ironkv.modules.shards.node.messages import Envelope, PublishedMessages
 from ironkv.modules.shards.node.monitor import ShardMonitor
 from ironkv.modules.shards.node.own_log import OwnLog
+from ironkv.modules.shards.node.publishing import ShardPublishing
 from ironkv.modules.shards.node.replica_reads import ReplicaReads
 from ironkv.modules.shards.node.shard_links import ShardLinks
 from ironkv.modules.shards.node.shared import FirstShardCommands, SharedCommands, run_without_shards
@@ -213,6 +213,7 @@ class ShardNode:
         )
         self.monitor = ShardMonitor(own, directory)
         self.replica_reads = ReplicaReads(server.group)
+        self._publishing = ShardPublishing(server.group, neighbours.pubsub, directory, self.history_check)
         self._polls: list[Callable[[], None]] = [
             self.gate.poll,
             self.export.poll,
@@ -223,15 +224,13 @@ class ShardNode:
             self.first_shard_commands.poll,
             self.shared.poll,
             self.monitor.poll,
+            self._publishing.poll,
         ]
         # The tables of slots as `_end_uses` last saw them, so that it can tell which slots were lost.
         self._open = b"\1" * SLOTS
         self._served = self._open
         self._owned = self._open
-        self._published: list[tuple[bytes, bytes]] = []
         self.contact = Contact(own, directory)
-        neighbours.pubsub.published.subscribe(self._publish)
-        directory.on(PublishedMessages, self._on_published)
         server.clients.close_gate(self.gate)
         self._group.links.accept_shards(directory)
         if self.history_check.reason:
@@ -257,7 +256,7 @@ class ShardNode:
         self.directory.ignore_all()
         self.export.close()
         self.replica_reads.close()
-        self._neighbours.pubsub.published.unsubscribe(self._publish)
+        self._publishing.close()
         self._group.links.refuse_shards()
         self._clients.open_gate(self.gate)
         # These two answer clients, which must not happen in the middle of an entry.
@@ -318,25 +317,6 @@ class ShardNode:
             neighbours.pubsub.end_shard_channels(lambda channel: not owned[slot_of(channel)])
             slots = format_ranges(sharding.own.slots) if sharding.own is not None else ""
             log.info("shard %s owns %s", sharding.name, f"the slots {slots}" if slots else "no slots")
-
-    # -- PUBLISH
-
-    def _publish(self, channel: bytes, message: bytes) -> None:
-        """Send a message to the nodes of all other shards at the end of this loop turn."""
-        if self.history_check.reason:
-            return
-        if not self._published:
-            self._group.scheduler.call_soon(self._send_published)
-        self._published.append((channel, message))
-
-    def _send_published(self) -> None:
-        messages = self._published
-        self._published = []
-        self.directory.send(self.directory.other_nodes(), PublishedMessages(messages))
-
-    def _on_published(self, envelope: Envelope, published: PublishedMessages) -> None:
-        for channel, message in published.messages:
-            self._neighbours.pubsub.deliver(False, channel, message, None)
 
 
 def _has_fewer(before: bytes, now: bytes) -> bool:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.modules.shards.node import replica_reads
+from ironkv.features.pubsub import throttle
+from ironkv.modules.shards.node import publishing, replica_reads
 from ironkv.state.slots import slot_of
 from tests.modules.shards.node.test_moves import A, moved_to
 from tests.modules.shards.node.virtual import Shard, Shards
@@ -119,6 +120,49 @@ def test_publish_reaches_all_shards_and_spublish_one(first: Shard, second: Shard
     second.ask("PUBLISH news m", "SPUBLISH a n")
     assert [listener.take() for listener in listeners] == [[[b"message", b"news", b"m"]]] * 6
     assert sharded.take() == [[b"smessage", b"a", b"n"]]
+
+
+@pytest.mark.parametrize("has_heard_before", [False, True])
+@pytest.mark.parametrize("is_last", [False, True])
+def test_subscriber_is_closed_when_a_message_of_another_shard_is_lost(
+    shards: Shards, first: Shard, second: Shard, is_last: bool, has_heard_before: bool
+) -> None:
+    subscriber = first.client()
+    subscriber.ask("SUBSCRIBE news")
+    if has_heard_before:
+        second.ask("PUBLISH other m")
+    shards.passes = lambda envelope, to: False
+    second.ask("PUBLISH news lost")
+    shards.passes = lambda envelope, to: True
+    if is_last:
+        shards.advance(publishing.ANNOUNCE_MS + 200)
+    else:
+        second.ask("PUBLISH news next")
+    assert (subscriber.transport.closed, subscriber.take()) == (True, [])
+
+
+def test_subscriber_stays_although_another_shard_has_published_before_its_node_started(
+    shards: Shards, first: Shard, second: Shard
+) -> None:
+    second.ask("PUBLISH news early")
+    shards.advance(100)
+    name = first.followers()[0].id
+    first.crash(name)
+    first.boot(name)
+    shards.advance(500)
+    subscriber = first.nodes[name].client()
+    subscriber.ask("SUBSCRIBE news")
+    second.ask("PUBLISH news late")
+    assert (subscriber.transport.closed, subscriber.take()) == (False, [[b"message", b"news", b"late"]])
+
+
+def test_publisher_waits_for_the_links_to_other_shards(shards: Shards, first: Shard, second: Shard) -> None:
+    publisher = second.client()
+    shards.is_backlogged = True
+    assert publisher.ask(b"PUBLISH news " + bytes(throttle.CREDIT_BYTES), "PUBLISH news next") == [0]
+    shards.is_backlogged = False
+    shards.advance(10)
+    assert publisher.take() == [0]
 
 
 @pytest.mark.usefixtures("halves")

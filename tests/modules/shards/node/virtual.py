@@ -71,6 +71,8 @@ class Shards:
         self.order = count()
         self.all: list[Shard] = []
         self.passes: Callable[[Envelope, Shard], bool] = lambda envelope, to: True
+        self.is_backlogged = False
+        """Whether the links between the shards hold up publishers."""
         self._messages: deque[tuple[Address, bytes]] = deque()
         self.clock = VirtualClock(lambda: self.now)
         monkeypatch.setattr(directory, "ShardLinks", self._links)
@@ -81,8 +83,11 @@ class Shards:
     def expect(self, nodes: int, clients: int) -> None:
         """Do nothing, because these links need no file descriptors."""
 
-    def send(self, node: str, address: Address, data: bytes) -> None:
+    def send(self, node: str, address: Address, data: bytes, *, is_published: bool = False) -> None:
         self._messages.append((address, data))
+
+    def has_backlog(self) -> bool:
+        return self.is_backlogged
 
     def start(self, size: int = 3, level: int = 0, **more: Any) -> Shard:
         """Start a cluster that is no shard yet. With `level`, its nodes run another version."""

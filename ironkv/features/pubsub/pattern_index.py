@@ -1,0 +1,77 @@
+"""Pattern index: finds the subscribed patterns that match a channel.
+
+Applications often subscribe to one pattern for each worker or user, such as `worker:17:*`. Comparing each
+message with thousands of patterns takes a millisecond. So the patterns are grouped by their literal prefix,
+here `worker:17:`, and a channel is compared only with the groups whose prefix it begins with. Patterns such
+as `*:17` have the empty prefix, and are still compared with every channel.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import count
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from ironkv.features.prefix_map import PrefixMap
+from ironkv.state.commands.patterns import literal_prefix, matcher
+
+V = TypeVar("V")
+
+PATTERN_NS: Final = 500
+"""Estimated nanoseconds for comparing the channel of a message with one pattern."""
+
+
+class _Pattern(NamedTuple, Generic[V]):
+    number: int
+    """Position in the order of addition."""
+    text: bytes
+    matches: Callable[[bytes], object]
+    value: V
+
+
+class PatternIndex(Generic[V]):
+    """Glob patterns, each with a value. Another thread may call `matching` during a change."""
+
+    def __init__(self) -> None:
+        self._groups: PrefixMap[dict[bytes, _Pattern[V]]] = PrefixMap()
+        """Patterns by their literal prefix, and then by their text."""
+        self._numbers = count()
+        self._prefixes: dict[bytes, bytes] = {}
+        """Literal prefix of each pattern."""
+
+    def __contains__(self, pattern: bytes) -> bool:
+        return pattern in self._prefixes
+
+    @property
+    def sharing(self) -> int:
+        """Number of patterns that have the same literal prefix as an earlier one."""
+        return len(self._prefixes) - len(self._groups)
+
+    def add(self, pattern: bytes, value: V) -> None:
+        """Compile a pattern, and add it."""
+        prefix = literal_prefix(pattern)
+        compiled = _Pattern(next(self._numbers), pattern, matcher(pattern), value)
+        self._groups.setdefault(prefix, {})[pattern] = compiled
+        self._prefixes[pattern] = prefix
+
+    def discard(self, pattern: bytes) -> None:
+        """Remove a pattern if it is there."""
+        prefix = self._prefixes.pop(pattern, None)
+        if prefix is not None:
+            del self._groups[prefix][pattern]
+            if not self._groups[prefix]:
+                del self._groups[prefix]
+
+    def matching(self, channel: bytes) -> list[tuple[bytes, V]]:
+        """Return (pattern, value) for each pattern that matches a channel, in the order of their addition."""
+        found: list[_Pattern[V]] = []
+        for _, group in self._groups.find(channel):
+            # Use a copy: the event loop may change the patterns while a script's thread is here.
+            found += [pattern for pattern in [*group.values()] if pattern.matches(channel)]
+        if not found:
+            return []
+        return [(pattern.text, pattern.value) for pattern in sorted(found)]
+
+    def work_ns(self, channel: bytes) -> int:
+        """Estimate the nanoseconds that `matching` takes for a channel."""
+        return PATTERN_NS * sum(len(group) for _, group in self._groups.find(channel))

@@ -1,0 +1,54 @@
+"""Backlog: tells a node that is slow to take published messages from one that has stalled.
+
+Nobody sends a published message again. So publishers wait for a slow node (`features.pubsub.throttle`). But
+they must not wait for a frozen one, whose connection stays open while nothing is read from it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from ironkv.system import clock
+
+BACKLOG_BYTES: Final = 2 << 20
+"""Unsent bytes from which a link has a backlog. Raft messages wait behind these bytes, too."""
+STALLED_S: Final = 3.0
+"""Seconds for which a backlog may fail to shrink before the other node counts as stalled."""
+STEP_MAX_S: Final = 0.1
+"""Maximum seconds that count between two measurements. During a pause of this node, nothing can be sent."""
+
+
+class Backlog:
+    """Unsent bytes of one connection, and the time for which they have not shrunk."""
+
+    def __init__(self, transport: asyncio.WriteTransport) -> None:
+        self._transport = transport
+        self._unsent = 0
+        """Unsent bytes at the last measurement."""
+        self._measured_s = 0.0
+        self._stuck_s = 0.0
+
+    def write(self, frame: bytes) -> bool:
+        """Send a frame of published messages. Return False if it is dropped because the node has stalled."""
+        self._measure()
+        if self._stuck_s >= STALLED_S:
+            return False
+        self._transport.write(frame)
+        self._unsent = self._transport.get_write_buffer_size()
+        return True
+
+    def holds_up_publishers(self) -> bool:
+        """Return whether there is a backlog, and the other node has not stalled."""
+        self._measure()
+        return self._unsent >= BACKLOG_BYTES and self._stuck_s < STALLED_S
+
+    def _measure(self) -> None:
+        now_s = clock.boot_s()
+        unsent = self._transport.get_write_buffer_size()
+        if BACKLOG_BYTES <= self._unsent <= unsent:
+            self._stuck_s += min(now_s - self._measured_s, STEP_MAX_S)
+        else:
+            self._stuck_s = 0.0
+        self._unsent = unsent
+        self._measured_s = now_s
