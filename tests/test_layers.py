@@ -81,7 +81,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "storage.skips": {"raft.messages", "state.machine", "storage"},
     "replication.peers": {
         "errors", "message_pack", "raft.messages", "state.tables.feature_level", "system.clock",
-        "system.hangup", "system.open_files", "system.resolver", "system.tls",
+        "system.failures", "system.hangup", "system.open_files", "system.resolver", "system.tls",
     },
     "replication": {
         "__version__", "errors", "histogram", "message_pack", "raft", "resp", "state", "storage",

@@ -35,6 +35,7 @@ from ironkv.features.connection_restore import ConnectionRestore
 from ironkv.features.forwarding.follower import Forwarding, ReplicaForwarding
 from ironkv.features.forwarding.former_leader import OwedByFormerLeader, TriedByFormerLeader
 from ironkv.features.forwarding.leader import RemoteConnections
+from ironkv.features.health.connection_failures import ConnectionFailures
 from ironkv.features.health.exchange import FactsExchange
 from ironkv.features.health.proxies import ProxyReports
 from ironkv.features.health.recent import RecentPast
@@ -162,6 +163,7 @@ class Features:
         self.standby = Standby(server)
         self.recent = RecentPast(server, self.comparison)
         self.warm_up = WarmUp(server)
+        self.connection_failures = ConnectionFailures(server)
         self.facts = FactsExchange(server, self.info, self.config)
         self.topology = Topology(server, authorizer.accounts)
         self.cluster = ClusterCommands(server, self.topology)

@@ -71,8 +71,8 @@ class GroupReceiver(Protocol):
     def on_part(self, data: bytes, *, is_last: bool) -> None:
         """Handle a part of a large reply."""
 
-    def on_kept(self, kept: list[bytes | None]) -> None:
-        """Answer the first requests, which must not be sent again. None stands for an unknown outcome."""
+    def on_kept(self, kept: list[bytes | None], unknown: bytes = replies.LINK_LOST) -> None:
+        """Answer the first requests, which must not be sent again. Each None gets the error `unknown`."""
 
 
 class BackendOwner(Protocol):
@@ -121,10 +121,10 @@ class Backend(LinkOwner):
     """One client's connection to whichever node leads a shard."""
 
     __slots__ = (
-        "_awaits_header", "_closed_by", "_counter", "_group", "_is_final", "_is_plain", "_needed_poll",
-        "_owner", "_pause_s", "_proxy", "_receiver", "_refused_at", "_restore_tried_in", "_retry_at",
-        "_sent_at", "_term", "attempts", "in_flight", "is_ready", "is_restored", "is_running", "link",
-        "map_label", "refusal", "shard",
+        "_awaits_header", "_closed_by", "_counter", "_failure", "_group", "_is_final", "_is_plain",
+        "_needed_poll", "_owner", "_pause_s", "_proxy", "_receiver", "_refused_at", "_restore_tried_in",
+        "_retry_at", "_sent_at", "_term", "attempts", "in_flight", "is_ready", "is_restored", "is_running",
+        "link", "map_label", "refusal", "shard",
     )  # fmt: skip
 
     def __init__(
@@ -174,6 +174,8 @@ class Backend(LinkOwner):
         # Refusals of the proxy's own requests.
         self.refusal = b""
         """Error of the last refusal; empty once the leader has accepted a request again."""
+        self._failure = ""
+        """Why the last link has ended before its first reply; empty if the leader has replied since."""
         self._refused_at = 0.0
         """Time of the first refusal in the present series."""
         self._pause_s = 0.0
@@ -206,7 +208,13 @@ class Backend(LinkOwner):
         """Return the CLUSTERDOWN error that tells best why no leader has served the client."""
         tracker = self.shard.tracker
         if tracker.leader is None:
-            return replies.NO_LEADER
+            leader = tracker.named_leader()
+            if failure := tracker.failures().get(leader):
+                return replies.unreachable_leader(leader, failure)
+            return replies.no_leader(tracker.problems())
+        if self._failure:
+            failure = f"cannot connect to {tracker.leader.address}: {self._failure}"
+            return replies.unreachable_leader(tracker.leader.id, failure)
         return replies.refused_by_leader(self.refusal) if self.refusal else replies.SLOW_LEADER
 
     # -- a new link
@@ -362,6 +370,7 @@ class Backend(LinkOwner):
         if not self.refusal:
             self._refused_at = self._proxy.now
         self.refusal = refusal
+        self._failure = ""
         self._lengthen_pause()
         self._owner.on_refused(refusal, self.refused_s)
 
@@ -374,6 +383,7 @@ class Backend(LinkOwner):
 
     def _forget_refusals(self) -> None:
         self.refusal = b""
+        self._failure = ""
         self._pause_s = 0.0
         self._retry_at = 0.0
 
@@ -473,10 +483,10 @@ class Backend(LinkOwner):
             if not self.attempts:
                 self.attempts = None
 
-    def abandon_group(self) -> None:
-        """Give up on the open group: each of its requests that has no reply yet gets UNKNOWN."""
+    def abandon_group(self, unknown: bytes = replies.LINK_LOST) -> None:
+        """Give up on the open group: each of its requests that has no reply yet gets the error `unknown`."""
         if self._group is not None:
-            self._receiver.on_kept([None] * self._group.unanswered)
+            self._receiver.on_kept([None] * self._group.unanswered, unknown)
             self._end_group()
 
     def _end_group(self) -> None:
@@ -608,6 +618,8 @@ class Backend(LinkOwner):
         leader = self.shard.tracker.leader
         was_closed_by_peer = error is None or isinstance(error, ConnectionResetError | BrokenPipeError)
         was_restored = self.is_restored
+        if self.link is not None:
+            self._failure = self.link.failure
         self.drop_link()
         if not was_restored:
             # Treat this as a refusal whose text was lost, as can happen with `maxclients`. Without the pause,

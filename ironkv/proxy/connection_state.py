@@ -422,7 +422,7 @@ class ConnectionState:
         elif command.name == "DISCARD":
             return OK
         elif command.name == "EXEC":
-            if error != replies.UNKNOWN:  # EXECABORT would claim that nothing has happened
+            if not replies.is_unknown(error):  # EXECABORT would claim that nothing has happened
                 return replies.aborted(error)
         elif not command.not_queued:
             transaction.fail(error)

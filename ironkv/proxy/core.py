@@ -7,6 +7,7 @@ and then looks again at what it can do. So nothing has to be cancelled when a wa
 from __future__ import annotations
 
 import logging
+import re
 import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -40,6 +41,10 @@ SLOW_SUBSCRIBER_S: Final = 0.1
 
 Its SUBSCRIBE stays in the queue until it reads. The limit is not 0, because it may only be amid a long reply.
 """
+FAILURES_EVERY_S: Final = 0.5
+"""Seconds between two updates of the failure that the proxy reports to the nodes."""
+_NOT_IN_REPORT: Final = re.compile(r"[^\w .:;'()/\[\]-]", re.ASCII)
+"""Characters that the nodes do not accept in a report (`features.health.proxies`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,6 +149,9 @@ class ProxyCore:
         self._identity = f"id={secrets.token_hex(8)},name={options.name},version={full_version()}"
         self._abandoned_at = 0.0
         """Time at which a client last left with a write in flight."""
+        self._failure_fields = ""
+        """End of the report for the nodes, which names the most important of `failures`."""
+        self._failure_fields_at = 0.0
         self.is_draining = False
         self._is_stopped = False
 
@@ -169,6 +177,24 @@ class ProxyCore:
         """Whether a load balancer should send new clients to this proxy."""
         return any(shard.is_ready for shard in self.shards.all) and not self.is_draining
 
+    def failures(self) -> list[tuple[str, str]]:
+        """Return (id of a node, text) for each recent failure to connect, the most important one first.
+
+        The id is empty for a failed lookup, and for a server that is no node, such as a migration's source.
+        """
+        shards = sorted(self.shards.all, key=lambda shard: -shard.silent_s)
+        found = [failure for shard in shards for failure in shard.tracker.failures().items()]
+        polled = {address for shard in shards for address in shard.tracker.addresses()}
+        recent = self.network.failures.recent()
+        return found + [("", failure.text) for target, failure in recent.items() if target not in polled]
+
+    def _update_failure_fields(self) -> None:
+        self._failure_fields_at = self.now
+        self._failure_fields = ""
+        if failures := self.failures():
+            node, text = (_NOT_IN_REPORT.sub("", each) for each in failures[0])
+            self._failure_fields = f",failed_node={node},failure={text}"
+
     def _describe(self) -> bytes:
         """Return the report for the nodes, in the form that `features.health.proxies` accepts."""
         silent_s = max(shard.silent_s for shard in self.shards.all)
@@ -177,6 +203,7 @@ class ProxyCore:
             f"uptime={int(self.now)},leaderless={int(silent_s)},stopping={int(self.is_draining)},"
             f"abandoning={self.statistics.abandoning_clients},"
             f"abandoned_ago={int(self.now - self._abandoned_at)},log_failing={int(bool(log_status().error))}"
+            f"{self._failure_fields}"
         ).encode()
 
     # -- the clients
@@ -227,6 +254,8 @@ class ProxyCore:
         before = self._ticked_at
         self._ticked_at = self.network.now()
         self.now += min(self._ticked_at - before, STEP_MAX_S)
+        if self.now - self._failure_fields_at >= FAILURES_EVERY_S:
+            self._update_failure_fields()
         self.shards.tick(self.now, self._describe)
         self.grew(0)
         self.wake()

@@ -12,6 +12,7 @@ from itertools import islice, takewhile
 from ironkv.proxy.client_context import ClientContext, ClientPart
 from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.group_sender import GroupSender
+from ironkv.proxy.replies import TIMED_OUT
 from ironkv.proxy.request_queue import RoutingChoice
 from ironkv.proxy.requests import (
     command_of,
@@ -208,7 +209,7 @@ class Dispatcher(ClientPart):
         self._queue.waiting_choice = None
         if not self._client.id:
             self._client.reject(error)
-        backend.abandon_group()
+        backend.abandon_group(TIMED_OUT)
         if self._requests and move is not None:
             self._queue.stuck_move = move, error
             self._responder.refuse(1, error)

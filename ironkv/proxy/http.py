@@ -80,8 +80,13 @@ async def http_port(
         if frontend.problem:
             return web.Response(status=503, text=f"{frontend.problem}\n")
         if proxy.is_ready:
-            return web.Response(text="ok\n")
-        return web.Response(status=503, text="the proxy knows no leader, or is stopping\n")
+            # Failures do not make it unready: without new clients, it would never learn that they have ended.
+            failures = "".join(f"{text}\n" for _, text in proxy.failures())
+            return web.Response(text=f"ok\n{failures}")
+        problems = "".join(
+            f"{shard.tracker.problems()}\n" for shard in proxy.shards.all if not shard.is_ready
+        )
+        return web.Response(status=503, text=f"the proxy knows no leader, or is stopping\n{problems}")
 
     async def metrics(request: web.Request) -> web.Response:
         encoder, content_type = choose_encoder(request.headers.get("Accept", ""))

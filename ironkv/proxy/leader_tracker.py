@@ -28,6 +28,7 @@ from typing import Final, NamedTuple
 
 from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork
 from ironkv.proxy.replies import decode, text_of
+from ironkv.system.failures import reason_of
 
 log = logging.getLogger(__name__)
 
@@ -166,6 +167,13 @@ class _PolledNode(LinkOwner):
         """Whether the present connection was made to an address that DNS had not confirmed."""
         return self._link is not None and self._link.is_stale
 
+    @property
+    def failure(self) -> str:
+        """`problem` as a text for the failure log; empty if there is none, or if the node is starting."""
+        if self.problem in ("", _STARTING):
+            return ""
+        return f"cannot connect to {self.address}: {self.problem}"
+
     def poll(self, number: int, session: bytes, report: bytes, map_label: bytes) -> None:
         """Send a poll, unless the previous one is still open or it is too early to connect again."""
         now = self._tracker.now
@@ -173,7 +181,8 @@ class _PolledNode(LinkOwner):
         if self._awaits_answer:
             if waited_s >= self._timeout_s:
                 self._timeout_s = next_timeout_s(waited_s)
-                self.on_lost(TimeoutError("no answer"))
+                assert self._link is not None
+                self._link.time_out()
             return
         if self._link is None:
             if waited_s < REDIAL_S:
@@ -190,8 +199,7 @@ class _PolledNode(LinkOwner):
     def _connect(self) -> NodeLink:
         tracker = self._tracker
         self._opened_at = tracker.now
-        knows_id = bool(tracker.cluster or tracker.shard_key)  # a standalone node has none
-        return NodeLink(tracker.network, self.address, self, accepts_stale=knows_id)
+        return NodeLink(tracker.network, self.address, self, accepts_stale=tracker.knows_id)
 
     def _on_reply_to_poll(self, number: int, wire: bytes) -> None:
         self._awaits_answer = False
@@ -202,6 +210,7 @@ class _PolledNode(LinkOwner):
             self.problem = text_of(wire)
             self._tracker.note_alive(self.connected_address)
             return
+        was_answering = self.answer is not None
         self.answer = None
         self.named_cluster = None
         self.problem = self._objection(answer)
@@ -210,6 +219,11 @@ class _PolledNode(LinkOwner):
             self.answer = answer
             self.answered_poll = number
             self.place_of = answer.node
+        failures = self._tracker.network.failures
+        if self.failure and not self.is_seed and self._tracker.knows_id:
+            failures.add(str(self.address), self.failure)
+        elif not was_answering:  # the node was down or cut off, which explains the earlier failures
+            failures.clear(str(self.address))
         self._tracker.choose_leader(self)
 
     def _objection(self, answer: _PollAnswer) -> str:
@@ -248,9 +262,12 @@ class _PolledNode(LinkOwner):
         return "does not lead"
 
     def on_lost(self, error: Exception | None) -> None:
+        failure = "" if self._link is None else self._link.failure
         self.close()
-        if error is not None:
-            self.problem = str(getattr(error, "strerror", None) or error)
+        if failure:
+            self.problem = failure
+        elif error is not None:
+            self.problem = reason_of(error)
         elif not self.problem:  # an error reply just before the end says more than this
             self.problem = "connection closed"
         self._tracker.choose_leader(self)
@@ -303,6 +320,11 @@ class LeaderTracker:
 
     # -- what the proxy asks
 
+    @property
+    def knows_id(self) -> bool:
+        """Whether an id tells the tracker's nodes from strangers. A standalone node has none."""
+        return bool(self.cluster or self.shard_key)
+
     def request_poll(self) -> int:
         """Poll at the next tick, and return the number of that poll.
 
@@ -345,6 +367,30 @@ class LeaderTracker:
         """Return what each node says, for the log line about a missing leader."""
         texts = {str(polled.address): polled.describe() for polled in self._polled.values()}
         return "; ".join(f"{address}: {text}" for address, text in texts.items())
+
+    def addresses(self) -> set[str]:
+        """Return all addresses that are polled, as `HOST:PORT`."""
+        return {str(address) for address in self._polled}
+
+    def failures(self) -> dict[str, str]:
+        """Return why the proxy cannot connect to members, by their ids. The leader comes first.
+
+        A member counts if it does not answer the polls, or if it does and the links of clients fail.
+        """
+        reached = self.nodes()
+        recent = self.network.failures.recent()
+        found = {node: recent[str(where)].text for node, where in reached.items() if str(where) in recent}
+        for address, polled in self._polled.items():
+            node = address.node or polled.place_of  # a standalone node is known only as a seed
+            if node and node not in reached and polled.failure:
+                found[node] = polled.failure
+        leader = self.named_leader()
+        return dict(sorted(found.items(), key=lambda each: each[0] != leader))
+
+    def named_leader(self) -> str:
+        """Return the id of the leader according to the nodes that answer; empty if they know none."""
+        _, leader = max(((answer.term, answer.leader) for _, answer in self._answers()), default=(0, ""))
+        return leader
 
     def tick(self, now: float, session: bytes, describe: Callable[[], bytes], map_label: bytes) -> None:
         """Poll all nodes if it is time.
@@ -479,6 +525,7 @@ class LeaderTracker:
         wanted = {*self._seeds, *answer.members, leader.address}
         for address in sorted(self._polled.keys() - wanted):
             self._polled.pop(address).close()
+            self.network.failures.clear(str(address))
         for seed in self._seed_nodes():
             if seed.address not in answer.members and (seed.answer is None or self.is_removed(seed.place_of)):
                 seed.place_of = ""  # its machine may be free for other uses now

@@ -11,6 +11,7 @@ import hiredis
 from ironkv.proxy.replies import PUSH
 from ironkv.resp.spans import ReplySplitter
 from ironkv.state.commands.table import Args
+from ironkv.system.failures import FailureLog, reason_of
 from ironkv.system.hangup import reset_on_close
 
 HOLD_MAX: Final = 1 << 20
@@ -46,6 +47,9 @@ class NodeAddress(NamedTuple):
 
 class ProxyNetwork(Protocol):
     """The proxy's only access to clocks, timers and outgoing connections. Tests supply a virtual one."""
+
+    failures: FailureLog
+    """Why links have failed before their first reply. The target is the address, as `HOST:PORT`."""
 
     def now(self) -> float:
         """Return the time of a steady clock, in seconds."""
@@ -132,8 +136,9 @@ class NodeLink(asyncio.Protocol):
     """Connection to a node. Requests can be written at once, and are sent when the connection is made."""
 
     __slots__ = (
-        "_asked", "_early", "_is_in_parts", "_is_paused", "_owner", "_splitter", "_transport",
-        "accepts_stale", "can_wait", "ip", "is_ended", "is_stale",
+        "_address", "_asked", "_early", "_failures", "_has_replied", "_is_in_parts", "_is_paused", "_owner",
+        "_splitter", "_transport", "accepts_stale", "can_wait", "failure", "ip", "is_ended", "is_resolving",
+        "is_stale",
     )  # fmt: skip
 
     def __init__(
@@ -149,10 +154,17 @@ class NodeLink(asyncio.Protocol):
         """Whether the owner checks who answers, so that a stale address will do (`system.resolver`)."""
         self.ip = ""
         """IP address that the network has found for the host name; empty if there was none to look up."""
+        self.is_resolving = False
+        """Whether the network is still looking up the host name."""
         self.is_stale = False
         """Whether `ip` was a stale address."""
         self.can_wait = can_wait
         """Whether no request needed the link when it was opened (`IDLE_HANDSHAKES_MAX`)."""
+        self.failure = ""
+        """Why the link has ended before its first reply; empty if it has not."""
+        self._failures = network.failures
+        self._address = address
+        self._has_replied = False
         self._owner = owner
         self._transport: asyncio.Transport | None = None
         self._early: list[bytes] = []
@@ -231,6 +243,15 @@ class NodeLink(asyncio.Protocol):
             reset_on_close(transport)
         transport.abort()
 
+    def time_out(self) -> None:
+        """End the link as failed, because the node has been silent for too long. This calls `on_lost`."""
+        reason = "no answer"
+        if self.is_resolving:
+            reason = f"DNS has not answered for {self._address.host}"
+        elif self._transport is None:
+            reason = "timed out"
+        self._fail(TimeoutError(reason))
+
     # -- asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -247,6 +268,12 @@ class NodeLink(asyncio.Protocol):
         self._fail(exc)
 
     def _fail(self, error: Exception | None) -> None:
+        if not (self._has_replied or self.is_aborted):
+            # With TLS 1.3, a node rejects the proxy's certificate only after the handshake has seemed to end.
+            self.failure = "it closed the connection without a reply; check the TLS settings and its log"
+            if error is not None and not isinstance(error, ConnectionResetError):
+                self.failure = reason_of(error)
+            self._failures.add(str(self._address), f"cannot connect to {self._address}: {self.failure}")
         owner = self._owner
         self.abort()
         owner.on_lost(error)
@@ -261,6 +288,7 @@ class NodeLink(asyncio.Protocol):
         except ValueError:
             self._fail(OSError("this is not the client port of a node"))
             return
+        self._has_replied = True
         # Even if a reply makes the owner abort the link, the owner needs `on_chunk_end` to flush its output.
         owner = self._owner
         for wire in replies:

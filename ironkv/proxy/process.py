@@ -26,6 +26,7 @@ from ironkv.proxy.link import IDLE_HANDSHAKES_MAX, NodeAddress, NodeLink
 from ironkv.proxy.sockets import ListeningSockets
 from ironkv.system import clock, systemd, tls
 from ironkv.system.certificates import Certificates, ContextSource
+from ironkv.system.failures import FailureLog, reason_of
 from ironkv.system.hangup import end_output, is_delivering
 from ironkv.system.open_files import CLIENT_PORT_LEAVES
 from ironkv.system.resolver import Resolver
@@ -84,11 +85,12 @@ class ProxyPorts:
 class _SocketNetwork:
     """`ProxyNetwork` of real sockets and the event loop."""
 
-    def __init__(self, context: ssl.SSLContext | None, sni: str) -> None:
+    def __init__(self, context: ssl.SSLContext | None, sni: str, failures: FailureLog | None = None) -> None:
+        self.failures = failures or FailureLog()
         self._context = context
         self._sni = sni
         self._loop = asyncio.get_running_loop()
-        self._resolver = Resolver()
+        self._resolver = Resolver(self.failures)
         self._tasks: set[asyncio.Task[None]] = set()
         self._handshakes = defaultdict[NodeAddress, asyncio.Semaphore](
             lambda: asyncio.Semaphore(HANDSHAKES_MAX)
@@ -149,7 +151,9 @@ class _SocketNetwork:
             return check
 
         try:
+            link.is_resolving = True
             found = await self._resolver.resolve(host, accepts_stale=link.accepts_stale)
+            link.is_resolving = False
             link.is_stale = found.is_stale
             if link.is_aborted:  # during a slow lookup
                 return
@@ -164,8 +168,7 @@ class _SocketNetwork:
         except (OSError, UnicodeError) as error:
             # Report a plain OSError. A ConnectionResetError would look as if the node had closed a client on
             # purpose (`Backend.on_lost`).
-            reason = str(getattr(error, "strerror", None) or error)
-            check.connection_lost(OSError(reason or "timed out"))
+            check.connection_lost(OSError(reason_of(error)))
 
 
 class _CertificateCheck(asyncio.Protocol):
@@ -258,6 +261,7 @@ class _ProxyProcess:
         self._ports = ports
         self._stack = stack
         self._stopping = asyncio.Event()
+        self._failures = FailureLog()
         self._certificates: list[Certificates] = []
         self._of_clients = self._watch(ports.tls_of_clients, self._renew_tls_port)
         self._network = self._new_network(ports.tls_to_nodes, ports.sni)
@@ -322,7 +326,7 @@ class _ProxyProcess:
 
     def _new_network(self, source: ContextSource | None, sni: str = "") -> _SocketNetwork:
         """Return a network whose new connections use the present files of `source`. Raises TlsError."""
-        network = _SocketNetwork(None, sni)
+        network = _SocketNetwork(None, sni, self._failures)
         network.use_context(self._watch(source, network.use_context))
         return network
 

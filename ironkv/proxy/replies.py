@@ -25,8 +25,16 @@ PUSH: Final = ord(">")
 OK: Final = b"+OK\r\n"
 QUEUED: Final = b"+QUEUED\r\n"
 UNKNOWN: Final = errors.OutcomeUnknown(errors.UNKNOWN).wire
-NO_LEADER: Final = (
-    b"-CLUSTERDOWN the proxy finds no leader: too few nodes are up or reachable, or their disks are full\r\n"
+"""Error of a node that has lost its leadership. Proxies of all versions recognize it by its whole text."""
+# No text of an unknown outcome may quote another error. A client that looks for the word CLUSTERDOWN in an
+# error would conclude that nothing was done.
+TIMED_OUT: Final = (
+    b"-UNKNOWN the proxy got no reply to this write within --failover-timeout, because the leader is down, "
+    b"busy or unreachable: it may or may not have happened\r\n"
+)
+LINK_LOST: Final = (
+    b"-UNKNOWN the proxy lost its connection to the leader while this request was in flight, and the cluster "
+    b"has not kept the reply: it may or may not have happened\r\n"
 )
 SLOW_LEADER: Final = b"-CLUSTERDOWN the leader has not accepted the proxy's connection in time\r\n"
 NOAUTH: Final = b"-NOAUTH Authentication required.\r\n"
@@ -58,8 +66,8 @@ def is_not_served(wire: bytes) -> bool:
 
 
 def is_unknown(wire: bytes) -> bool:
-    """Return whether a node says that it does not know the outcome of a write. The next leader may know."""
-    return wire.startswith((UNKNOWN, b"-UNKNOWN this node may differ"))
+    """Return whether a node or the proxy does not know the outcome of a write. The next leader may know."""
+    return wire.startswith((UNKNOWN, TIMED_OUT, LINK_LOST, b"-UNKNOWN this node "))
 
 
 def lacks_items(wire: bytes) -> bool:
@@ -82,6 +90,19 @@ def decode(wire: bytes) -> Any:
 def text_of(error: bytes) -> str:
     """Return the beginning of an encoded error as text, for the log."""
     return error[1:200].decode(errors="replace").strip()
+
+
+def no_leader(problems: str) -> bytes:
+    """Return the error for a request that was not sent, because no node leads, with each node's state."""
+    return errors.NotAvailable(
+        "CLUSTERDOWN the proxy finds no leader: too few nodes are up or reachable, or their disks are full "
+        f"({problems})"
+    ).wire
+
+
+def unreachable_leader(leader: str, failure: str) -> bytes:
+    """Return the error for a request that was not sent, because of `failure`: `cannot connect to …`."""
+    return errors.NotAvailable(f"CLUSTERDOWN the leader is {leader}, but the proxy {failure}").wire
 
 
 def refused_by_leader(refusal: bytes) -> bytes:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from ironkv.proxy import replies
 from ironkv.proxy.client_context import ClientContext, ClientPart
 from ironkv.proxy.invalidations import Invalidations
-from ironkv.proxy.replies import ERROR, OK, UNKNOWN
+from ironkv.proxy.replies import ERROR, LINK_LOST, OK
 from ironkv.proxy.requests import (
     READS,
     WRITES,
@@ -65,13 +65,13 @@ class Responder(ClientPart):
             self.remove(1)
         self._socket.write_part(data, is_last=is_last)
 
-    def on_kept(self, kept: list[bytes | None]) -> None:
+    def on_kept(self, kept: list[bytes | None], unknown: bytes = LINK_LOST) -> None:
         for wire in kept:
             if self._socket.closing:
                 break
             if wire is None:
                 self._proxy.statistics.unknown_replies += 1
-                self._fail(UNKNOWN)
+                self._fail(unknown)
                 continue
             transaction = self._state.transaction
             self.answer(wire)
@@ -111,7 +111,7 @@ class Responder(ClientPart):
         if wire[0] != ERROR or self._state.consequence(args, wire) is not Consequence.CLOSE:
             self.answer(wire)
             return
-        if error == UNKNOWN:
+        if replies.is_unknown(error):
             last = error
         else:
             # The requests behind a refused one have not happened either. Say so, because a client must

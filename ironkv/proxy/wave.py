@@ -22,7 +22,7 @@ from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.gathering import GatheredReply
 from ironkv.proxy.link import encode
-from ironkv.proxy.replies import UNKNOWN
+from ironkv.proxy.replies import LINK_LOST, TIMED_OUT
 from ironkv.proxy.requests import command_of, plan_group
 from ironkv.proxy.router import Piece, RoutingTable, WavePlan, divide, is_part_of
 from ironkv.proxy.shard import ProxyShard
@@ -86,9 +86,9 @@ class _Share:
         self.answer(split_counted(data, count))
         self._wave.owner.advance()
 
-    def on_kept(self, kept: list[bytes | None]) -> None:
+    def on_kept(self, kept: list[bytes | None], unknown: bytes = LINK_LOST) -> None:
         self._wave.proxy.statistics.unknown_replies += kept.count(None)
-        self.answer([wire or UNKNOWN for wire in kept])
+        self.answer([wire or unknown for wire in kept])
 
     def takes_parts(self) -> bool:
         return False
@@ -277,7 +277,7 @@ class Wave:
         error = backend.reason_for_timeout()
         move = proxy.shards.table.move_of(share.pieces[0][1]) if backend.is_refused_for_slot else None
         backend.drop_link()
-        backend.abandon_group()
+        backend.abandon_group(TIMED_OUT)
         count = len(share.pieces)
         if move is not None:  # its hand-over is stuck, and the shard serves the other pieces
             share.pieces.sort(key=lambda piece: not is_part_of(move, piece[1]))

@@ -340,7 +340,12 @@ class Group:
         """Return the error for clients if no leader can be reached until an operator acts; otherwise None."""
         if not self.loading and (advice := self.relocation.advice()):
             return NotAvailable(f"CLUSTERDOWN no leader is known: {advice}")
-        return self.full_disks.refusal()
+        if refusal := self.full_disks.refusal():
+            return refusal
+        reaches_most = 2 * (len(self.reachable()) + 1) > len(self.links.peers) + 1
+        if not reaches_most and (obstacle := self.links.obstacle()):
+            return NotAvailable(f"CLUSTERDOWN no leader is known: this node {obstacle}")
+        return None
 
     def leader_to_ask(self) -> str | None:
         """Return the leader, or None if there is none or this node is not a member of the cluster."""

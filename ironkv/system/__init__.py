@@ -7,6 +7,7 @@ The modules know nothing of Raft or Redis, and can be read in any order:
 - `pacing`: the share of the event loop that background work gets beside the clients.
 - `open_files`: the shares of the file descriptors, so that clients cannot take those of Raft and the disk.
 - `resolver`: looks up host names and connects to them, also while DNS is slow or down.
+- `failures`: keeps the reasons of failed lookups and connections, for the log and the health checks.
 - `tls`: TLS contexts and listening ports.
 - `certificates`, `x509`: reloading of changed certificates, and their expiry.
 - `listening`: opens TCP ports and Unix sockets. `keepalive` sets TCP keepalive.

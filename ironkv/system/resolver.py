@@ -29,11 +29,15 @@ from math import inf
 from typing import Final, NamedTuple, TypeVar
 
 from ironkv.system import clock
+from ironkv.system.failures import LOOKUP, FailureLog
 
 REFRESH_S: Final = 1.0
 """Minimum seconds between the end of a lookup and the next lookup of the same name."""
-FRESH_S: Final = 2.0
-"""Seconds after a successful lookup from which its addresses count as stale."""
+FRESH_S: Final = 3.0
+"""Seconds after a successful lookup from which its addresses count as stale.
+
+This exceeds `REFRESH_S` plus the pause of each caller, so that a retry gets a fresh address while DNS works.
+"""
 LOOKUP_MAX_S: Final = 120.0
 """Seconds after which a lookup counts as failed. The C library normally gives up much earlier."""
 PREFETCH_S: Final = 300.0
@@ -56,7 +60,9 @@ class ResolvedHost(NamedTuple):
 class Resolver:
     """Cache of the host names that one node or proxy connects to. It must be used in one event loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, failures: FailureLog | None = None) -> None:
+        """Report each failed lookup to `failures`, also if a stale address hides it from the caller."""
+        self._failures = failures
         self._names: dict[str, _HostName] = {}
 
     async def resolve(self, host: str, *, accepts_stale: bool) -> ResolvedHost:
@@ -85,7 +91,7 @@ class Resolver:
 
     def _name(self, host: str) -> _HostName:
         if host not in self._names:
-            self._names[host] = _HostName(host)
+            self._names[host] = _HostName(host, self._failures)
         return self._names[host]
 
     async def connect(
@@ -139,8 +145,9 @@ def _is_ip(host: str) -> bool:
 class _HostName:
     """Last addresses of one name, and its lookups, of which only one runs at a time."""
 
-    def __init__(self, host: str) -> None:
+    def __init__(self, host: str, failures: FailureLog | None) -> None:
         self._host = host
+        self._failures = failures
         self._loop = asyncio.get_running_loop()
         self.ips: tuple[str, ...] = ()
         """Result of the last successful lookup."""
@@ -208,7 +215,11 @@ class _HostName:
         self._timer = self._loop.call_later(REFRESH_S, self._allow_next_lookup)
         if not ips:
             self.failure = f"cannot resolve {self._host}: {reason}"
+            if self._failures is not None:
+                self._failures.add(LOOKUP + self._host, self.failure)
             return
+        if self._failures is not None:
+            self._failures.clear(LOOKUP + self._host)
         self.ips = ips
         self.failure = ""
         self._confirmed_at = clock.boot_s()

@@ -20,6 +20,7 @@ from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
 from ironkv.errors import IronKVError
+from ironkv.system.failures import HANDSHAKES, FailureLog, reason_of
 from ironkv.system.open_files import descriptor_ceiling
 
 log = logging.getLogger(__name__)
@@ -255,8 +256,10 @@ class _Acceptor:
         factory: Callable[[], asyncio.BaseProtocol],
         context: ssl.SSLContext | None,
         limits: PortLimits,
+        failures: FailureLog,
     ) -> None:
         self._sock = sock
+        self._failures = failures
         self._factory = factory
         self._context = context
         self._limits = limits
@@ -274,7 +277,7 @@ class _Acceptor:
         ceiling = descriptor_ceiling(self._limits.leaves)
         for _ in range(AT_ONCE):
             try:
-                sock, _ = self._sock.accept()
+                sock, address = self._sock.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
@@ -287,8 +290,10 @@ class _Acceptor:
             sock.setblocking(False)
             if sock.fileno() >= ceiling:
                 self._reject(sock)
+            elif self._context is None:
+                self._loop.create_task(self._connect(sock))
             else:
-                self._loop.create_task(self._connect(sock) if self._context is None else self._greet(sock))
+                self._loop.create_task(self._greet(sock, address[0]))
 
     def _reject(self, sock: socket.socket) -> None:
         """Close a connection at once, and make room for the next one if a handshake can give way."""
@@ -309,7 +314,7 @@ class _Acceptor:
             del self._greeting[oldest]
             oldest.cancel()
 
-    async def _greet(self, sock: socket.socket) -> None:
+    async def _greet(self, sock: socket.socket, ip: str) -> None:
         task = asyncio.current_task()
         assert task is not None
         self._greeting[task] = None
@@ -319,6 +324,8 @@ class _Acceptor:
                 self._factory, sock, ssl=self._context, ssl_handshake_timeout=HANDSHAKE_S
             )
         except OSError as error:
+            if isinstance(error, ssl.SSLError):  # a mere close is the probe of a load balancer
+                self._failures.add(HANDSHAKES, f"a TLS handshake from {ip} failed: {reason_of(error)}")
             # The frames of asyncio refer back to the error. That cycle would hold a buffer of 256 kB.
             error.__traceback__ = None
         finally:
@@ -379,7 +386,14 @@ def listen_tcp(found: tuple[Any, ...]) -> socket.socket:
 class Port:
     """A listening port with a replaceable context. Existing connections keep theirs."""
 
-    def __init__(self, factory: Callable[[], asyncio.BaseProtocol], limits: PortLimits) -> None:
+    def __init__(
+        self,
+        factory: Callable[[], asyncio.BaseProtocol],
+        limits: PortLimits,
+        failures: FailureLog | None = None,
+    ) -> None:
+        """Report failed TLS handshakes to `failures`. By default, they are only logged."""
+        self._failures = failures or FailureLog()
         self._factory = factory
         self._limits = limits
         self._sockets: list[socket.socket] = []
@@ -410,7 +424,7 @@ class Port:
         for sock in self._sockets:
             twin = sock.dup()
             twin.setblocking(False)
-            self._servers.append(_Acceptor(twin, self._factory, context, self._limits))
+            self._servers.append(_Acceptor(twin, self._factory, context, self._limits, self._failures))
         for server in before:
             server.close()
 

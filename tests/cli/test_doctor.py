@@ -222,6 +222,13 @@ def test_lost_nodes_broken_links_and_missing_leaders_are_found() -> None:
     found = wrong([nodes[0], replace(nodes[1], members=cut), nodes[2]])
     assert [finding.subject for finding in found] == ["links"]
     assert "node2 has no connection to node3" in found[0].text
+    failures = {
+        "connection_failure0": "target=node3,age=0.1,text=cannot connect to node3 at c:1: one, two",
+        "connection_failure1": "target=lookup of c,age=0.1,text=cannot resolve c: no answer",
+    }
+    link, dns = wrong([nodes[0], replace(nodes[1], members=cut, info={**INFO, **failures}), nodes[2]])
+    assert "node2 cannot connect to node3 at c:1: one, two. " in link.text
+    assert dns.text.startswith("node2 cannot resolve c: no answer")
     deposed = replace(nodes[0], info=INFO)
     assert "no node leads" in wrong([deposed, *nodes[1:]])[0].text
     alone = [{"id": name, "online": name == "node2"} for name in IDS]

@@ -14,6 +14,7 @@ from ironkv.proxy.client import ProxyClient
 from ironkv.proxy.core import ProxyCore, ProxyOptions
 from ironkv.proxy.link import IDLE_HANDSHAKES_MAX, NodeAddress, NodeLink
 from ironkv.server.connection import Connection
+from ironkv.system.failures import FailureLog
 from tests.node.virtual import Cluster, Error, VirtualNode
 from tests.proxy.sockets import End, joined
 
@@ -42,8 +43,11 @@ class VirtualProxy:
         self._connecting = Counter[int]()
         self._idle = defaultdict[int, list[NodeLink]](list)
         """Pending links that can wait, by port. Only the first ones have begun their handshakes."""
+        self.connect_error: OSError | None = None
+        """Error with which each new connection fails."""
         self.has_stale_addresses = False
         """Whether the hosts are names, which DNS does not confirm any more."""
+        self.failures = FailureLog(self.now)
         self.routes = routes or {}
         """Functions that return the node behind a port, in place of the member that has it."""
         options.setdefault("nodes", (NodeAddress("10.0.0.1", seed),))
@@ -96,8 +100,8 @@ class VirtualProxy:
             if len(idle) >= IDLE_HANDSHAKES_MAX:
                 self._begin_handshake(port, idle[IDLE_HANDSHAKES_MAX - 1])
         node = self.node_at(port)
-        if node is None:
-            protocol.connection_lost(OSError("Connection refused"))
+        if node is None or self.connect_error:
+            protocol.connection_lost(self.connect_error or OSError("Connection refused"))
             return
         mine: Any = End(protocol, self.post)
         theirs: Any = End(Connection(node.server), node.loop.call_soon)

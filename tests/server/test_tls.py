@@ -24,6 +24,7 @@ from ironkv.admin.client.connection import encode
 from ironkv.admin.local.processes import Process
 from ironkv.replication.peers import links
 from ironkv.system import tls
+from ironkv.system.failures import HANDSHAKES
 from ironkv.testing import Server, free_ports
 from tests.replication.peers.test_links import TIMEOUT_S, End, run, until
 
@@ -390,6 +391,22 @@ def test_a_node_without_tls_tells_that_its_peer_uses_it(
 
 
 @pytest.mark.system
+def test_both_ends_keep_the_reason_for_a_rejected_client_certificate(
+    tmp_path: Path, authority: Authority
+) -> None:
+    async def test() -> None:
+        a, b = two()
+        stranger = Authority(tmp_path / "stranger").files("b")._replace(authority=authority.file)
+        await meet(a, b, authority.files("a"), stranger)
+        await until(lambda: HANDSHAKES in a.links.failures.recent(), "the acceptor knows the cause")
+        assert "127.0.0.1 failed: its certificate is invalid" in a.links.failures.recent()[HANDSHAKES].text
+        await until(lambda: "cannot connect to a at " in b.links.obstacle(), "the caller knows of it")
+        await part(a, b)
+
+    run(test)
+
+
+@pytest.mark.system
 def test_nodes_reject_certificates_of_another_authority(
     tmp_path: Path, authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -400,7 +417,7 @@ def test_nodes_reject_certificates_of_another_authority(
         for _ in range(3):
             with pytest.raises(OSError):  # noqa: PT011
                 await call(a.port, tls.client_context(stranger.files("b")))
-        await until(lambda: "peer b rejected: its certificate is invalid: " in caplog.text, "it is told")
+        await until(lambda: ": its certificate is invalid: " in caplog.text, "it is told")
         assert not a.ups + b.ups
         await part(a, b)
 

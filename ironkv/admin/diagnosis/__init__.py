@@ -12,6 +12,7 @@ all show its findings. This package collects nothing itself.
     node_checks        what keeps a running node from serving
     setting_checks     settings that differ between nodes
     credential_checks  certificates and secrets
+    connection_checks  failed lookups, and failed connections between shards
     proxy_checks       proxies
     host_checks        the nodes' machines
 """

@@ -10,6 +10,7 @@ from ironkv.admin.diagnosis.credential_checks import certificate_rejection
 from ironkv.admin.diagnosis.findings import SINCE, Finding, advice, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import RECENTLY, NodeStatus, by_value, fields, leader_of
 from ironkv.system.clock import FAR_AHEAD_MS, seconds_to_lose
+from ironkv.system.failures import HANDSHAKES
 from ironkv.system.tls import is_loopback
 
 CLOCKS_S: Final = 1.0
@@ -253,12 +254,17 @@ def _elections(up: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 def _links(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Check the links that the nodes report. A firewall may block the cluster ports from this machine."""
-    here = {node.id for node in there}
+    here = {node.id: node for node in there}
     cut = [(node.id, str(each["id"])) for node in there for each in node.members if not each["online"]]
     among = [(one, other) for one, other in cut if other in here]
     for one, other in among:
+        reasons = ""
+        if failure := here[one].failures.get(other):
+            reasons += f"{one} {failure.text}. "
+        if failure := here[other].failures.get(HANDSHAKES):
+            reasons += f"At {other}, {failure.text}. "
         yield trouble(
-            "links", f"{one} has no connection to {other}, though both run. Check that {other}'s cluster port is open "
+            "links", f"{one} has no connection to {other}, though both run. {reasons}Check that {other}'s cluster port is open "
             "for it, and that cluster.name, the secret and the certificates match",
         )  # fmt: skip
     if len(there) > 1 and not among:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from ironkv.admin.diagnosis import (
     cluster_checks,
+    connection_checks,
     credential_checks,
     host_checks,
     node_checks,
@@ -30,9 +31,10 @@ CHECKS: Final[list[HealthChecks]] = [
             node_checks.judge,
             setting_checks.judge,
             credential_checks.judge,
+            connection_checks.judge,
             host_checks.judge,
         ],
-        across_shards=[setting_checks.judge_shards],
+        across_shards=[setting_checks.judge_shards, connection_checks.judge_shards],
         of_whole_cluster=[proxy_checks.judge],
     ),
     *provided(lambda module: module.checks),

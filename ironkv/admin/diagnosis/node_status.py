@@ -6,6 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from ironkv.system.failures import Failure
+
 LEADER: Final = "leader"
 RECENTLY: Final = "in the last ten minutes"
 """Period that the INFO fields `recent_*` cover (`features.health.recent`)."""
@@ -84,6 +86,16 @@ class NodeStatus:
         """Number of keys in all databases."""
         databases = (text for name, text in self.info.items() if name.removeprefix("db").isdigit())
         return sum(int(fields(text)["keys"]) for text in databases)
+
+    @property
+    def failures(self) -> dict[str, Failure]:
+        """Recent failures of lookups and connections, by their target (`system.failures`)."""
+        found = {}
+        for name, value in self.info.items():
+            if name.startswith("connection_failure"):
+                head, _, text = value.partition(",text=")
+                found[fields(head)["target"]] = Failure(text, float(fields(head)["age"]))
+        return found
 
     def number(self, name: str) -> int:
         """Return an INFO field as an integer; -1 if it is missing or not a number."""

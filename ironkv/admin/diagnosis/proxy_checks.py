@@ -39,6 +39,8 @@ class ProxyStatus(NamedTuple):
     """Seconds from the last of these clients to the report."""
     is_log_failing: bool
     """Whether the proxy cannot write its log."""
+    failure: str
+    """Why the proxy's lookups or connections fail; empty if none do, or if the node in question is down."""
 
     @property
     def state(self) -> str:
@@ -58,8 +60,11 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
     ]
     # A node that was cut off when a proxy stopped has only its earlier reports.
     stopped = {each["id"] for each in reports if each["stopping"] == "1"}
+    running = {node.id for node in nodes if node.is_loaded}
     newest: dict[str, ProxyStatus] = {}
     for each in sorted(reports, key=lambda each: -float(each["silent_seconds"])):
+        failed_node = each.get("failed_node", "")
+        is_explained = failed_node and failed_node not in running
         newest[each["id"]] = ProxyStatus(
             each["name"],
             each["ip"],
@@ -72,6 +77,7 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
             int(each.get("abandoning", 0)),  # version 0.4.0 does not report these
             int(each.get("abandoned_ago", 0)),
             each.get("log_failing") == "1",
+            "" if is_explained else each.get("failure", ""),
         )
 
     def has_successor(proxy: ProxyStatus) -> bool:
@@ -108,11 +114,17 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
                 "killed, hangs, or is cut off. Start it again. The nodes forget it after ten minutes",
             )
         elif proxy.state == "no leader" and leader is not None:
+            why = f"It {proxy.failure}" if proxy.failure else "Its log says why"
             yield trouble(
                 "proxies",
                 f"the proxy {name} ({proxy.ip}) has not reached the leader for "
-                f"{duration(proxy.leaderless_s)}, so its clients are not served. Its log says why. It must "
+                f"{duration(proxy.leaderless_s)}, so its clients are not served. {why}. It must "
                 f"reach {leader.id} at {leader.host}:{leader.port}",
+            )
+        elif proxy.failure:
+            yield warning(
+                "proxies",
+                f"the proxy {name} {proxy.failure}. Clients that need such a connection wait or get errors",
             )
         elif proxy.clients > NEAR * proxy.maxclients:
             report = trouble if proxy.clients >= proxy.maxclients else warning

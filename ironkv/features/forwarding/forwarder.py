@@ -58,7 +58,14 @@ process could reach the client that has this number now.
 """
 NO_USER: Final = b" "
 """Name that no user can have."""
-NOT_KEPT: Final = "UNKNOWN the leader changed, and the reply to this request was too large or too old to keep"
+NOT_KEPT: Final = (
+    "UNKNOWN this node lost its connection to the leader, and the reply to this request was too large or too "
+    "old to keep"
+)
+LINK_LOST: Final = (
+    "UNKNOWN this node lost its connection to the leader while this write was in flight: it may or may not "
+    "have happened"
+)
 
 
 class Forwarder:
@@ -677,7 +684,10 @@ class Forwarder:
             forwarded.client.kill()
             return
         self.unknown += sum(writes(command) for command, _ in request_group.commands)
-        unknown = OutcomeUnknown(UNKNOWN)
+        term = self._group.driver.core.term
+        has_moved = any(0 < each < term for each in (request_group.term, *request_group.tried_in))
+        # A proxy of version 0.6.0 recognizes only the first text.
+        unknown = OutcomeUnknown(UNKNOWN if has_moved or forwarded.client.is_proxied else LINK_LOST)
         replies = [unknown if request.has_effects else NOT_READ for request in request_group.requests]
         self._finish(forwarded, request_group, *replies)
 

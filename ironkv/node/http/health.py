@@ -47,7 +47,11 @@ def _leader(stats: Mapping[str, Any]) -> str:
     """Check that a leader is known. The only voter needs none for reads."""
     if stats["raft"]["leader"] or stats["raft"]["reads_alone"]:
         return ""
-    return "no leader is known, and the disk is full" if stats["snapshot"]["journal_waits"] else _NO_LEADER
+    if stats["snapshot"]["journal_waits"]:
+        return "no leader is known, and the disk is full"
+    if obstacle := stats["raft"]["obstacle"]:
+        return f"no leader is known, and this node {obstacle}"
+    return _NO_LEADER
 
 
 def _history(stats: Mapping[str, Any]) -> Checks:

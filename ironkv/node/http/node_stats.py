@@ -96,6 +96,7 @@ def _raft(node: Node) -> dict[str, Any]:
     return {
         **seen,
         "durable": node.group.driver.core.durable_index if not node.group.loading else seen["last_index"],
+        "obstacle": node.group.links.obstacle(),
         "standby_lag_ms": node.features.standby.lag_ms,
         "elections": meter.elections,
         "elections_won": meter.elections_won,

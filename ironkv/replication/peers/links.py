@@ -40,6 +40,7 @@ from ironkv.replication.peers.secret import (
 )
 from ironkv.state.tables.feature_level import OLDEST, TooOld
 from ironkv.system import clock
+from ironkv.system.failures import REFUSED, FailureLog, reason_of
 from ironkv.system.open_files import (
     CLIENT_PORT_LEAVES,
     PEER_PORT_LEAVES,
@@ -156,13 +157,16 @@ class Links:
         one."""
         self.dialling_tls: ssl.SSLContext | None = None
         """TLS context for dialled connections. Accepted ones use that of the port."""
-        self.resolver = Resolver()
+        self.failures = FailureLog()
+        """Why attempts to connect have failed. The target is a peer's id, or `ID at HOST:PORT` in a shard."""
+        self.resolver = Resolver(self.failures)
         self.leads = leads
         self.shards: OtherShards | None = None
         """Access to the nodes of other shards; None if this cluster is not a shard."""
         self._port = Port(
             lambda: _AcceptedLink(self),
             PortLimits(PEER_PORT_LEAVES, lambda: strangers_allowed(UNIDENTIFIED_MAX)),
+            self.failures,
         )
         self._dialled: dict[str, _Dialled] = {}
         self._probing: dict[str, _Probing] = {}
@@ -238,19 +242,21 @@ class Links:
         wanted += [(_ToFounder, founder, *where) for founder, where in founders.items()]
         for unwanted in self._dialers.keys() - wanted:
             self._dialers.pop(unwanted).cancel()
+            self.failures.clear(unwanted[1])
         if self._dialling:
             for new in wanted:
                 if new not in self._dialers:
                     self._dialers[new] = asyncio.create_task(self._keep_dialled(*new))
 
     async def _keep_dialled(self, kind: type[_Dialled], peer: str, host: str, port: int) -> None:
+        # It is no failure if a former founder is gone, and its name with it.
+        resolver = Resolver() if kind is _ToFounder else self.resolver
         wait = RETRY_FIRST_S
         while True:
             try:
-                link = await self._connect(kind, peer, host, port)
+                link = await self._connect(resolver, kind, peer, host, port)
             except OSError as error:
-                if isinstance(error, ssl.SSLCertVerificationError):
-                    self.refuse(peer, f"its certificate is invalid: {error.verify_message}")
+                failure = reason_of(error)
                 wait = min(wait * 2, RETRY_MAX_S)
             else:
                 try:
@@ -258,12 +264,17 @@ class Links:
                         wait = RETRY_FIRST_S
                 finally:
                     link.transport.close()
+                failure = link.handshake_failure
+            if failure and kind is _Dialled:  # the link for probes fails for the same reasons
+                self.failures.add(peer, f"cannot connect to {peer} at {host}:{port}: {failure}")
             await asyncio.sleep(wait)
 
-    async def _connect(self, kind: type[_Dialled], peer: str, host: str, port: int) -> _Dialled:
+    async def _connect(
+        self, resolver: Resolver, kind: type[_Dialled], peer: str, host: str, port: int
+    ) -> _Dialled:
         """Make one attempt to connect to a peer. Raises OSError."""
-        found = await self.resolver.resolve(host, accepts_stale=True)
-        return await self.resolver.connect(
+        found = await resolver.resolve(host, accepts_stale=True)
+        return await resolver.connect(
             found,
             port,
             lambda ip: kind(self, peer, is_address_stale=found.is_stale),
@@ -368,6 +379,12 @@ class Links:
         """Return whether the peer can be reached."""
         return peer in self._dialled or peer in self._inbound
 
+    def obstacle(self) -> str:
+        """Return why a peer cannot be reached, unless it is simply down; empty if there is no such peer."""
+        failures = self.failures.recent()
+        texts = [failures[peer].text for peer in sorted(self.peers) if peer in failures]
+        return next((text for text in texts if not text.endswith(REFUSED)), "")
+
     def view(self) -> list[LinkView]:
         """Return the connections with identified peers, those dialled by this node first."""
         known = [*self._dialled.values(), *(link for link in self._accepted if link.peer)]
@@ -417,6 +434,7 @@ class Links:
     def up(self, peer: str, link: _Dialled) -> None:
         self._dialled[peer] = link
         self.ever_dialled.add(peer)
+        self.failures.clear(peer)
         log.info("connected to %s", peer)
         self.events.on_connect(peer)
 
@@ -430,7 +448,7 @@ class Links:
     def down(self, peer: str, link: _Dialled) -> None:
         if self._dialled.get(peer) is link:
             del self._dialled[peer]
-            log.info("connection to %s lost", peer)
+            log.info("connection to %s lost%s", peer, f": {link.error}" if link.error else "")
             self.events.on_disconnect(peer)
 
     @property
@@ -567,6 +585,8 @@ class PeerLink(asyncio.Protocol):
         """
         self.has_carried = False
         """Whether it carried messages. If a connection has carried only probes, its end is not reported."""
+        self.error = ""
+        """Why the connection has ended; empty while it is open, and after an orderly close."""
         self._has_hung_up = False
         self._frames = wire.Frames(links.frame_max)
         self._hello_timer: asyncio.TimerHandle | None = None
@@ -584,7 +604,24 @@ class PeerLink(asyncio.Protocol):
         sock = transport.get_extra_info("socket")
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         _notice_silence(sock)
-        self._hello_timer = asyncio.get_running_loop().call_later(HELLO_S, self.transport.abort)
+        self._hello_timer = asyncio.get_running_loop().call_later(HELLO_S, self._time_out)
+
+    def _time_out(self) -> None:
+        self.error = f"it has not answered the hello within {HELLO_S:g} s"
+        self.transport.abort()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._stop_timer()
+        if exc is not None and not self.error:
+            self.error = reason_of(exc)
+
+    @property
+    def handshake_failure(self) -> str:
+        """Why the handshake of a connection that has ended has failed; empty if it has succeeded."""
+        if self.peer or self.is_with_shard:
+            return ""
+        # A node does not tell a stranger why it rejects a certificate, a cluster name or a secret.
+        return self.error or "it closed the connection during the handshake, and its log says why"
 
     def can_send(self) -> bool:
         return self.transport.get_write_buffer_size() < QUEUED_MAX
@@ -636,6 +673,7 @@ class PeerLink(asyncio.Protocol):
         except wire.WireError as error:
             host = self.transport.get_extra_info("peername") or ("?",)
             self.links.refuse(self.peer or str(host[0]), str(error))
+            self.error = str(error)
             self.transport.abort()
 
     def _greeted(self, hello: wire.Hello) -> None:
@@ -801,7 +839,7 @@ class _AcceptedLink(PeerLink):
         self.transport.write(wire.busy_heartbeat(self.links.leads()))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._stop_timer()
+        super().connection_lost(exc)
         self.links.left(self)
 
 
@@ -845,7 +883,7 @@ class _Dialled(PeerLink):
         self.links.up(self.peer, self)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._stop_timer()
+        super().connection_lost(exc)
         self.links.down(self.wanted, self)
         if not self.closed.done():
             self.closed.set_result(bool(self.peer))

@@ -9,6 +9,7 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.errors import UNKNOWN
+from ironkv.features.forwarding.forwarder import LINK_LOST
 from ironkv.features.sessions import sessions
 from ironkv.replication import proposals
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
@@ -366,7 +367,7 @@ def test_outcome_is_unknown_if_no_leader_appears(cluster: Cluster) -> None:
     cluster.advance(9_900)
     assert client.take() == []
     cluster.advance(200)
-    assert client.take() == [f"-{UNKNOWN}", "-CLUSTERDOWN the leader was lost before this was read"]
+    assert client.take() == [f"-{LINK_LOST}", "-CLUSTERDOWN the leader was lost before this was read"]
 
 
 def test_ended_session_never_repeats_a_write(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -527,4 +528,4 @@ def test_a_node_that_has_missed_its_removal_does_not_wait_for_ever(
     removed.peer_events.on_disconnect("node1")
     removed.peer_events.on_connect("node1")
     cluster.advance(removed.group.patience_ms + 1_000)
-    assert client.take() == [f"-{UNKNOWN}"]
+    assert client.take() == [f"-{LINK_LOST}"]

@@ -10,6 +10,10 @@ from ironkv.node.http.node_stats import forwarded
 from tests.node.virtual import Client, Cluster, Maker
 
 UNKNOWN = "-UNKNOWN leadership moved while this write was in flight: it may or may not have happened"
+LINK_LOST = (
+    "-UNKNOWN this node lost its connection to the leader while this write was in flight: it may or may not "
+    "have happened"
+)
 TIMEOUT_MS = 4 * 300
 PATIENCE_MS = 10_000
 
@@ -71,7 +75,7 @@ def test_writes_sent_to_a_lost_leader_are_unknown_and_not_repeated(without_sessi
     _break(cluster, "node1")
     cluster.automatic_disk = True
     cluster.settle()
-    assert client.take() == [UNKNOWN, UNKNOWN, "-CLUSTERDOWN the leader was lost before this was read"]
+    assert client.take() == [LINK_LOST, LINK_LOST, "-CLUSTERDOWN the leader was lost before this was read"]
     cluster.advance(TIMEOUT_MS)
     assert client.take() == [1], "what had not been sent was sent to the next leader"
     assert client.ask("MGET a b")[0] in ([None, None], [b"1", b"1"])
@@ -247,7 +251,7 @@ def test_broken_link_closes_its_sessions_on_both_sides(without_sessions: Cluster
     assert len(leader.features.forwarded) == 0
     node.peer_events.on_disconnect("node1")
     cluster.settle()
-    assert client.take() == [UNKNOWN]
+    assert client.take() == [LINK_LOST]
     assert client.ask("RPUSH l x", "LRANGE l 0 -1") == [1, [b"x"]]
 
 
@@ -293,7 +297,7 @@ def test_password_change_with_unknown_outcome_is_not_repeated(without_sessions: 
     _break(cluster, "node1")
     cluster.automatic_disk = True
     cluster.settle()
-    assert client.take() == [UNKNOWN]
+    assert client.take() == [LINK_LOST]
 
 
 def test_forwarded_requests_are_counted(without_sessions: Cluster) -> None:
@@ -528,7 +532,7 @@ def test_part_of_a_lost_transaction_never_reaches_the_client(without_sessions: C
             cluster.deliver("node1", name, 1)
     _break(cluster, "node1")
     cluster.advance(2 * TIMEOUT_MS)
-    assert client.take()[-1] == UNKNOWN
+    assert client.take()[-1] == LINK_LOST
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ironkv.errors import UNKNOWN
 from ironkv.features.forwarding import leader
+from ironkv.features.forwarding.forwarder import LINK_LOST
 from ironkv.features.forwarding.requests import Selection
 from ironkv.features.sessions import sessions
 from ironkv.replication import messages, proposals
@@ -480,7 +480,7 @@ def test_each_exec_gets_its_error_if_no_leader_appears(cluster: Cluster) -> None
     _kill(cluster, "node3")
     cluster.advance(10_100)
     replies = client.take()
-    assert replies[:-1] == [f"-{UNKNOWN}", OK, QUEUED, f"-{UNKNOWN}", OK, QUEUED]
+    assert replies[:-1] == [f"-{LINK_LOST}", OK, QUEUED, f"-{LINK_LOST}", OK, QUEUED]
     assert replies[-1].startswith("-CLUSTERDOWN")
 
 

@@ -181,6 +181,33 @@ async def named_peer(host: str) -> AsyncIterator[tuple[End, End]]:
 
 
 @pytest.mark.system
+def test_the_reason_of_each_failed_attempt_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    dns = NameServer(monkeypatch, b=["127.0.0.2"])
+    dns.is_down = True
+
+    async def test() -> None:
+        async with named_peer("b.test") as (a, b):
+
+            def reason() -> str:
+                failure = a.links.failures.recent().get("b")
+                return "" if failure is None else failure.text
+
+            b.links.cluster = "another"
+            a.links.dial()
+            await until(lambda: "cannot resolve b.test: Temporary failure" in a.links.obstacle(), "lookup")
+            dns.is_down = False
+            await until(lambda: "Connection refused" in reason(), "connection")
+            assert not a.links.obstacle(), "a peer that is down needs no explanation"
+            dns.records["b.test"] = ["127.0.0.1"]
+            await until(lambda: "during the handshake" in reason(), "handshake")
+            b.links.cluster = "c"
+            await until(lambda: a.ups, "connected")
+            assert not a.links.failures.recent()
+
+    run(test)
+
+
+@pytest.mark.system
 def test_a_lookup_may_take_longer_than_the_hello(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test() -> None:
         async with named_peer("b.test") as (a, _):

@@ -26,6 +26,7 @@ from ironkv.retry_limit import NOT_REPEATED
 from ironkv.server.connection import Connection
 from ironkv.state.commands.keys.scan import slot_of_cursor
 from ironkv.state.slots import slot_of
+from ironkv.system.failures import FailureLog
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
@@ -59,6 +60,7 @@ class Proxies:
         self.chance = chance = cluster.knobs.chance("proxy")
         self._wave_chance = cluster.knobs.chance("lost wave")
         seeds = tuple(NodeAddress(HOST, machine.port) for machine in cluster.shards[0].machines)
+        self.failures = FailureLog(self.now)
         self.proxy = ProxyCore(ProxyOptions(seeds, TIMEOUT_S, is_ordered=chance.random() < 0.2), self)
         self._ends: list[tuple[Machine, End]] = []
         self._idle: list[Application] = []

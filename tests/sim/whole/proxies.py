@@ -27,6 +27,7 @@ from ironkv.server.connection import Connection
 from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables.sessions import KEPT_MS
+from ironkv.system.failures import FailureLog
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
@@ -48,7 +49,12 @@ QUEUE = b"{proxy} queue"
 PUSH_SCRIPT = b"return redis.call('RPUSH', KEYS[1], ARGV[1])"
 NO_ROOM = ("MISCONF", "OOM")
 """The only errors of a node that a client of the proxy may see."""
-TIMEOUT_REASONS = ("the proxy finds no leader", "the leader refuses the proxy", "the leader has not accepted")
+TIMEOUT_REASONS = (
+    "the proxy finds no leader",
+    "but the proxy cannot connect",
+    "the leader refuses the proxy",
+    "the leader has not accepted",
+)
 
 
 class Proxies:
@@ -64,6 +70,7 @@ class Proxies:
         self._waiting: dict[asyncio.Protocol, NodeAddress] = {}
         """Links that can wait, and are not connected yet."""
         self._muted: set[Computer] = set()
+        self.failures = FailureLog(self.now)
         self._dns = cluster.knobs.chance("dns")
         self._has_host_names = self._dns.random() < 0.25 and cluster.seed not in seeds.WITHOUT_HOST_NAMES
         nodes = tuple(NodeAddress("10.0.0.1", FIRST_PORT + place) for place in range(len(cluster.founders)))

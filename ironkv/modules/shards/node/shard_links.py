@@ -26,6 +26,7 @@ from ironkv.replication.peers.links import (
     OtherShards,
     PeerLink,
 )
+from ironkv.system.failures import reason_of
 from ironkv.system.open_files import OWN_FILES, raise_open_files_limit, unreserved
 
 log = logging.getLogger(__name__)
@@ -75,9 +76,10 @@ class ShardLinks:
         link = self._to.get((node, address))
         if link is None:
             if unreserved() <= self._dialling:
+                self._note_failure(node, address, "only reserved file descriptors are left")
                 return
             self._dialling += 1
-            link = self._to[node, address] = _ToShard(self._links, node, address[0])
+            link = self._to[node, address] = _ToShard(self._links, node, address)
             task = asyncio.create_task(self._dial(address, link))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -92,7 +94,8 @@ class ShardLinks:
     async def _dial(self, address: Address, link: _ToShard) -> None:
         try:
             await self._connect(address, link)
-        except OSError:
+        except OSError as error:
+            self._note_failure(link.wanted, address, reason_of(error))
             await asyncio.sleep(RETRY_FIRST_S)
         else:
             try:
@@ -101,7 +104,13 @@ class ShardLinks:
                     await asyncio.wait([link.closed], timeout=IDLE_S)
             finally:
                 link.transport.close()
+            if link.handshake_failure:
+                self._note_failure(link.wanted, address, link.handshake_failure)
         del self._to[link.wanted, address]
+
+    def _note_failure(self, node: str, address: Address, reason: str) -> None:
+        target = _target(node, address)
+        self._links.failures.add(target, f"cannot connect to {target}: {reason}")
 
     async def _connect(self, address: Address, link: _ToShard) -> None:
         host, port = address
@@ -122,15 +131,20 @@ class ShardLinks:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
+def _target(node: str, address: Address) -> str:
+    """Return the name of a node in the failure log. Its id alone would not be unique among the shards."""
+    return f"{node} at {address[0]}:{address[1]}"
+
+
 class _ToShard(PeerLink):
     """Connection to a node of another shard. Messages wait here until the handshake has ended."""
 
     dialled = True
 
-    def __init__(self, links: Links, wanted: str, host: str) -> None:
+    def __init__(self, links: Links, wanted: str, address: Address) -> None:
         super().__init__(links)
         self.wanted = wanted
-        self._host = host
+        self._address = address
         self.mine = self.mine._replace(cluster=wire.ANY_SHARD)
         self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.was_used = False
@@ -166,17 +180,18 @@ class _ToShard(PeerLink):
             raise wire.WireError(f"{name!r} answered at the address of {self.wanted!r}")
 
     def _hosts(self, shards: OtherShards | None) -> Iterable[tuple[str, str]]:
-        return [(self.wanted, self._host)]
+        return [(self.wanted, self._address[0])]
 
     def _go_on(self) -> None:
         self._prove()
 
     def _ready(self) -> None:
+        self.links.failures.clear(_target(self.wanted, self._address))
         waiting = cast(bytearray, self._waiting)
         self._waiting = None
         self.transport.write(waiting)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._stop_timer()
+        super().connection_lost(exc)
         if not self.closed.done():
             self.closed.set_result(None)

@@ -1,0 +1,18 @@
+"""Connection failures: why this node's recent lookups and connections have failed, for `INFO health`."""
+
+from __future__ import annotations
+
+from ironkv.server.feature import Feature, reports
+from ironkv.server.server import Fields
+
+
+class ConnectionFailures(Feature):
+    """One field for each target of the node's `FailureLog`. The text comes last, because it has commas."""
+
+    @reports("health")
+    def _info(self) -> Fields:
+        for number, (target, failure) in enumerate(self.group.links.failures.recent().items()):
+            yield (
+                f"connection_failure{number}",
+                f"target={target},age={failure.age_s:.1f},text={failure.text}",
+            )

@@ -1,0 +1,91 @@
+"""The reason of a failed connection reaches the client, the log and the doctor."""
+
+from __future__ import annotations
+
+import pytest
+
+from ironkv.admin.diagnosis import proxy_checks
+from ironkv.admin.diagnosis.findings import Finding, Level
+from ironkv.admin.diagnosis.node_status import NodeStatus
+from ironkv.proxy import replies
+from tests.node.virtual import Cluster
+from tests.proxy.virtual import VirtualProxy
+
+
+@pytest.fixture
+def proxy(cluster: Cluster) -> VirtualProxy:
+    return VirtualProxy(cluster, failover_timeout_s=3.0)
+
+
+def findings(cluster: Cluster) -> list[Finding]:
+    """Return the problems that the doctor finds with the proxy."""
+    nodes = []
+    for name, node in cluster.nodes.items():
+        [text] = node.client().ask("INFO everything health")
+        info = dict(line.split(":", 1) for line in text.decode().splitlines() if ":" in line)
+        nodes.append(NodeStatus(name, "10.0.0.1", 0, info))
+    return [each for each in proxy_checks.judge(nodes) if each.is_problem]
+
+
+def test_new_connections_fail_while_the_polls_work(
+    cluster: Cluster, proxy: VirtualProxy, caplog: pytest.LogCaptureFixture
+) -> None:
+    proxy.connect_error = OSError("no local port is free")
+    apps = [proxy.client().send("INCR n") for _ in range(5)]
+    cluster.advance(3_200)
+    failure = "cannot connect to 10.0.0.1:7001: no local port is free"
+    for app in apps:
+        assert app.take() == [f"-CLUSTERDOWN the leader is node2, but the proxy {failure}"]
+    assert caplog.text.count(failure) == 1
+    [finding] = findings(cluster)
+    assert failure in finding.text
+
+
+def test_a_partition_from_the_leader_is_no_election(cluster: Cluster, proxy: VirtualProxy) -> None:
+    app = proxy.client()
+    assert app.ask("INCR n") == [1]
+    proxy.mute("node2")
+    app.send("INCR n", "GET n")
+    cluster.advance(4_000)
+    unknown, refused = app.take()
+    assert f"{unknown}\r\n".encode() == replies.TIMED_OUT
+    failure = "cannot connect to 10.0.0.1:7001: no answer"
+    assert refused == f"-CLUSTERDOWN the leader is node2, but the proxy {failure}"
+    [finding] = findings(cluster)
+    assert finding.level is Level.TROUBLE
+    assert failure in finding.text
+
+
+def test_an_unknown_transaction_is_not_reported_as_aborted(cluster: Cluster, proxy: VirtualProxy) -> None:
+    app = proxy.client()
+    assert app.ask("INCR n") == [1]
+    proxy.mute("node2")
+    app.send("MULTI", "INCR n", "EXEC")
+    cluster.advance(4_000)
+    assert app.take()[-1].startswith("-UNKNOWN the proxy got no reply")
+
+
+def test_an_unreachable_follower_is_reported_only_if_it_runs(cluster: Cluster, proxy: VirtualProxy) -> None:
+    proxy.mute("node3")
+    cluster.advance(3_000)
+    [finding] = findings(cluster)
+    assert "10.0.0.1:7002: no answer" in finding.text
+    proxy.kill("node3")
+    cluster.advance(1_000)
+    assert not findings(cluster)
+    cluster.boot("node3").advance(1_500)
+    assert not findings(cluster)
+
+
+def test_without_a_leader_the_error_names_each_node(cluster: Cluster, proxy: VirtualProxy) -> None:
+    for name in cluster.names:
+        proxy.kill(name)
+    cluster.advance(3_200)
+    [error] = proxy.client().take()
+    assert error.startswith("-CLUSTERDOWN the proxy finds no leader")
+    assert "10.0.0.1:7002: Connection refused" in error
+
+
+def test_the_text_that_older_proxies_match_is_unchanged() -> None:
+    text = b"-UNKNOWN leadership moved while this write was in flight: it may or may not have happened\r\n"
+    assert text == replies.UNKNOWN
