@@ -46,8 +46,8 @@ def write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Write:
 
 @pytest.fixture(autouse=True)
 def unlimited(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ignore the memory limit of a container in which the tests may run, because it changes a default."""
-    monkeypatch.setattr("ironkv.system.cgroups.process_limit", lambda: None)
+    """Ignore the memory of the machine on which the tests run, because it changes a default."""
+    monkeypatch.setattr("ironkv.config.sources.default_maxmemory", lambda: 0)
 
 
 def refusal(argv: list[str], environ: dict[str, str] | None = None) -> str:
@@ -61,7 +61,9 @@ def refusal(argv: list[str], environ: dict[str, str] | None = None) -> str:
 
 def test_default_toml_lists_every_setting_with_its_default() -> None:
     listed = tomllib.loads((CONFIG / "default.toml").read_text())
-    assert {f"{section}.{key}" for section, values in listed.items() for key in values} == set(keys(Settings))
+    given = {f"{section}.{key}" for section, values in listed.items() for key in values}
+    # Any value for maxmemory would replace its default in a copy of the file, so it is only a comment.
+    assert given == set(keys(Settings)) - {"limits.maxmemory"}
     assert validate(listed) == Settings()
     assert load(["--config", str(CONFIG / "default.toml")], {}) == Settings()
 

@@ -27,7 +27,7 @@ FILE = Path("redis.conf")
 @pytest.fixture(autouse=True)
 def in_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("ironkv.system.cgroups.process_limit", lambda: None)
+    monkeypatch.setattr("ironkv.config.sources.default_maxmemory", lambda: 0)
 
 
 def loaded(text: str, *flags: str) -> Settings:

@@ -415,6 +415,8 @@ class Settings(Struct, dict=True):
     """Path of the settings file; empty without one."""
     sources = dict[str, str]()
     """Flag, variable or file that set a setting at start, by `section.key`. Defaults have no entry."""
+    has_default_maxmemory = False
+    """Whether `limits.maxmemory` was derived from the machine's memory at start, because nothing set it."""
     ignored = tuple[str, ...]()
     """Directives of Redis and removed settings that were given, and have no effect."""
     redis_files = tuple[str, ...]()

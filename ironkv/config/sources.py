@@ -100,6 +100,7 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         raise ConfigError("\n".join(wrong))
     sources = {key: source_of(tuple(key.split(".")), layers) for key in keys(Settings)}
     settings.sources = {key: source for key, source in sources.items() if source != DEFAULT}
+    settings.has_default_maxmemory = "limits.maxmemory" not in settings.sources
     settings.config_file = "" if file == "-" else file
     settings.ignored = (*translation.ignored, *removed)
     settings.redis_files = translation.data_files()
@@ -184,7 +185,7 @@ def _complete(tree: Tree, well_known: bool) -> None:
     """Fill in defaults that depend on other settings or on the machine.
 
     data_dir follows from the id, ports follow from cluster.nodes and from each other, and maxmemory follows
-    from the memory limit of the container.
+    from the memory of the machine or the container.
     """
     _complete_ports(tree, well_known)
     server, http, limits = (tree.setdefault(name, {}) for name in ("server", "http", "limits"))

@@ -280,8 +280,11 @@ class Admission:
 
     @property
     def limits_data(self) -> bool:
-        """Whether `maxmemory` is set."""
-        return self._group.settings.limits.maxmemory > 0
+        """Whether a write may reach `maxmemory` before it has used up the machine's room for writes.
+
+        If not, a meter need not add up the values that a write stores. The size of the process is enough.
+        """
+        return self._group.settings.limits.maxmemory > 0 and self._room.data < self._room.machine
 
     @property
     def table_bytes(self) -> int:

@@ -59,14 +59,19 @@ def ulimit_on_data() -> int | None:
     return None if limit in (0, resource.RLIM_INFINITY) else limit
 
 
+def machine_bytes() -> int:
+    """Return the total memory of the machine in bytes."""
+    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+
+
 def default_maxmemory() -> int:
-    """Return the default of `limits.maxmemory` in bytes, or 0 for no limit."""
-    return int((process_limit() or 0) * DATA_SHARE)
+    """Return the default of `limits.maxmemory` in bytes: half of the machine, or of a lower limit."""
+    return int(min(machine_bytes(), process_limit() or machine_bytes()) * DATA_SHARE)
 
 
 def default_maxmemory_clients() -> int:
     """Return the bytes that the machine and the container leave to the buffers of all clients."""
-    of_machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") * CLIENTS_SHARE_OF_MACHINE
+    of_machine = machine_bytes() * CLIENTS_SHARE_OF_MACHINE
     limit = memory_limit()
     return int(min(of_machine, limit * CLIENTS_SHARE) if limit else of_machine)
 

@@ -70,6 +70,18 @@ def wrong(nodes: list[NodeStatus]) -> list[Finding]:
     return [finding for finding in judged(nodes) if finding.is_problem]
 
 
+def test_a_node_without_maxmemory_gets_a_warning() -> None:
+    nodes = cluster()
+    nodes[1].info["maxmemory"] = "0"
+    (finding,) = wrong(nodes)
+    assert finding.level is Level.WARNING
+    assert finding.text.startswith("node2 has no maxmemory")
+
+
+def test_defaults_of_maxmemory_on_equal_machines_do_not_differ() -> None:
+    assert wrong(cluster(maxmemory=str(GIB - 4_096))) == []
+
+
 def test_healthy_cluster_has_no_findings() -> None:
     assert wrong(cluster()) == []
     subjects = [finding.subject for finding in judged(cluster()) if finding.level is Level.FINE]
@@ -119,7 +131,12 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"host_address_space": str(GIB)}, Level.WARNING, "limits", "ulimit -v"),
         ({"host_memory_limit": str(GIB + GIB // 20)}, Level.TROUBLE, "memory", "kills it"),
         ({"host_memory_limit": str(GIB + GIB // 2)}, Level.WARNING, "memory", "at most 768"),
-        ({"maxmemory": "0"}, Level.WARNING, "settings", "1.00 GiB on node1, node3; none on node2"),
+        (
+            {"maxmemory": str(2 * GIB)},
+            Level.WARNING,
+            "settings",
+            "1.00 GiB on node1, node3; 2.00 GiB on node2",
+        ),
         ({"host_memory_swapped": str(GIB)}, Level.WARNING, "memory", "1.00 GiB of node2"),
         ({"host_disk_filesystem": "tmpfs"}, Level.WARNING, "disk", "in memory"),
         ({"host_disk_filesystem": "nfs4"}, Level.TROUBLE, "disk", "network file system"),

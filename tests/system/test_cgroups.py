@@ -46,12 +46,16 @@ def test_smallest_limit_applies(
     assert cgroups.memory_limit(tmp_path) == limit
 
 
-def test_container_limit_sets_maxmemory_unless_configured(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_maxmemory_is_half_of_the_machine_or_of_a_lower_limit_unless_configured(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (resource.RLIM_INFINITY,) * 2)
     monkeypatch.setattr(cgroups, "memory_limit", lambda: 4 * GIB)
+    monkeypatch.setattr(cgroups, "machine_bytes", lambda: 16 * GIB)
     assert sources.load([], {}).limits.maxmemory == 2 * GIB
     assert sources.load([], {"IRONKV_LIMITS_MAXMEMORY": "0"}).limits.maxmemory == 0
-    monkeypatch.setattr(cgroups, "memory_limit", lambda: None)
-    assert sources.load([], {}).limits.maxmemory == 0
+    for limit in (64 * GIB, None):
+        monkeypatch.setattr(cgroups, "memory_limit", lambda limit=limit: limit)
+        assert sources.load([], {}).limits.maxmemory == 8 * GIB
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (2 * GIB, 2 * GIB))
     assert sources.load([], {}).limits.maxmemory == GIB

@@ -28,6 +28,8 @@ def text() -> str:
     section = ""
     comment: list[str] = []
     for line in DEFAULTS.read_text().splitlines():
+        if line.startswith("# maxmemory = "):  # an example: any value in the file would replace the default
+            line = line.removeprefix("# ")
         if line.startswith("#"):
             comment.append(line[2:])
             continue

@@ -107,6 +107,12 @@ def _memory(node: NodeStatus) -> Iterator[Finding]:
             f"then stop every node. Set maxmemory to at most {size(int(DATA_SHARE * maximum))}, or give the node "
             "more memory",
         )
+    elif maximum and node.number("maxmemory") == 0:
+        yield warning(
+            "memory",
+            f"{node.id} has no maxmemory. Once its data takes more than half of its {size(maximum)}, one write to a "
+            f"huge collection can stop every node. Set maxmemory to at most {size(int(DATA_SHARE * maximum))}",
+        )
     if node.number("host_memory_swapped") > SWAPPED:
         yield warning(
             "memory",

@@ -34,6 +34,9 @@ OF_ONE_NODE: Final = (
 OF_ONE_SHARD: Final = ("maxmemory", "cluster.*", "server.on_follower_write")
 """Patterns of further parameters that are not compared between shards."""
 
+SAME_MEMORY: Final = 1.02
+"""Ratio up to which two values of `maxmemory` count as equal."""
+
 USUAL_RESULT: Final = "Clients are served differently, depending on the node and on the leader"
 RESULTS: Final = {
     "cluster.compare_every_s": "Replicas cannot compare their data",
@@ -63,8 +66,15 @@ def _differences(nodes: Mapping[str, NodeStatus], skipped: tuple[str, ...]) -> I
     """Yield each parameter that differs, with its values. A node of an older version may lack some."""
     for name in sorted({name for node in nodes.values() for name in node.config}):
         values = {label: node.config[name] for label, node in nodes.items() if name in node.config}
-        if len({*values.values()}) > 1 and _is_compared(name, skipped):
+        if _differ(name, {*values.values()}) and _is_compared(name, skipped):
             yield name, by_value({label: _shown(name, value) for label, value in values.items()})
+
+
+def _differ(name: str, values: set[str]) -> bool:
+    if name == "maxmemory":  # its default follows from the total memory, which varies among equal machines
+        sizes = [*map(int, values)]
+        return max(sizes) > SAME_MEMORY * min(sizes)
+    return len(values) > 1
 
 
 @cache

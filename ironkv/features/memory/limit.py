@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.features.memory import machine_memory
 from ironkv.system import units
-from ironkv.system.cgroups import DATA_SHARE, ulimit_on_data
+from ironkv.system.cgroups import DATA_SHARE, process_limit, ulimit_on_data
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
@@ -57,12 +57,24 @@ class ReachableLimit:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._configured = 0
-        """Bytes that the operator has asked for. They apply again if the container grows."""
+        self._configured = settings.limits.maxmemory
+        """Bytes that the operator has asked for, or the default. They apply again if the container grows."""
+        self._without_machine = int((process_limit() or 0) * DATA_SHARE)
+        """The default if the size of the machine is ignored, as it was up to version 0.6.0."""
+        self.is_default_of_machine = (
+            settings.has_default_maxmemory and self._configured != self._without_machine
+        )
+        """Whether the limit is the default, and follows from the size of the machine."""
 
     def note_configured(self) -> None:
         """Remember the present value as that of the operator."""
         self._configured = self._settings.limits.maxmemory
+        self.is_default_of_machine = False
+
+    def ignore_machine(self) -> None:
+        """Replace the default by that of the container alone, or by no limit outside of a container."""
+        self._settings.change({"limits.maxmemory": self._without_machine})
+        self.note_configured()
 
     def fit(self, *, is_cache: bool) -> None:
         """Read the container's limit, which can change while the node runs, and adapt the setting."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from ironkv.errors import OUT_OF_MEMORY, NoRoom, NotAvailable
 from ironkv.features.memory import machine_memory
 from ironkv.server.admission import MemoryRoom
-from ironkv.state.commands.admin.process_memory import URGENT, USUAL
+from ironkv.state.commands.admin.process_memory import URGENT, USUAL, process_memory
 from ironkv.state.import_limit import import_limit
 
 if TYPE_CHECKING:
@@ -22,10 +22,23 @@ MARGIN_SHARE: Final = 0.075
 The margin is three quarters of what docs/reference/guarantees.md promises. The rest is for errors of the
 estimates.
 """
+PROMISED_MARGIN: Final = 4 / 3
+"""The promised margin as a multiple of that one."""
+FAR_SHARE: Final = 2 / 3
+"""Share of the limit up to which the resident size stands in for the memory in use.
+
+The resident size is an upper bound, and takes microseconds to read. Measuring the memory in use can block a
+large node for 80 ms.
+"""
 UNNOTICED_MIN: Final = 4 << 20
 """Bytes of writes after which a leader near its limit checks the memory again."""
 IMPORTING: Final = 0.05
 """Maximum share of the time for measurements while keys arrive from another shard."""
+
+
+def margin_of(limit: int) -> int:
+    """Return the bytes by which writes may exceed this value of `limits.maxmemory`."""
+    return max(MARGIN_MIN, int(limit * MARGIN_SHARE))
 
 
 class RoomForWrites:
@@ -51,6 +64,9 @@ class RoomForWrites:
         `urgent` requests a more recent measurement, because a write is about to be rejected.
         """
         limit = self._settings.limits.maxmemory
+        if process_memory.own_bytes() < FAR_SHARE * limit:
+            self._memory_full = False
+            return
         share = URGENT if urgent else USUAL
         if urgent:
             self._memory.notice_clears()
@@ -66,7 +82,12 @@ class RoomForWrites:
             self._limit = 0
             self._memory_full = False
             return MemoryRoom(machine_memory.UNLIMITED, machine, table, machine_memory.UNLIMITED, 0)
-        margin = max(MARGIN_MIN, int(limit * MARGIN_SHARE))
+        margin = margin_of(limit)
+        if (resident := process_memory.own_bytes()) < FAR_SHARE * limit:
+            self._limit = self._base = limit
+            self._memory_full = False
+            evictable = max(0, resident - process_memory.unused - memory.empty) if evicts else 0
+            return MemoryRoom(limit + margin - resident, machine, table, limit - resident, evictable)
         if self._measurement != memory.measurements:
             self._unmeasured = 0
         self._unmeasured += admitted
