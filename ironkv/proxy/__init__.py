@@ -45,8 +45,10 @@ What all clients share:
     known_shards        follows the map; a cluster without shards is one shard
     shard               has what the proxy knows about one shard: the leader and the session
     leader_tracker      finds the leader
+    node_watch          tells the subscribers when a node fails, lags, or becomes the leader
     session             gives each request group a lane and a number
     link                is a connection to a node
+    link_queue          lets new links take turns, the most urgent ones first
     reply_counter       counts the replies in a chunk that can be passed on as it is
     frontend            lets a module take the connections of clients
     process             serves the ports, and handles TLS and signals

@@ -11,7 +11,7 @@ SELECT that has taken effect, the new link must be restored with the new databas
 
 The proxy sends its own requests one at a time. In a pipeline, the node could refuse one of them and still run
 the next, which would then meet a connection in the wrong state. After a refusal that may pass, such as a rate
-limit, the backend tries again until the client's deadline (`Dispatcher._is_out_of_time`).
+limit, the backend tries again until the client's deadline (`Backend.is_overdue`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ from ironkv.proxy.attempts import RequestAttempts
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.leader_tracker import KnownLeader
-from ironkv.proxy.link import IDLE_HANDSHAKES_MAX, LinkOwner, NodeLink, OnReply, encode
+from ironkv.proxy.link import LinkOwner, NodeLink, OnReply, encode
+from ironkv.proxy.link_queue import QueuedLink, Urgency
 from ironkv.proxy.replies import ERROR, OK, decode
 from ironkv.proxy.reply_counter import ReplyCounter
 from ironkv.proxy.restoring import NO_ROOM, NOT_NOW, is_passing, needs_login_first, restore_request
@@ -52,6 +53,14 @@ PAUSE_FIRST_S: Final = 0.01
 """Seconds before a refused request of the proxy is tried again. Each further refusal doubles the pause."""
 PAUSE_MAX_S: Final = 0.25
 """Maximum seconds of that pause."""
+QUEUED_TIMEOUT_FACTOR: Final = 1.4
+"""Multiple of the failover timeout for which a request may wait while its link advances in the link queue.
+
+With the default timeout, that is 14 s. The guide advises a client timeout of 15 s, and the proxy must answer
+first, because a library that gives up sends its write again.
+"""
+STALLED_S: Final = 3.0
+"""Seconds without progress in the link queue after which a request no longer gets that additional time."""
 STOPPED: Final = b"-TRYAGAIN no shard serves the slot now, or the shards do not have the same map\r\n"
 """The refusal that `STOP_NOTICE` stands for. A client sees it only after the whole failover timeout."""
 
@@ -123,8 +132,8 @@ class Backend(LinkOwner):
     __slots__ = (
         "_awaits_header", "_closed_by", "_counter", "_failure", "_group", "_is_final", "_is_plain",
         "_needed_poll", "_owner", "_pause_s", "_proxy", "_receiver", "_refused_at", "_restore_tried_in",
-        "_retry_at", "_sent_at", "_term", "attempts", "in_flight", "is_ready", "is_restored", "is_running",
-        "link", "map_label", "refusal", "shard",
+        "_retry_at", "_sent_at", "_term", "_waits_since", "attempts", "in_flight", "is_ready", "is_restored",
+        "is_running", "link", "map_label", "refusal", "shard",
     )  # fmt: skip
 
     def __init__(
@@ -137,7 +146,7 @@ class Backend(LinkOwner):
         self._counter = ReplyCounter()
 
         # The present link.
-        self.link: NodeLink | None = None
+        self.link: QueuedLink | None = None
         self._term = 0
         self.map_label = b""
         """Label of the map that the proxy had when it restored the link."""
@@ -170,6 +179,12 @@ class Backend(LinkOwner):
         """Poll of the leader tracker that the leader must have answered before the next link is made."""
         self._closed_by: KnownLeader | None = None
         """Leader that may have closed the last link on purpose."""
+        self._waits_since: float | None = None
+        """Time of `ProxyNetwork.now` since which the application has waited, by its own clock; else None.
+
+        Unlike the failover timeout, this includes the time in flight at a frozen leader, and stalls of the
+        proxy.
+        """
 
         # Refusals of the proxy's own requests.
         self.refusal = b""
@@ -204,6 +219,29 @@ class Backend(LinkOwner):
         """Pass the replies of further groups to `receiver`."""
         self._receiver = receiver
 
+    def is_overdue(self, waited_s: float) -> bool:
+        """Return whether requests that have waited so long for a link must fail.
+
+        Normally they fail after the failover timeout. But with thousands of clients, the new leader may have
+        been known for seconds while a link is still in the proxy's own queue. As long as that queue advances,
+        the requests get more time (`QUEUED_TIMEOUT_FACTOR`).
+        """
+        if not self.shard.is_overdue(waited_s):
+            return False
+        proxy = self._proxy
+        if self.link is None or self.shard.tracker.leader is None:
+            return True
+        if self.refusal or proxy.now - self.link.progress_at >= STALLED_S:
+            return True
+        if self._waits_since is not None:
+            waited_s = max(waited_s, proxy.network.now() - self._waits_since)
+        return waited_s >= QUEUED_TIMEOUT_FACTOR * proxy.options.failover_timeout_s
+
+    def _note_waiting(self, waited_s: float = 0.0) -> None:
+        """Record that the application has been waiting for `waited_s`, unless an earlier time is known."""
+        if self._waits_since is None:
+            self._waits_since = self._proxy.network.now() - waited_s
+
     def reason_for_timeout(self) -> bytes:
         """Return the CLUSTERDOWN error that tells best why no leader has served the client."""
         tracker = self.shard.tracker
@@ -228,11 +266,15 @@ class Backend(LinkOwner):
         comes from the same `KnownLeader`, on a connection that has never broken, then the node is well and
         has meant it, and the client is closed, too.
 
-        A link that `can_wait` is opened only when it is its turn, because a request may need it at any time.
+        A link that `can_wait` joins the queue of idle links. A later call without that flag moves it ahead.
         """
         if self._owner.is_closing:  # dropping another link may just have closed the client
             return
         self.shard.users[self] = None
+        if not can_wait:
+            self._note_waiting()
+            if self.link is not None:
+                self.link.hurry()
         tracker = self.shard.tracker
         leader = tracker.leader
         if self.link is not None or leader is None or tracker.confirmed_poll < self._needed_poll:
@@ -242,9 +284,13 @@ class Backend(LinkOwner):
         if leader is self._closed_by:
             self._owner.close()
             return
-        if can_wait and self._proxy.network.pending_handshakes(leader.address) >= IDLE_HANDSHAKES_MAX:
-            return
-        self.link = NodeLink(self._proxy.network, leader.address, self, can_wait=can_wait)
+        if self._group is not None:
+            urgency = Urgency.WRITE_IN_FLIGHT
+        elif can_wait:
+            urgency = Urgency.IDLE
+        else:
+            urgency = Urgency.REQUEST
+        self.link = self._proxy.links.open(leader.address, self, urgency)
         self._term = leader.term
         if self._group is None:
             self._restore()
@@ -311,6 +357,7 @@ class Backend(LinkOwner):
             return
         if wire[0] != ERROR:
             self.is_restored = True
+            self._waits_since = None
             self._forget_refusals()
         self._owner.on_restored(self, wire)
 
@@ -330,6 +377,7 @@ class Backend(LinkOwner):
                 link.ask(request, check)
 
         def check(wire: bytes) -> None:
+            link.release_slot()
             self._is_final = False  # a notice in front of this reply must not count for the client's next one
             if wire.startswith(NOT_NOW):
                 # Keep the link. A new one would have to repeat the earlier steps as well, and a tight rate
@@ -442,6 +490,7 @@ class Backend(LinkOwner):
 
     def answered(self, count: int) -> None:
         """Record that the client's first `count` requests have replies, from a node or from the proxy."""
+        self._waits_since = None
         if self.in_flight:
             self.in_flight -= count
         if self.attempts is not None:
@@ -637,6 +686,7 @@ class Backend(LinkOwner):
             in_flight_s = self._proxy.now - self._sent_at
             if self.is_running:
                 self._count_attempt(self.in_flight)
+                self._note_waiting(in_flight_s)
         self._abort_link()
         self._closed_by = None
         self._needed_poll = self.shard.tracker.request_poll()

@@ -17,6 +17,7 @@ from typing import Final, Protocol
 from ironkv.proxy.known_shards import KnownShards
 from ironkv.proxy.leader_tracker import KnownLeader
 from ironkv.proxy.link import NodeAddress, ProxyNetwork
+from ironkv.proxy.link_queue import LinkQueues
 from ironkv.system.log_output import log_status
 from ironkv.version import full_version
 
@@ -29,6 +30,12 @@ STEP_MAX_S: Final = 0.25
 
 If the proxy itself was paused, that time must not count against the nodes. Otherwise the proxy would wake up,
 find that the leader has been silent for too long, and fail requests whose replies are waiting in its sockets.
+"""
+QUEUED_TICK_S: Final = 0.25
+"""Seconds between two checks of a client whose link waits in the link queue.
+
+Only a deadline or a new map can concern such a client. Checking thousands of them at each tick would take a
+quarter of the CPU time that their handshakes need.
 """
 IDLE_PER_TICK: Final = 50
 """Maximum idle clients that reconnect in one tick, so that they do not delay the clients with requests."""
@@ -121,6 +128,8 @@ class ProxyCore:
     def __init__(self, options: ProxyOptions, network: ProxyNetwork) -> None:
         self.options = options
         self.network = network
+        self.links = LinkQueues(network, lambda: self.now)
+        """Queues through which the links of all clients are opened."""
         self.statistics = ProxyStatistics()
         self.shards = KnownShards(
             network,
@@ -144,6 +153,8 @@ class ProxyCore:
         """Clients whose SUBSCRIBE is not in effect yet, each with the time at which it arrived."""
         self._by_id: dict[int, ServedClient] = {}
         self._waiting: dict[ServedClient, None] = {}
+        self._queued: dict[ServedClient, None] = {}
+        self._queued_checked_at = 0.0
         self._idle: dict[ServedClient, None] = {}
         self._ticked_at = network.now()
         self._identity = f"id={secrets.token_hex(8)},name={options.name},version={full_version()}"
@@ -243,6 +254,10 @@ class ProxyCore:
         """Call the client's `on_tick` once: at the next tick, or earlier if the leader answers a poll."""
         self._waiting[client] = None
 
+    def wait_in_link_queue(self, client: ServedClient) -> None:
+        """Call the client's `on_tick` once, within `QUEUED_TICK_S`."""
+        self._queued[client] = None
+
     def reconnect_later(self, client: ServedClient) -> None:
         """Call the `reconnect` of an idle client once there is a leader, and the busy clients had a start."""
         self._idle[client] = None
@@ -258,6 +273,10 @@ class ProxyCore:
             self._update_failure_fields()
         self.shards.tick(self.now, self._describe)
         self.grew(0)
+        if self.now - self._queued_checked_at >= QUEUED_TICK_S:
+            self._queued_checked_at = self.now
+            self._waiting.update(self._queued)
+            self._queued.clear()
         self.wake()
         has_leader = self.shards.table.any_available().tracker.leader is not None
         if has_leader and self.now >= self._leader_changed_at + IDLE_DELAY_S:

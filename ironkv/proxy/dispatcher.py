@@ -166,10 +166,14 @@ class Dispatcher(ClientPart):
         if self._is_out_of_time():
             self._fail_first_requests()
             return True
+        backend = self._backends.current
         if self._requests or self._client.listens or not self._client.id:
-            self._client.wait_for_tick()
-            self._backends.current.connect()
-        elif self._backends.current.link is None:
+            backend.connect()
+            if backend.link is not None and backend.link.is_queued:
+                self._proxy.wait_in_link_queue(self._client.served)
+            else:
+                self._client.wait_for_tick()
+        elif backend.link is None:
             self._proxy.reconnect_later(self._client.served)
         return False
 
@@ -181,7 +185,6 @@ class Dispatcher(ClientPart):
         has a deadline for being accepted, which is separate, because its first request may come much later.
         """
         proxy = self._proxy
-        shard = self._backends.current.shard
         if self._queue.stuck_at is None and (
             self._requests or (self._socket.has_input and not self._client.id)
         ):
@@ -192,7 +195,7 @@ class Dispatcher(ClientPart):
             waited_s = proxy.now - self._queue.stuck_at
         else:
             return False
-        return shard.is_overdue(waited_s)
+        return self._backends.current.is_overdue(waited_s)
 
     def _fail_first_requests(self) -> None:
         """Fail the first requests, as far as they need the present shard. Without shards, these are all.

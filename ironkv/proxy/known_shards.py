@@ -80,7 +80,7 @@ class KnownShards:
         if label and now >= self._ask_again_at and not all(shard.tracker.nodes() for shard in self.all):
             label = b""  # so the nodes send the map again
         for shard in [*self._removed]:
-            if not shard.users:
+            if not shard.is_used:
                 shard.tracker.close()
                 self._removed.remove(shard)
         for shard in [*self.all, *self._removed]:

@@ -344,6 +344,14 @@ class LeaderTracker:
                 addresses[answer.node] = polled.connected_address
         return addresses
 
+    def applied_indexes(self) -> dict[str, int]:
+        """Return the index of the last applied entry of each member that answers; 0 while it is loading."""
+        return {
+            answer.node: answer.map_report.applied
+            for _, answer in self._answers()
+            if not self.is_removed(answer.node)
+        }
+
     def transferred_terms(self) -> set[int]:
         """Return the recent terms that ended with a leadership transfer, as far as any node knows."""
         return {term for _, answer in self._answers() for term in answer.transferred}

@@ -18,12 +18,6 @@ HOLD_MAX: Final = 1 << 20
 """Bytes of an incomplete reply from which it is passed on in parts, instead of being collected in memory."""
 COUNTED_MAX: Final = 64 << 10
 """Maximum bytes of a chunk that is offered to `LinkOwner.take_chunk`. Larger ones seldom end with a reply."""
-IDLE_HANDSHAKES_MAX: Final = 4
-"""Maximum number of TLS handshakes with one node that links without a waiting request may have begun.
-
-Handshakes take turns. After a change of leader, a request would otherwise wait behind whole connection pools.
-Other handshakes do not count, because an application that connects for each request always has some.
-"""
 
 OnReply: TypeAlias = Callable[[bytes], None]
 """Receives the encoded reply to a request of the proxy itself."""
@@ -59,9 +53,6 @@ class ProxyNetwork(Protocol):
 
     def connect(self, address: NodeAddress, protocol: NodeLink) -> None:
         """Connect in the background. A failure calls `connection_lost`, without `connection_made`."""
-
-    def pending_handshakes(self, address: NodeAddress) -> int:
-        """Return the number of links to an address that `can_wait`, and still lack their TLS handshake."""
 
 
 class LinkOwner:
@@ -137,8 +128,7 @@ class NodeLink(asyncio.Protocol):
 
     __slots__ = (
         "_address", "_asked", "_early", "_failures", "_has_replied", "_is_in_parts", "_is_paused", "_owner",
-        "_splitter", "_transport", "accepts_stale", "can_wait", "failure", "ip", "is_ended", "is_resolving",
-        "is_stale",
+        "_splitter", "_transport", "accepts_stale", "failure", "ip", "is_ended", "is_resolving", "is_stale",
     )  # fmt: skip
 
     def __init__(
@@ -147,7 +137,6 @@ class NodeLink(asyncio.Protocol):
         address: NodeAddress,
         owner: LinkOwner,
         *,
-        can_wait: bool = False,
         accepts_stale: bool = False,
     ) -> None:
         self.accepts_stale = accepts_stale
@@ -158,8 +147,6 @@ class NodeLink(asyncio.Protocol):
         """Whether the network is still looking up the host name."""
         self.is_stale = False
         """Whether `ip` was a stale address."""
-        self.can_wait = can_wait
-        """Whether no request needed the link when it was opened (`IDLE_HANDSHAKES_MAX`)."""
         self.failure = ""
         """Why the link has ended before its first reply; empty if it has not."""
         self._failures = network.failures
@@ -177,6 +164,10 @@ class NodeLink(asyncio.Protocol):
         self._is_paused = False
         self.is_ended = False
         """Whether `end_requests` has half-closed the connection."""
+        self._open(network, address)
+
+    def _open(self, network: ProxyNetwork, address: NodeAddress) -> None:
+        """Begin to connect. The link of a client waits for its turn instead (`link_queue.QueuedLink`)."""
         network.connect(address, self)
 
     @property

@@ -9,7 +9,6 @@ import os
 import signal
 import socket
 import ssl
-from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from functools import partial
@@ -22,7 +21,7 @@ from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
 from ironkv.proxy.departed_clients import DepartedClients
 from ironkv.proxy.free_pages import return_free_pages
 from ironkv.proxy.frontend import Frontend, MakeFrontend
-from ironkv.proxy.link import IDLE_HANDSHAKES_MAX, NodeAddress, NodeLink
+from ironkv.proxy.link import NodeAddress, NodeLink
 from ironkv.proxy.sockets import ListeningSockets
 from ironkv.system import clock, systemd, tls
 from ironkv.system.certificates import Certificates, ContextSource
@@ -35,13 +34,6 @@ log = logging.getLogger(__name__)
 
 CONNECT_S: Final = 5.0
 """Maximum seconds for connecting to a node, including the TLS handshake, but not the lookup of its name."""
-HANDSHAKES_MAX: Final = 3 * tls.AT_ONCE
-"""Maximum number of simultaneous TLS handshakes with one node.
-
-After a change of leader, every client needs one. Handshakes that begin together also end together, so with
-a thousand clients all of them could exceed `CONNECT_S`, and begin again. But a handshake takes about three
-turns of the node's event loop, which are long on a busy node, so the limit fills each of these turns.
-"""
 DRAIN_S: Final = 5.0
 """Maximum seconds that a stopping proxy waits for the replies in flight, unless it has a successor."""
 GRACE_S: Final = 1.0
@@ -92,13 +84,6 @@ class _SocketNetwork:
         self._loop = asyncio.get_running_loop()
         self._resolver = Resolver(self.failures)
         self._tasks: set[asyncio.Task[None]] = set()
-        self._handshakes = defaultdict[NodeAddress, asyncio.Semaphore](
-            lambda: asyncio.Semaphore(HANDSHAKES_MAX)
-        )
-        self._idle_handshakes = defaultdict[NodeAddress, asyncio.Semaphore](
-            lambda: asyncio.Semaphore(IDLE_HANDSHAKES_MAX)
-        )
-        self._connecting = Counter[NodeAddress]()
 
     def now(self) -> float:
         return clock.boot_s()
@@ -117,27 +102,7 @@ class _SocketNetwork:
         task.add_done_callback(self._tasks.discard)
 
     def connect(self, address: NodeAddress, protocol: NodeLink) -> None:
-        if protocol.can_wait and self._context:
-            self._connecting[address] += 1
-            self.spawn(self._connect_idle(address, protocol))
-        else:
-            self.spawn(self._connect_in_turn(address, protocol))
-
-    def pending_handshakes(self, address: NodeAddress) -> int:
-        return self._connecting[address]
-
-    async def _connect_idle(self, address: NodeAddress, link: NodeLink) -> None:
-        try:
-            async with self._idle_handshakes[address]:
-                if not link.is_aborted:
-                    await self._connect_in_turn(address, link)
-        finally:
-            self._connecting[address] -= 1
-
-    async def _connect_in_turn(self, address: NodeAddress, link: NodeLink) -> None:
-        async with self._handshakes[address] if self._context else contextlib.nullcontext():
-            if not link.is_aborted:
-                await self._connect(address, link)
+        self.spawn(self._connect(address, protocol))
 
     async def _connect(self, address: NodeAddress, link: NodeLink) -> None:
         name = self._sni or address.host
@@ -155,7 +120,8 @@ class _SocketNetwork:
             found = await self._resolver.resolve(host, accepts_stale=link.accepts_stale)
             link.is_resolving = False
             link.is_stale = found.is_stale
-            if link.is_aborted:  # during a slow lookup
+            if link.is_aborted:  # for example, during a slow lookup
+                link.connection_lost(None)
                 return
             await self._resolver.connect(
                 found,

@@ -11,6 +11,7 @@ from typing import Final, Protocol
 
 from ironkv.proxy.leader_tracker import LeaderTracker, MapReport
 from ironkv.proxy.link import NodeAddress, ProxyNetwork
+from ironkv.proxy.node_watch import NodeWatch
 from ironkv.proxy.session import ProxySession
 
 log = logging.getLogger(__name__)
@@ -24,7 +25,7 @@ them all, just when they are needed to hold the requests.
 
 
 class ShardUser(Protocol):
-    """Holder of links to a shard. A shard that has left the map is polled as long as it has one."""
+    """Holder of a request link to a shard."""
 
     def on_term(self, term: int) -> None:
         """Handle a change of leader. The term is 0 if there has been none for the whole failover timeout."""
@@ -47,6 +48,7 @@ class ProxyShard:
         self.key = key
         """Fingerprint of the shard's token; empty for the first shard."""
         self.tracker = LeaderTracker(network, nodes, key, self._on_leader, on_map_report)
+        self.watch = NodeWatch(self.tracker)
         self.users: dict[ShardUser, None] = {}
         self.session = ProxySession()
         self.term = 0
@@ -66,6 +68,11 @@ class ProxyShard:
         """Whether a leader has answered recently (`READY_S`)."""
         return bool(self.term) and self.silent_s < READY_S
 
+    @property
+    def is_used(self) -> bool:
+        """Whether any client has links here. A shard that has left the map is polled as long as one has."""
+        return bool(self.users or self.watch.watchers)
+
     def is_overdue(self, waited_s: float) -> bool:
         """Return whether a request that has waited so long for this shard must fail.
 
@@ -77,6 +84,7 @@ class ProxyShard:
     def tick(self, now: float, describe: Callable[[], bytes], map_label: bytes) -> None:
         """Poll the nodes if it is time, and notice when there has been no leader for too long."""
         self.tracker.tick(now, self.session.id, describe, map_label)
+        self.watch.tick(now)
         if self.silent_s >= min(READY_S, self._failover_timeout_s) and not self._has_warned:
             self._has_warned = True
             log.warning("no leader for %.1f s (%s)", self.silent_s, self.tracker.problems())

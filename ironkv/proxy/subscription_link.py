@@ -13,7 +13,8 @@ from typing import Final, Protocol
 
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.core import ProxyCore
-from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, encode
+from ironkv.proxy.link import LinkOwner, NodeAddress, encode
+from ironkv.proxy.link_queue import Urgency
 from ironkv.proxy.merge import LinkMessage
 from ironkv.proxy.replies import ARRAY, ERROR, decode, text_of
 from ironkv.proxy.restoring import NOT_NOW, is_passing, needs_login_first, restore_request
@@ -32,6 +33,9 @@ class SubscriptionLinkOwner(Protocol):
     began_at: float
     """Time of `ProxyNetwork.now` since which the client has had subscriptions without interruption."""
 
+    def on_connected(self) -> None:
+        """Note that a link has its connection, so that its node owes an answer from now on."""
+
     def on_message(self, link: SubscriptionLink, message: LinkMessage) -> None:
         """Handle a published message, which another link may have delivered already."""
 
@@ -49,9 +53,9 @@ class SubscriptionLink(LinkOwner):
     """One client's subscriptions at one node."""
 
     __slots__ = (
-        "_after_change", "_answered", "_asked", "_backlog", "_backlog_bytes", "_changes", "_heard_at",
-        "_link", "_login", "_owner", "_proxy", "_refused_at", "_state", "has_events", "is_refused",
-        "is_trusted", "is_waiting", "node", "opened_at", "progress", "start",
+        "_after_change", "_answered", "_asked", "_backlog", "_backlog_bytes", "_changes", "_link",
+        "_login", "_owner", "_proxy", "_refused_at", "_silent_since", "_state", "has_events", "heard_at",
+        "is_refused", "is_trusted", "node", "progress", "start", "started_at",
     )  # fmt: skip
 
     def __init__(
@@ -62,17 +66,13 @@ class SubscriptionLink(LinkOwner):
         owner: SubscriptionLinkOwner,
         state: ConnectionState,
         requests: list[Args],
-        *,
-        can_wait: bool,
+        urgency: Urgency,
     ) -> None:
         """Connect to a node, log in as the user of `state`, and send `requests` as the first change."""
         self._proxy = proxy
         self._owner = owner
         self._state = state
         self.node = node
-        self.opened_at = proxy.now
-        self.is_waiting = can_wait
-        """Whether the connection is not made yet, and gives way to those that requests need."""
         self.has_events = False
         """Whether the node has keyspace notifications enabled."""
 
@@ -81,6 +81,8 @@ class SubscriptionLink(LinkOwner):
         """Progress that the node last reported."""
         self.start: dict[int, int] | None = None
         """Progress after the first change; None until then. Earlier messages must come from other links."""
+        self.started_at = 0.0
+        """Time at which `start` became known."""
         self.is_trusted = False
         """Whether the client has all messages up to `start`, so that this link's messages leave no gap."""
         self._backlog: list[LinkMessage] = []
@@ -94,7 +96,9 @@ class SubscriptionLink(LinkOwner):
         """Number of the last request that was answered."""
         self._after_change = 0
         """Number of the request that follows the change in flight."""
-        self._heard_at = proxy.now
+        self.heard_at = proxy.now
+        """Time at which the link was created, or at which the node last sent anything on it."""
+        self._silent_since = proxy.now
         """Time since which the node has been silent, if it owes an answer."""
 
         # Changes of the subscriptions.
@@ -107,7 +111,7 @@ class SubscriptionLink(LinkOwner):
         self._changes = deque([self._first_change(requests)])
         """Requests of each change that the node has not confirmed. Only the first change is in flight."""
 
-        self._link = NodeLink(proxy.network, address, self, can_wait=can_wait)
+        self._link = proxy.links.open(address, self, urgency)
         self._send_change()
 
     def _first_change(self, requests: list[Args]) -> list[Args]:
@@ -123,12 +127,23 @@ class SubscriptionLink(LinkOwner):
         return bool(self._changes)
 
     @property
+    def is_waiting(self) -> bool:
+        """Whether the link has no connection yet, and gives way to the links that requests need."""
+        return self._link.urgency is Urgency.IDLE and self._link.is_unconnected
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the link is trusted and its node owes no answer, so that no timeout can expire."""
+        return self.is_trusted and not self._changes and self._answered == self._asked
+
+    @property
     def silent_s(self) -> float:
         """Seconds for which the node has refused a change, or has owed an answer without sending anything."""
         if self._refused_at is not None:
             return self._proxy.now - self._refused_at
         if self._answered < self._asked:
-            return self._proxy.now - self._heard_at
+            # The time in the proxy's own queue is not the node's fault.
+            return self._proxy.now - max(self._silent_since, self._link.progress_at)
         return 0.0
 
     @property
@@ -180,9 +195,13 @@ class SubscriptionLink(LinkOwner):
     def _send(self, requests: list[Args]) -> None:
         """Send requests, and a request for the progress behind them."""
         if self._answered == self._asked:  # a node that owed nothing was not silent
-            self._heard_at = self._proxy.now
+            self._silent_since = self._proxy.now
         self._asked += 1
         self._link.write(encode([*requests, ASK_PROGRESS]))
+
+    def hurry(self) -> None:
+        """Connect ahead of the idle links, because a request is now waiting for this link."""
+        self._link.hurry()
 
     def close(self) -> None:
         self._changes.clear()
@@ -191,9 +210,7 @@ class SubscriptionLink(LinkOwner):
     # -- `LinkOwner`
 
     def on_connected(self) -> None:
-        if self.is_waiting:  # that time was not the node's fault
-            self.is_waiting = False
-            self.opened_at = self._heard_at = self._proxy.now
+        self._owner.on_connected()
 
     def on_reply(self, wire: bytes) -> None:
         message = LinkMessage.parse(wire)
@@ -231,6 +248,7 @@ class SubscriptionLink(LinkOwner):
 
     def _on_progress(self, rows: list[list[int]]) -> None:
         """Handle the node's progress: for each origin, [origin, number of its last message, age in ms]."""
+        self._link.release_slot()
         self._answered += 1
         if self._answered == self._after_change:
             self._end_change()
@@ -238,6 +256,7 @@ class SubscriptionLink(LinkOwner):
         self.has_events = any(origin == EVENTS for origin, _, _ in rows)
         if self.start is None and not self.is_changing:
             self.start = self._recent_progress(rows)
+            self.started_at = self._proxy.now
         self._owner.on_progress(self)
 
     def _recent_progress(self, rows: list[list[int]]) -> dict[int, int]:
@@ -254,7 +273,8 @@ class SubscriptionLink(LinkOwner):
         }
 
     def on_chunk_end(self, size: int) -> None:
-        self._heard_at = self._proxy.now
+        self.heard_at = self._proxy.now
+        self._silent_since = self.heard_at
         self._owner.on_chunk_end(size)
 
     def on_lost(self, error: Exception | None) -> None:

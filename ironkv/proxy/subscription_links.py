@@ -16,6 +16,9 @@ client, the message is on all links.
 **Unsubscribing** takes two steps as well. First all links deliver what their nodes already have, and only
 then do they unsubscribe. So the confirmation overtakes no message. Nor can a link that has unsubscribed run
 ahead, and make `merge` drop messages that the other link still owes.
+
+**An idle subscriber does no work.** Its timer runs only while its links change. Once they are settled, it
+relies on the shard's `node_watch`, which wakes it when a node fails, lags, or becomes the leader.
 """
 
 from __future__ import annotations
@@ -26,6 +29,8 @@ from typing import Final, NamedTuple
 
 from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.connection_state import ConnectionState
+from ironkv.proxy.link import NodeAddress
+from ironkv.proxy.link_queue import Urgency
 from ironkv.proxy.merge import LinkMessage, MessageMerge, Name
 from ironkv.proxy.shard import ProxyShard
 from ironkv.proxy.subscription_link import SubscriptionLink
@@ -33,9 +38,9 @@ from ironkv.resp.positions import EVENTS, LOG
 from ironkv.state.commands.table import Args
 
 CHECK_S: Final = 0.5
-"""Seconds between two checks of a client's links. This is long, because a proxy may have thousands."""
-ASK_EVERY_S: Final = 5.0
-"""Seconds between two routine requests for the progress, which reveal a dead link or a node that lags."""
+"""Seconds between two checks of a client's links while they are not settled."""
+UNUSED_S: Final = 5.0
+"""Seconds for which links without subscriptions stay open, because many clients soon subscribe again."""
 SILENT_S: Final = 1.0
 """Seconds without an answer after which a link is replaced, provided that the client can do without it."""
 RETRY_FIRST_S: Final = 0.2
@@ -59,7 +64,10 @@ _NO_PAUSE: Final = _NodePause(0.0, 0.0)
 
 
 class SubscriptionLinks:
-    """All subscription links of one client at one shard. Implements `SubscriptionLinkOwner`."""
+    """All subscription links of one client at one shard.
+
+    Implements `SubscriptionLinkOwner` and `NodeWatcher`.
+    """
 
     def __init__(
         self, socket: ClientSocket, state: ConnectionState, shard: ProxyShard, on_changed: Callable[[], None]
@@ -81,10 +89,7 @@ class SubscriptionLinks:
         self._pauses: dict[str, _NodePause] = {}
         self._timer: object = None
         """Token of the next check. A timer cannot be cancelled, so one with another token does nothing."""
-        self._asked_at = self._proxy.now
-        """Time of the last routine request for the progress."""
-        self._log_index_then = 0
-        """Index of the log up to which the client had all messages at that time."""
+        self._timer_due_at = 0.0
 
         # The change under way. There is at most one, because the client's next request waits for it.
         self._is_changing = False
@@ -117,23 +122,18 @@ class SubscriptionLinks:
         self._merge = MessageMerge()
         self._timer = None
         self._forget_change()
-        self._shard.users.pop(self, None)
-
-    def on_term(self, term: int) -> None:
-        """Do nothing, because the links do not depend on the leader, and `check` finds the new one."""
+        self._shard.watch.watchers.pop(self, None)
 
     # -- changes of the subscriptions
 
     def change(self, names: list[Name], *, is_end: bool) -> None:
         """Subscribe to `names`, or unsubscribe."""
-        self._shard.users[self] = None
+        self._shard.watch.watchers[self] = None
         active = self._merge.since
         self._is_changing = True
         self._changed_at = self._proxy.now
-        # A request needs these links now. `check` opens them again, ahead of those of idle clients.
-        for link in [*self._links.values()]:
-            if link.is_waiting:
-                self._links.pop(link.node).close()
+        for link in self._links.values():
+            link.hurry()
         if is_end:
             self._unsubscribing = [name for name in names if name in active]
         else:
@@ -188,6 +188,9 @@ class SubscriptionLinks:
 
     # -- `SubscriptionLinkOwner`
 
+    def on_connected(self) -> None:
+        self.check_later(CHECK_S)
+
     def on_message(self, link: SubscriptionLink, message: LinkMessage) -> None:
         if link.is_trusted:
             self._pass_on(message)
@@ -225,7 +228,10 @@ class SubscriptionLinks:
 
     def on_failed(self, link: SubscriptionLink, reason: str) -> None:
         self._drop(link, reason)
-        self.check()
+        if self._is_changing:
+            self.check()
+        else:
+            self._shard.watch.request_check(self)
 
     # -- trust
 
@@ -256,29 +262,32 @@ class SubscriptionLinks:
     # -- replacing links
 
     def check(self) -> None:
-        """Drop bad links, open missing ones, and schedule the next check."""
-        now = self._proxy.now
+        """Drop bad links and open missing ones. Schedule another check unless the links are settled."""
         is_subscribed = bool(self._merge.since or self._subscribing)
         self._drop_unresponsive()
+        self._drop_lagging()
         self._drop_surplus()
         if self._socket.closing:
+            return
+        if not (is_subscribed or self._is_changing) and self._proxy.now - self._changed_at >= UNUSED_S:
+            self.close()
             return
         if is_subscribed:
             self._open_missing()
         self._trust_covered()
         if self._is_changing:
             self._continue_change()
-        if now - self._asked_at >= ASK_EVERY_S:
-            # Links without subscriptions stay until now, because many clients soon subscribe again.
-            if not (is_subscribed or self._is_changing):
-                self.close()
-                return
-            self._drop_lagging()
-            self._ask_trusted()
-        if self._timer is None:
+        self._probe_doubtful()
+        if not self._is_settled():
+            self.check_later(CHECK_S)
+
+    def check_later(self, delay_s: float) -> None:
+        due_at = self._proxy.now + delay_s
+        if self._timer is None or due_at < self._timer_due_at:
             timer = object()
             self._timer = timer
-            self._proxy.network.call_later(CHECK_S, lambda: self._on_timer(timer))
+            self._timer_due_at = due_at
+            self._proxy.network.call_later(delay_s, lambda: self._on_timer(timer))
 
     def _on_timer(self, timer: object) -> None:
         if timer is not self._timer:
@@ -288,6 +297,25 @@ class SubscriptionLinks:
             self._ask_trusted()
         self.check()
         self._socket.flush()
+
+    def _is_settled(self) -> bool:
+        """Return whether only an event can make another check necessary, and not the passing of time.
+
+        The events are a request of the client, a link that connects or fails, and a call of the node watch.
+        """
+        if self._is_changing or not self._merge.since or len(self._trusted()) > 2:
+            return False
+        lagging = self._shard.watch.lagging
+        for link in self._links.values():
+            if not link.is_waiting and (not link.is_settled or link.node in lagging):
+                return False
+        return not any(map(self._wants_link_to, self._unused_nodes()))  # such a node is in its pause
+
+    def _probe_doubtful(self) -> None:
+        """Ask for the progress on each link that may have broken together with the tracker's connection."""
+        for link in self._trusted():
+            if self._shard.watch.was_lost_since(link.node, link.heard_at):
+                link.ask_progress()
 
     def _drop(self, link: SubscriptionLink, reason: str) -> None:
         """Close a link. Close the client, too, if the remaining links may lack some of its messages."""
@@ -348,7 +376,7 @@ class SubscriptionLinks:
                 can_spare = has_good_link or (not self._merge.since and link.node not in reachable)
                 if can_spare or not link.is_trusted or link.silent_s > timeout_s:
                     self._drop(link, "no answer")
-            elif not link.is_trusted and now - link.opened_at > timeout_s:
+            elif not link.is_trusted and link.start is not None and now - link.started_at > timeout_s:
                 self._socket.give_up(f"it has missed messages that node {link.node} has delivered")
 
     def _drop_surplus(self) -> None:
@@ -362,34 +390,40 @@ class SubscriptionLinks:
         self._drop(least_useful, "not needed")
 
     def _drop_lagging(self) -> None:
-        """Drop the links whose nodes have still not reached what another node had `ASK_EVERY_S` ago.
+        """Drop the links to nodes that lag behind the log, if a trusted link to another node remains."""
+        lagging = self._shard.watch.lagging
+        if lagging and any(link.node not in lagging for link in self._trusted()):
+            for link in [*self._links.values()]:
+                if link.node in lagging:
+                    self._drop(link, "it lags")
 
-        A node that is cut off from the leader answers the proxy promptly, but gets no logged messages. Its
-        link would look healthy while the client in fact depended on a single node.
-        """
-        trusted = self._trusted()
-        lagging = [link for link in trusted if link.progress.get(LOG, 0) < self._log_index_then]
-        if len(lagging) < len(trusted):
-            for link in lagging:
-                self._drop(link, "it lags")
-        self._asked_at = self._proxy.now
-        self._log_index_then = self._merge.covered.get(LOG, 0)
+    def _unused_nodes(self) -> dict[str, NodeAddress]:
+        """Return the addresses of the healthy nodes to which the client has no link, by the node's id."""
+        lagging = self._shard.watch.lagging
+        return {
+            node: address
+            for node, address in self._shard.tracker.nodes().items()
+            if node not in self._links and node not in lagging
+        }
+
+    def _is_leader(self, node: str) -> bool:
+        leader = self._shard.tracker.leader
+        return leader is not None and leader.id == node
+
+    def _wants_link_to(self, node: str) -> bool:
+        """Return whether to add a link. A client needs two, and one at the leader, which delivers first."""
+        return len(self._links) < 2 or self._is_leader(node)
 
     def _open_missing(self) -> None:
-        """Open links until there are two, and one is at the leader, which delivers logged messages first."""
-        tracker = self._shard.tracker
-        addresses = tracker.nodes()
-        leader = "" if tracker.leader is None else tracker.leader.id
-        due_at = {
-            node: self._pauses.get(node, _NO_PAUSE).ends_at for node in addresses if node not in self._links
-        }
-        for node in sorted(due_at, key=lambda node: (node != leader, due_at[node], node)):
-            is_wanted = len(self._links) < 2 or node == leader
-            if is_wanted and due_at[node] <= self._proxy.now:
+        """Open the links that the client lacks, except to nodes whose last link has failed a moment ago."""
+        addresses = self._unused_nodes()
+        due_at = {node: self._pauses.get(node, _NO_PAUSE).ends_at for node in addresses}
+        for node in sorted(due_at, key=lambda node: (not self._is_leader(node), due_at[node], node)):
+            if self._wants_link_to(node) and due_at[node] <= self._proxy.now:
                 requests = self._requests_for_new_link()
-                can_wait = not self._is_changing
+                urgency = Urgency.REQUEST if self._is_changing else Urgency.IDLE
                 self._links[node] = SubscriptionLink(
-                    self._proxy, node, addresses[node], self, self._state, requests, can_wait=can_wait
+                    self._proxy, node, addresses[node], self, self._state, requests, urgency
                 )
 
     def _requests_for_new_link(self) -> list[Args]:

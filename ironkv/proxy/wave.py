@@ -270,7 +270,7 @@ class Wave:
         backend = share.backend
         if share.stuck_at is None:
             share.stuck_at = proxy.now
-        if not backend.shard.is_overdue(proxy.now - share.stuck_at):
+        if not backend.is_overdue(proxy.now - share.stuck_at):
             self.owner.wait_for_tick()
             backend.connect()
             return

@@ -668,6 +668,8 @@ class Client(RequestSender):
     def enforce_output_limit(self) -> None:
         """Close a client that does not keep up with its messages."""
         unsent = self.buffer_sizes()[1]
+        if unsent:
+            self.clients.backlogged[self] = None
         limit = self.clients.output_limit
         now_s = self.clients.group.cron.now_s
         if not limit.soft or unsent < limit.soft:

@@ -46,6 +46,8 @@ class Clients:
         self.dirty: list[Client] = []
         """Clients that `flush` must visit."""
         self.output_limit = ListenerLimit(0, 0, 0)
+        self.backlogged: dict[Client, None] = {}
+        """Listeners that had unsent output when `Client.enforce_output_limit` last looked at them."""
         self.closes_if_unknown = group.settings.server.on_unknown_outcome == "close"
         """Whether a connection is closed in place of the reply UNKNOWN."""
         self.bytes_max = 0

@@ -1220,6 +1220,20 @@ PLANTS: Final = (
         ("tests/proxy/test_restoring.py",),
     ),
     Plant(
+        "a request fails while its link advances in the proxy's own queue",
+        "proxy/dispatcher.py",
+        "self._backends.current.is_overdue(",
+        "self._backends.current.shard.is_overdue(",
+        ("tests/proxy/test_restoring.py",),
+    ),
+    Plant(
+        "an idle subscriber keeps links that have broken together with those of the tracker",
+        "proxy/node_watch.py",
+        "node not in self._states.reachable or self._lost_until[node] > since",
+        "False",
+        ("tests/proxy/test_subscriptions.py",),
+    ),
+    Plant(
         "the proxy sends a write again although its reply was kept",
         "proxy/backend.py",
         "on_kept(decode(wire)[group.answered :])",

@@ -14,7 +14,6 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
-from typing import cast
 
 import pytest
 import redis
@@ -26,8 +25,9 @@ from ironkv.admin.client.connection import encode
 from ironkv.cli.__main__ import main
 from ironkv.modules.shards import client as shards
 from ironkv.proxy.client_socket import INPUT_MAX
-from ironkv.proxy.link import IDLE_HANDSHAKES_MAX, LinkOwner, NodeAddress, NodeLink
-from ironkv.proxy.process import HANDSHAKES_MAX, _SocketNetwork
+from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink
+from ironkv.proxy.link_queue import URGENT_MAX, LinkQueues, Urgency
+from ironkv.proxy.process import _SocketNetwork
 from ironkv.server.client import QUEUE_BYTES
 from ironkv.system import tls
 from ironkv.testing import TIMEOUT, Cluster, Sections, Server, free_ports, surroundings, wait_for
@@ -122,26 +122,25 @@ def test_short_connections_leave_no_port_behind_and_their_last_writes_arrive() -
 
 
 @pytest.mark.system
-@pytest.mark.parametrize(("can_wait", "limit"), [(False, HANDSHAKES_MAX), (True, IDLE_HANDSHAKES_MAX)])
 def test_a_crowd_of_clients_takes_turns_with_its_tls_handshakes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, can_wait: bool, limit: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If they all began at once, they would all end late, and time out together."""
     monkeypatch.setattr("ironkv.proxy.process.CONNECT_S", TIMEOUT)
     authority = Authority(tmp_path / "authority")
-    made: list[asyncio.Transport] = []
+    made = 0
     accepted = 0
     most_at_once = 0
 
-    class Link(NodeLink):
-        def connection_made(self, transport: asyncio.BaseTransport) -> None:
-            super().connection_made(transport)
-            made.append(cast(asyncio.Transport, transport))
+    class Owner(LinkOwner):
+        def on_connected(self) -> None:
+            nonlocal made
+            made += 1
 
     def accept() -> asyncio.Protocol:
         nonlocal accepted, most_at_once
         accepted += 1
-        most_at_once = max(most_at_once, accepted - len(made))
+        most_at_once = max(most_at_once, accepted - made)
         return asyncio.Protocol()
 
     async def connect_all() -> None:
@@ -150,20 +149,20 @@ def test_a_crowd_of_clients_takes_turns_with_its_tls_handshakes(
         server = await loop.create_server(accept, "127.0.0.1", ssl=tls.server_context(files))
         address = NodeAddress(*server.sockets[0].getsockname())
         network = _SocketNetwork(tls.client_context(files), "")
-        links = [Link(network, address, LinkOwner(), can_wait=can_wait) for _ in range(3 * limit)]
-        for link in links[limit : 2 * limit]:
+        queues = LinkQueues(network, network.now)
+        links = [queues.open(address, Owner(), Urgency.REQUEST) for _ in range(4 * URGENT_MAX)]
+        for link in reversed(links[: 2 * URGENT_MAX]):  # half of these have a slot already
             link.abort()
-        assert network.pending_handshakes(address) == (len(links) if can_wait else 0)
-        await asyncio.gather(*network._tasks)
-        assert network.pending_handshakes(address) == 0
-        for transport in made:
-            transport.abort()
+        while network._tasks:
+            await asyncio.wait(network._tasks)
+        for link in links:
+            link.abort()
         server.close()
         await server.wait_closed()
 
     uvloop.run(connect_all())
-    assert most_at_once <= limit
-    assert accepted == len(made) == 2 * limit
+    assert most_at_once <= URGENT_MAX
+    assert accepted == made == 2 * URGENT_MAX
 
 
 @pytest.mark.system

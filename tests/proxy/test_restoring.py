@@ -8,6 +8,7 @@ import pytest
 
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.features.scripts.busy import BusyScript
+from ironkv.proxy import link_queue
 from ironkv.state.commands.table import TABLE
 from tests.node.virtual import Cluster, VirtualNode
 from tests.proxy.virtual import Application, VirtualProxy
@@ -235,6 +236,81 @@ def test_no_change_of_subscriptions_waits_behind_the_handshakes_of_a_crowd(
     assert len(subscriber.take()) == 1
     cluster.advance(3_000)
     assert subscription_link_count(cluster) == 2 * len(crowd)
+
+
+def test_idle_links_without_tls_take_turns_until_the_node_answers(
+    cluster: Cluster, proxy: VirtualProxy
+) -> None:
+    crowd = [proxy.client().send("SUBSCRIBE news") for _ in range(20)]
+    before = len(proxy.ends_to("node3"))
+    cluster.nodes["node3"].pause()
+    proxy.kill("node1")
+    cluster.advance(400)
+    assert len(proxy.ends_to("node3")) - before == link_queue.IDLE_MAX
+    cluster.nodes["node3"].resume()
+    cluster.advance(100)
+    assert subscription_link_count(cluster) == 2 * len(crowd)
+
+
+def writers_in_a_failover(proxy: VirtualProxy, count: int, *, frozen_ms: int = 0) -> list[Application]:
+    """Return clients whose INCR is in flight while the leader is replaced."""
+    writers = [proxy.client().send("INCR n") for _ in range(count)]
+    proxy.mute("node2")
+    for writer in writers:
+        writer.take()
+        writer.send("INCR n")
+    proxy.cluster.advance(frozen_ms)
+    proxy.connect_s = 0.5
+    proxy.fail_over()
+    return writers
+
+
+def test_writes_in_flight_get_their_links_before_other_requests(
+    cluster: Cluster, proxy: VirtualProxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(link_queue, "URGENT_MAX", 1)
+    readers = [proxy.client() for _ in range(6)]
+    writer = proxy.client()
+    writer.ask("INCR n")
+    proxy.mute("node2")
+    for reader in readers:
+        reader.send("GET n")
+    writer.send("INCR n")
+    proxy.connect_s = 0.5
+    proxy.fail_over()
+    cluster.advance(1_000)
+    assert writer.take() == [2]
+
+
+def test_waiting_in_the_link_queue_is_no_error(
+    cluster: Cluster, proxy: VirtualProxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(link_queue, "URGENT_MAX", 1)
+    writers = writers_in_a_failover(proxy, 25)
+    cluster.advance(13_000)
+    assert [reply for writer in writers for reply in writer.take()] == [*range(26, 51)]
+
+
+@pytest.mark.parametrize("frozen_ms", [0, 1_800])
+def test_the_link_queue_ends_before_the_advised_timeout_of_clients(
+    cluster: Cluster, proxy: VirtualProxy, monkeypatch: pytest.MonkeyPatch, frozen_ms: int
+) -> None:
+    monkeypatch.setattr(link_queue, "URGENT_MAX", 1)
+    sent_at_ms = cluster.now
+    writers = writers_in_a_failover(proxy, 32, frozen_ms=frozen_ms)
+    cluster.advance(sent_at_ms + 14_500 - cluster.now)
+    assert all(len(writer.take()) == 1 for writer in writers[:-1])
+    assert writers[-1].take()[0].startswith("-UNKNOWN")
+
+
+def test_a_link_queue_that_stands_still_gives_no_more_time(
+    cluster: Cluster, proxy: VirtualProxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(link_queue, "URGENT_MAX", 1)
+    writers = writers_in_a_failover(proxy, 3)
+    proxy.connect_s = 60.0
+    cluster.advance(10_500)
+    assert writers[-1].take()[0].startswith("-UNKNOWN")
 
 
 def test_a_new_client_can_end_a_busy_script(cluster: Cluster, proxy: VirtualProxy) -> None:

@@ -10,6 +10,7 @@ from ironkv.admin.client.connection import encode
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.proxy import link, subscription_links
 from ironkv.proxy.client_socket import OUTPUT_MAX
+from ironkv.proxy.subscription_link import SubscriptionLink
 from ironkv.state.keyspace.observers import Cause
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
@@ -337,6 +338,55 @@ def test_links_follow_the_leader_and_leave_an_isolated_node(proxy: VirtualProxy,
     cluster.advance(16_000)
     assert other not in links_at(cluster)
     assert (texts(app), len(links_at(cluster))) == ([b"1"], 2)
+
+
+def test_idle_subscriber_has_no_timer_and_sends_nothing(
+    proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app.ask("SUBSCRIBE a")
+    proxy.fail_over()
+    proxy.cluster.boot("node2").advance(3_000)
+    calls = []
+    monkeypatch.setattr(subscription_links.SubscriptionLinks, "check", lambda _: calls.append("check"))
+    monkeypatch.setattr(SubscriptionLink, "ask_progress", lambda _: calls.append("ask"))
+    proxy.client().ask("PUBLISH a 1")
+    proxy.cluster.advance(11_000)
+    assert (calls, texts(app)) == ([], [b"1"])
+
+
+def test_idle_subscriber_leaves_a_frozen_node(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("SUBSCRIBE a")
+    proxy.cluster.advance(1_000)
+    proxy.mute("node1")
+    proxy.cluster.advance(3_000)
+    assert links_at(proxy.cluster) == ["node2", "node3"]
+
+
+def test_idle_subscriber_is_closed_if_a_firewall_has_dropped_all_connections(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    """The tracker soon has new connections, but the subscriber's links stay silent for ever."""
+    app.ask("SUBSCRIBE a")
+    proxy.cluster.advance(1_000)
+    for name in proxy.cluster.names:
+        proxy.mute(name)
+    proxy.muted.clear()
+    proxy.cluster.leader().client().ask("PUBLISH a lost")
+    proxy.cluster.advance(14_000)
+    assert app.is_closed
+
+
+def test_silently_broken_link_does_not_vouch_for_a_replacement(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("SUBSCRIBE a")
+    proxy.cluster.advance(1_000)
+    proxy.ends_to("node2")[-1].is_cut = True
+    proxy.mute("node1")
+    proxy.cluster.leader().client().ask("PUBLISH a lost")
+    proxy.kill("node1")
+    proxy.cluster.advance(100)
+    proxy.cluster.leader().client().ask("PUBLISH a later")
+    proxy.cluster.advance(11_000)
+    assert (texts(app), app.is_closed) == ([], True)
 
 
 def test_notifications_of_one_node_arrive_until_it_dies(proxy: VirtualProxy, app: Application) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
@@ -12,7 +12,7 @@ import hiredis
 from ironkv.admin.client.connection import encode
 from ironkv.proxy.client import ProxyClient
 from ironkv.proxy.core import ProxyCore, ProxyOptions
-from ironkv.proxy.link import IDLE_HANDSHAKES_MAX, NodeAddress, NodeLink
+from ironkv.proxy.link import NodeAddress, NodeLink
 from ironkv.server.connection import Connection
 from ironkv.system.failures import FailureLog
 from tests.node.virtual import Cluster, Error, VirtualNode
@@ -41,8 +41,6 @@ class VirtualProxy:
         self.handshake_s = 0.0
         """Further seconds for each connection to the same node that is still pending."""
         self._connecting = Counter[int]()
-        self._idle = defaultdict[int, list[NodeLink]](list)
-        """Pending links that can wait, by port. Only the first ones have begun their handshakes."""
         self.connect_error: OSError | None = None
         """Error with which each new connection fails."""
         self.has_stale_addresses = False
@@ -73,19 +71,10 @@ class VirtualProxy:
                 return
             protocol.ip = "10.9.9.9"
             protocol.is_stale = True
-        if self.handshake_s and protocol.can_wait:
-            self._idle[address.port].append(protocol)
-            if self.pending_handshakes(address) > IDLE_HANDSHAKES_MAX:
-                return
-        self._begin_handshake(address.port, protocol)
-
-    def _begin_handshake(self, port: int, link: NodeLink) -> None:
+        port = address.port
         self._connecting[port] += 1
         delay_s = self.connect_s + self.handshake_s * self._connecting[port]
-        self.call_later(delay_s, lambda: self._connect(port, link))
-
-    def pending_handshakes(self, address: NodeAddress) -> int:
-        return len(self._idle[address.port])
+        self.call_later(delay_s, lambda: self._connect(port, protocol))
 
     def node_at(self, port: int) -> VirtualNode | None:
         if port in self.routes:
@@ -94,11 +83,6 @@ class VirtualProxy:
 
     def _connect(self, port: int, protocol: NodeLink) -> None:
         self._connecting[port] -= 1
-        idle = self._idle[port]
-        if protocol in idle:
-            idle.remove(protocol)
-            if len(idle) >= IDLE_HANDSHAKES_MAX:
-                self._begin_handshake(port, idle[IDLE_HANDSHAKES_MAX - 1])
         node = self.node_at(port)
         if node is None or self.connect_error:
             protocol.connection_lost(self.connect_error or OSError("Connection refused"))

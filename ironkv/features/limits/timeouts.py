@@ -43,7 +43,14 @@ class Timeouts(Feature):
             close_idle(clients, self.group.cron.now_s, settings.server.timeout, is_shard=is_shard)
         if settings.limits.client_output_buffer_limit:
             close_slow(clients, settings.limits.client_output_buffer_limit)
-        for client in [client for client in clients if client.listens]:
+        self._check_backlogged()
+
+    def _check_backlogged(self) -> None:
+        """Apply the output limit to the listeners with unsent messages. Idle subscribers are not visited."""
+        backlogged = self.server.clients.backlogged
+        listeners = [client for client in backlogged if client.listens and client.is_listed]
+        backlogged.clear()
+        for client in listeners:
             client.enforce_output_limit()
 
 

@@ -176,9 +176,6 @@ class Proxies:
     def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
         self.post(partial(self._connect, self.cluster.by_port[address.port], protocol))
 
-    def pending_handshakes(self, address: NodeAddress) -> int:
-        return 0  # as without TLS
-
     def _connect(self, machine: Machine, protocol: asyncio.Protocol) -> None:
         if machine.process is None:
             protocol.connection_lost(OSError("Connection refused"))

@@ -67,8 +67,6 @@ class Proxies:
         self.timeout_s = chance.choice((60.0, 60.0, 60.0, 0.4))
         self._has_tight_limits = self.timeout_s < 1 or cluster.knobs.concern("sessions", "kept")
         self._ends: list[tuple[Computer, End]] = []
-        self._waiting: dict[asyncio.Protocol, NodeAddress] = {}
-        """Links that can wait, and are not connected yet."""
         self._muted: set[Computer] = set()
         self.failures = FailureLog(self.now)
         self._dns = cluster.knobs.chance("dns")
@@ -152,22 +150,16 @@ class Proxies:
         return self.cluster.computers[self.cluster.names[(address.port - FIRST_PORT) % 100]]
 
     def connect(self, address: NodeAddress, protocol: NodeLink) -> None:
-        if protocol.can_wait:
-            self._waiting[protocol] = address
         if self._has_host_names and not address.ip:
             protocol.ip = f"10.9.9.{self._dns.randrange(2)}"
             protocol.is_stale = protocol.accepts_stale and self._dns.random() < 0.5
         self.connect_to(self._computer_at(address), protocol)
-
-    def pending_handshakes(self, address: NodeAddress) -> int:
-        return [*self._waiting.values()].count(address)
 
     def connect_to(self, computer: Computer, protocol: asyncio.Protocol) -> None:
         self.note_term()  # no request reaches a leader without a new connection
         self.post(lambda: self._connect(computer, protocol))
 
     def _connect(self, computer: Computer, protocol: asyncio.Protocol) -> None:
-        self._waiting.pop(protocol, None)
         process = computer.process
         life = computer.life
         if process is None or process.stopping:

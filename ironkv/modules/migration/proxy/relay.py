@@ -17,6 +17,7 @@ from ironkv.proxy.core import TICK_S, ProxyCore
 from ironkv.proxy.frontend import Frontend
 from ironkv.proxy.leader_tracker import POLL_EVERY_S, SILENT_S, KnownLeader, next_timeout_s
 from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork
+from ironkv.proxy.link_queue import LinkQueues
 from ironkv.proxy.replies import decode, text_of
 from ironkv.system import clock
 
@@ -46,7 +47,8 @@ class Relay(Frontend, LinkOwner):
                 clock.source(),
             )
         self._route = Route(trusts_clock=trusts_clock)
-        self._context = RelayContext(proxy, self._route, source.network, SeenScripts(), self._hurry)
+        links = LinkQueues(source.network, lambda: proxy.now)
+        self._context = RelayContext(proxy, self._route, links, SeenScripts(), self._hurry)
         self._epoch = -1
         """Configuration epoch in which the primary was promoted."""
         self._link: NodeLink | None = None

@@ -19,7 +19,8 @@ from ironkv.proxy import replies
 from ironkv.proxy.client import TOO_MANY_CLIENTS
 from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.connection_state import ConnectionState
-from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork, encode
+from ironkv.proxy.link import LinkOwner, NodeAddress, encode
+from ironkv.proxy.link_queue import LinkQueues, Urgency
 from ironkv.proxy.replies import ERROR, OK, PUSH
 from ironkv.proxy.reply_counter import ReplyCounter
 from ironkv.proxy.request_queue import RequestQueue
@@ -48,7 +49,7 @@ class RelayLink(LinkOwner):
 
     def __init__(
         self,
-        network: ProxyNetwork,
+        links: LinkQueues,
         address: NodeAddress,
         socket: ClientSocket,
         state: ConnectionState,
@@ -70,7 +71,7 @@ class RelayLink(LinkOwner):
         self._alone: Command | None = None
         """Command of the first request, if that is a group of its own outside a transaction."""
         self.wait: SlicedWait | None = None
-        self.connection = NodeLink(network, address, self)
+        self.connection = links.open(address, self, Urgency.REQUEST)
         self.connection.ask([b"PING"], self._on_ping)
 
     def _on_ping(self, wire: bytes) -> None:

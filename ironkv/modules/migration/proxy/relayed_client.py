@@ -20,7 +20,7 @@ from ironkv.proxy import replies
 from ironkv.proxy.client import TOO_MANY_CLIENTS, MakeSocket, ProxyClient
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.core import ProxyCore
-from ironkv.proxy.link import ProxyNetwork
+from ironkv.proxy.link_queue import LinkQueues
 from ironkv.proxy.request_queue import RequestQueue
 from ironkv.resp.parser import SINGLE
 
@@ -35,8 +35,8 @@ class RelayContext(NamedTuple):
 
     proxy: ProxyCore
     route: Route
-    network: ProxyNetwork
-    """The network that leads to the source."""
+    links: LinkQueues
+    """Queues through which the links to the source are opened."""
     scripts: SeenScripts
     hurry: Callable[[], None]
     """Asks the leader for a lease soon."""
@@ -105,7 +105,7 @@ class RelayedClient:
             if self._has_all_input:
                 socket.close()
         elif route.destination is Destination.SOURCE and route.primary is not None:
-            self._link = RelayLink(self._context.network, route.primary, socket, self._state, self._queue)
+            self._link = RelayLink(self._context.links, route.primary, socket, self._state, self._queue)
         else:
             self._hold()
 
