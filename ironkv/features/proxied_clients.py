@@ -182,3 +182,4 @@ def _tell_blocked(client: Client) -> None:
         client.push(BLOCKED_NOTICE)
         # Send the notice now. If it came after the reply, the proxy would attribute it to the next request.
         client.push_own()
+        client.clients.group.wake()  # a command that blocks without an entry causes no other flush
