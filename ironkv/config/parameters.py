@@ -371,6 +371,7 @@ PARAMETERS: Final[dict[str, Setting]] = {
     "snapshot.after_entries": Changeable("snapshot.after_entries"),
     "snapshot.after_work_ms": Changeable("snapshot.after_work_ms"),
     "snapshot.interval_s": Changeable("snapshot.interval_s"),
+    "snapshot.undo_flush_s": Changeable("snapshot.undo_flush_s"),
     "snapshot.after_journal_bytes": MemorySize("snapshot.after_journal_bytes"),
     "snapshot.trailing_log_bytes": MemorySize("snapshot.trailing_log_bytes"),
     "snapshot.trailing_log_entries": Changeable("snapshot.trailing_log_entries"),

@@ -268,6 +268,7 @@ class SnapshotSection(Struct):
     after_work_ms: Annotated[int, Meta(ge=100, le=1 << 40)] = 3_000
     interval_s: Natural = 3_600
     retain: Annotated[int, Meta(ge=1, le=16)] = 1
+    undo_flush_s: Natural = 3_600
     trailing_log_bytes: Annotated[Size, Meta(ge=0, le=1 << 40)] = 64 << 20
     trailing_log_entries: Annotated[int, Meta(ge=0, le=1 << 40)] = 100_000
     load_index: Annotated[int, Meta(ge=0, le=1 << 62)] = 0
@@ -383,6 +384,7 @@ LIVE: Final = frozenset(
         "snapshot.after_entries",
         "snapshot.after_work_ms",
         "snapshot.interval_s",
+        "snapshot.undo_flush_s",
         "snapshot.trailing_log_bytes",
         "snapshot.trailing_log_entries",
         "snapshot.rdb_format",

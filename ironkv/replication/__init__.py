@@ -15,6 +15,7 @@ Reading order
     read_index, ticks, barriers   reads that must wait
     catch_up, confirmations    whether this node may have missed a change of users
     recovery, persistence     the start of a node, and snapshots
+    undo_point                what a node keeps after a flush, so that it can be undone
     scrubbing                 damage in the files of a running node, and its repair
     disk_monitor, full_disks  a lack of space on this node, and on a majority
     priority                  the preferred leader

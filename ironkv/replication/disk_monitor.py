@@ -74,6 +74,15 @@ class DiskMonitor:
         if lacking := self.space.for_entry(size, self._measure(), refusing=self.lacking is not None):
             raise NoRoom(f"MISCONF {lacking}. The command was not executed")
 
+    def has_room_for_history(self, snapshot_bytes: int) -> bool:
+        """Return whether the whole journal and an older snapshot of this size can stay for now."""
+        if self.wants_snapshot:
+            return False
+        usage = self._measure()
+        # The older snapshot shares all unchanged images with the newest one.
+        beside_newest = usage.snapshots_used - usage.saved - self._snapshots.room.written_bytes
+        return self.space.for_history(usage, max(min(snapshot_bytes, beside_newest), 0))
+
     def on_write(self) -> bool:
         """Handle the end of a journal write. Return whether `lacking` may have changed."""
         if self._policy.applied.bytes < self._logged_bytes + CHECK_BYTES:

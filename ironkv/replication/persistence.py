@@ -27,6 +27,7 @@ from ironkv.replication.persistence_status import LoadProgress, PersistenceStatu
 from ironkv.replication.scrubbing import Scrubber
 from ironkv.replication.snapshot_requests import REPEAT_MS, SnapshotRequests
 from ironkv.replication.state_refetch import StateRefetch
+from ironkv.replication.undo_point import UndoPoint
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.keyspace import slot_codec
@@ -152,6 +153,8 @@ class Persistence:
         mapped = int(self.journal.view()["bytes_mapped"])
         space = DiskSpace(path, settings.disk.quota, settings.disk.reserve, mapped)
         self.disk = DiskMonitor(space, self.journal, self.snapshots, self.compaction)
+        self.undo_point = UndoPoint(settings.snapshot, self)
+        self.limit_trimming(self.undo_point.last_unneeded)
         self.scrubber = Scrubber(self, self.journal, self.writer, self.snapshots)
         self._waiting: list[ReplyFuture] = []
         """Replies that wait for the current snapshot."""
@@ -229,9 +232,10 @@ class Persistence:
         self._request_snapshot(now)
         self._receiving.caught_up_to(self._held_index)
         self._receiving.run_periodic()
+        self.undo_point.run_periodic()
         if not self._receiving.active:  # the old snapshot is needed until a received one is loaded
             keep = min(self._settings.snapshot.retain, self.disk.snapshots_max)
-            self._snapshotting.retain(keep, self._sending.pinned)
+            self._snapshotting.retain(keep, self._sending.pinned | self.undo_point.pinned)
         is_wanted = needs_newer or bool(needs_snapshot and self.snapshots.newest is None)
         self._begin_requested()
         if self.compaction.due(now, short_of_room=self.disk.wants_snapshot, wanted=is_wanted):
@@ -275,6 +279,7 @@ class Persistence:
         # A snapshot of a suspect state would hide the failed effect from the next start.
         if self._receiving.active or self._machine.suspect_index:
             return False
+        self._snapshotting.pinned |= self.undo_point.pinned  # the flush may be newer than `run_periodic`
         if not self._snapshotting.begin(self._env.driver.applied_term):
             return False
         self.compaction.begun(self._env.steady_ms())

@@ -278,6 +278,20 @@ class DiskSpace:
         on_disk = max(usage.journal_share, min(usage.space // 3, usage.spare))
         return usage.journal_used <= min(on_disk, self.journal_max)
 
+    def for_history(self, usage: DiskUsage, older_bytes: int) -> bool:
+        """Return whether the journal and `older_bytes` of old images can stay without a risk of refusals.
+
+        The answer must turn to no in advance, because removing them takes time, and the files never shrink.
+        So this looks ahead by the entries that make one snapshot due.
+        """
+        ahead = usage.with_entry(usage.growth_max)
+        used = ahead.journal_used + ahead.snapshots_used + ahead.per_snapshot
+        return (
+            ahead.journal_used <= ahead.journal_room
+            and older_bytes * FRAGMENTATION <= max(ahead.spare, 0) * (1 - JOURNAL_SHARE)
+            and not 0 < self._quota < used * AGAIN
+        )
+
     def shortage(self, usage: DiskUsage, *, refusing: bool) -> str | None:
         """Return why no data can be added now, or None. `refusing`: data is rejected at present.
 

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import re
 import shutil
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 
 import pytest
 
 from ironkv import exit_status
+from ironkv.admin.client.connection import info
 from ironkv.storage import skips
-from ironkv.testing import Cluster, Server, wait_for
+from ironkv.testing import TIMEOUT, Cluster, Node, Server, wait_for
 from tests.guides.by_hand import move_away
 from tests.guides.history import assert_has_all_data
 from tests.guides.sections import Section, commands_in, shell
@@ -19,20 +24,78 @@ from tests.programs import ANY_REDIS
 pytestmark = pytest.mark.system
 
 
-def test_undo_a_flush(cluster: Cluster) -> None:
+@contextmanager
+def saturating(node: Node) -> Iterator[None]:
+    """Overwrite keys of database 1 as fast as the node takes them, during the block."""
+    stop = threading.Event()
+
+    def write() -> None:
+        with node.connect(TIMEOUT) as client:
+            client.call("SELECT", 1)
+            for _ in range(10_000):
+                if stop.is_set():
+                    return
+                client.pipeline([("SET", f"{{load}}{number}", "v" * 100) for number in range(1_000)])
+
+    with ThreadPoolExecutor() as pool:
+        writing = pool.submit(write)
+        try:
+            yield
+        finally:
+            stop.set()
+        writing.result()
+
+
+def logged_flush(node: Node) -> int:
+    """Wait until the node has logged the flush, and return its entry."""
+    wait_for(lambda: "has flushed db0" in node.log_tail(1_000), "the node has applied the flush")
+    return int(re.findall(r"entry (\d+) has flushed db0", node.log_tail(1_000))[0])
+
+
+def wait_for_snapshot(node: Node, index: int) -> None:
+    with node.connect(TIMEOUT) as client:
+        wait_for(
+            lambda: int(info(client.call("INFO", "persistence"))["ironkv_snapshot_index"]) >= index,
+            "the node has a snapshot from after the flush",
+        )
+
+
+@pytest.mark.parametrize(
+    "state",
+    [
+        "old",
+        pytest.param("quiet", marks=pytest.mark.slow),
+        pytest.param("saturated", marks=pytest.mark.nightly),
+    ],
+)
+def test_undo_a_flush(cluster: Cluster, state: str) -> None:
     section = Section("repair.md", "Undo a FLUSHALL", cluster.directory)
     cluster.write("SET", "rewritten", "old")
-    cluster.write("FLUSHALL")
-    cluster.write("SET", "rewritten", "new")
+    # These settings stand for an hour without writes, and for a load that makes snapshots due in seconds.
+    settings = {"quiet": ("snapshot.interval_s", 1), "saturated": ("snapshot.after_work_ms", 100)}
+    for node in cluster.nodes if state in settings else ():
+        with node.connect(TIMEOUT) as client:
+            client.call("CONFIG", "SET", *settings[state])
+    with saturating(cluster.wait_for_leader()) if state == "saturated" else nullcontext():
+        cluster.write("FLUSHALL")
+        cluster.write("SET", "rewritten", "new")
+        for node in cluster.nodes:
+            flush = logged_flush(node)
+            if state == "old":
+                shell(f"ironkv backup {node.id}.backup --port {node.port}", cluster.directory)
+                assert node.stop()
+                cluster.start()
+            wait_for_snapshot(node, flush)
     cluster.wait_until_level()
     leader = cluster.wait_for_leader()
     follower = cluster.followers(leader)[0]
     follower.stop()
 
     directory = {"data/node2": follower.data_dir}
-    (logged,) = re.findall(r"entry (\d+) has flushed db0", follower.log_tail(100))
-    assert re.match(rf"{logged}\b", section.run("ironkv dump", directory))
-    section.run("ironkv export", {**directory, "4710": int(logged) - 1})
+    assert re.match(rf"{flush}\b", section.run("ironkv dump", directory))
+    export = section.command("ironkv export", {**directory, "4710": flush - 1})
+    assert f"`{export}`" in follower.log_tail(1_000)
+    shell(export, cluster.directory)
     follower.start()
     section.run("ironkv import", options=f"--port {leader.port}", status=1)
     cluster.start()

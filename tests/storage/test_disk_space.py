@@ -169,3 +169,22 @@ def test_deleted_directory_is_a_fault_that_says_what_to_do(disk: DiskSpace, tmp_
     with pytest.raises(Fault, match="was deleted or moved while the node ran"):
         disk.for_snapshot(0, 0, is_last=False)
     assert not disk_space.is_full(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("journal_mb", "older_mb", "quota_mb", "stays"),
+    [(50, 200, 0, True), (170, 0, 0, False), (50, 400, 0, False), (50, 200, 500, False), (0, 200, 900, True)],
+)
+def test_history_gives_way_before_anything_is_refused(
+    tmp_path: Path, journal_mb: int, older_mb: int, quota_mb: int, stays: bool
+) -> None:
+    space = DiskSpace(tmp_path, quota_mb << 20, 64 << 20, 1 << 40)
+    usage = DiskUsage(
+        free=(1_024 - journal_mb - older_mb - 100) << 20,
+        reserve=64 << 20,
+        journal_used=journal_mb << 20,
+        snapshots_used=(100 + older_mb) << 20,
+        saved=100 << 20,
+    )
+    assert space.for_history(usage, older_mb << 20) is stays
+    assert stays or space.shortage(usage, refusing=False) is None

@@ -27,7 +27,7 @@ writes only after it has stopped observing:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from enum import Enum
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
@@ -111,7 +111,7 @@ class Replacement(NamedTuple):
     cause: Cause
     databases: Sequence[Database]
     slots: Ranges = ALL_SLOTS
-    keys_before: Mapping[int, Sequence[Container[bytes]]] | None = None
+    keys_before: Mapping[int, Sequence[Collection[bytes]]] | None = None
     """After a flush or a swap: the keys that each database had, by its index and by slot. Otherwise None.
 
     It is valid only during the call of the observer.

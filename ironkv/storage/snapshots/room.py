@@ -27,6 +27,8 @@ class SnapshotRoom:
         self._newest: GroupBytes = Counter()
         self._written: GroupBytes = Counter()
         """Images of the snapshot in progress."""
+        self.written_bytes = 0
+        """Size of these images."""
         self.newest_bytes = 0
         self.refused_bytes = 0
         """Size that a snapshot had reached when it found no room; 0 once another one is complete."""
@@ -47,14 +49,16 @@ class SnapshotRoom:
     def begin(self) -> None:
         """Record that the images of an incomplete snapshot are gone."""
         self._written = Counter()
+        self.written_bytes = 0
 
     def take(self, images: GroupBytes, free: int, *, is_last: bool) -> bool:
         """Count further images, and return whether they fit. `free` has the free pages of the file."""
         self._written.update(images)
+        self.written_bytes += images.total()
         self.scattered_bytes = min(self.scattered_bytes, free)
         fits = self.allows(images.total(), free - self.scattered_bytes, is_last)
         if not fits:
-            self.refused_bytes = self._written.total()
+            self.refused_bytes = self.written_bytes
         return fits
 
     def finish(self, *, shares_images: bool) -> None:
@@ -65,5 +69,6 @@ class SnapshotRoom:
     def set_newest(self, images: GroupBytes) -> None:
         self._newest = images
         self.newest_bytes = images.total()
+        self.written_bytes = 0
         self.refused_bytes = 0
         self.scattered_bytes = 0

@@ -20,7 +20,10 @@ def test_flushes_that_remove_keys_are_logged_at_a_limited_rate(
     caplog.clear()
     client.ask("FLUSHALL", "SELECT 3", "SET a 1")
     client.call(b"EVAL", b"return redis.call('FLUSHDB')", b"0")
-    assert caplog.messages == [f"entry {node.state_machine.applied} has flushed db3"]
+    index = node.state_machine.applied
+    (line,) = caplog.messages
+    assert line.startswith(f"entry {index} has flushed db3. ")
+    assert f"`ironkv export {node.persistence.directory.path} before.rdb --at {index - 1}`" in line
 
     client.ask(*["SET a 1", "FLUSHALL"] * 30)
     assert len(caplog.messages) == flush_log.LINES_MAX

@@ -42,7 +42,7 @@ from tests.modules.archive.helpers import (
 )
 from tests.modules.archive.s3 import S3Server
 
-NO_TAIL = {"snapshot": {"trailing_log_entries": 0, "trailing_log_bytes": 0}}
+NO_TAIL = {"snapshot": {"trailing_log_entries": 0, "trailing_log_bytes": 0, "undo_flush_s": 0}}
 
 
 @pytest.fixture(scope="module")

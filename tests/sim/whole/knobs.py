@@ -310,6 +310,7 @@ SETTINGS: Final[Table] = {
     "journal.max_archive_backlog": (0,),
     "limits.max_json_document_bytes": (55, 62),
     "search.timeout_ms": (1, 60),
+    "snapshot.undo_flush_s": (0, 1, 3),
 }
 """Settings of the nodes, as `section.name`."""
 
