@@ -62,6 +62,16 @@ class PausedForTransfer(WritesPaused):
         return command.may_replicate or (command.route is WRITE and command.name != "EXEC")
 
 
+class PausedForSuccessor(WritesPaused):
+    """Gate of a leader whose disk has just filled up, while it looks for a follower that has space.
+
+    The commands that would get MISCONF wait for that moment, and then run on the next leader.
+    """
+
+    def _delays(self, command: Command, args: Args) -> bool:
+        return (command.adds_data or command.runs_lua) and super()._delays(command, args)
+
+
 class PausedForOldEntries(Gate):
     """Gate of a new leader that has not yet applied the entries of earlier terms.
 
@@ -97,9 +107,11 @@ class Pause(Feature):
         self._raising_level = PausedForLevel()
         self._all, self._writes = AllPaused(), WritesPaused(self.group)
         self._transferring = PausedForTransfer(self.group)
+        self._awaiting_successor = PausedForSuccessor(self.group)
         self._ends_ms: dict[Gate, float] = {}
         """Time of the steady clock at which each closed gate opens."""
         self.group.events.transfer_changed.subscribe(self._on_transfer)
+        self.group.events.successor_wanted.subscribe(self._on_successor_wanted)
         feature_level.changed.subscribe(self._follow_level)
         self._follow_level()
         self._applying_old_entries = PausedForOldEntries()
@@ -163,6 +175,12 @@ class Pause(Feature):
             self._close(self._transferring, DRAIN_MS + 2 * self.settings.raft.election_timeout_ms)
         else:
             self._open(self._transferring)
+
+    def _on_successor_wanted(self, wait_ms: float) -> None:
+        if wait_ms:
+            self._close(self._awaiting_successor, wait_ms)
+        else:
+            self._open(self._awaiting_successor)
 
     def _close(self, gate: Gate, timeout_ms: float) -> None:
         scheduler = self.group.scheduler

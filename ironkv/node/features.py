@@ -52,6 +52,7 @@ from ironkv.features.pause import (
     Pause,
     PausedForLevel,
     PausedForOldEntries,
+    PausedForSuccessor,
     PausedForTransfer,
     WritesPaused,
 )
@@ -93,6 +94,7 @@ GATES: Final = (
     PublisherThrottle,  # waits
     TransactionQueue,  # QUEUED
     WritesPaused,  # waits
+    PausedForSuccessor,  # waits
     PausedForTransfer,  # waits
     PausedForOldEntries,  # waits
     TrackedClient,  # records the keys of reads

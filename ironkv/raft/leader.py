@@ -538,8 +538,10 @@ class Leader:
         return since + self._config.election_timeout_ms + self._paused_ms
 
     def resumed(self, paused_ms: float) -> None:
-        """Extend the time until the quorum counts as lost, as this node's event loop was blocked."""
+        """Extend the deadlines of the quorum and of a transfer, as this node's event loop was blocked."""
         self._paused_ms += paused_ms
+        if self.transfer is not None:
+            self.transfer.deadline += paused_ms
 
     def silent(self, since: float) -> tuple[str, ...]:
         """Return the connected followers that were not known to run since `since`."""

@@ -18,7 +18,7 @@ Reading order
     undo_point                what a node keeps after a flush, so that it can be undone
     scrubbing                 damage in the files of a running node, and its repair
     disk_monitor, full_disks  a lack of space on this node, and on a majority
-    priority                  the preferred leader
+    priority, stall_meter     the handover to a preferred node, and from a sick leader
     membership, comparison    changes of the members, and replicas that differ
     address_book, relocation  where the members are, and how all of them can move
     skip_check                logs that differ, because `ironkv skip` has left out a node

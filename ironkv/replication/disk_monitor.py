@@ -17,6 +17,8 @@ IDLE_EVERY_MS: Final = 1_000.0
 """Interval in ms at which an idle node checks the space on its disk."""
 CHECK_BYTES: Final = 1 << 20
 """Bytes of new entries after which a node checks the space at once."""
+HEADROOM_SHARE: Final = 0.1
+"""Growth of its files that a node must have space for in order to take over the leadership."""
 
 
 class DiskMonitor:
@@ -59,6 +61,16 @@ class DiskMonitor:
     def is_pressed(self) -> bool:
         """Whether writes are refused, or soon will be unless the snapshot in progress ends."""
         return self.lacking is not None or self.usage.unsaved > 1.5 * self.usage.growth_max
+
+    @property
+    def has_headroom(self) -> bool:
+        """Whether the node could take clearly more data than it holds.
+
+        Equal disks fill up at about the same time. Without this margin, the leadership would go round them.
+        """
+        used = self.usage.journal_used + self.usage.snapshots_used
+        grown = self.usage.with_entry(int(HEADROOM_SHARE * used))
+        return self.lacking is None and self.space.shortage(grown, refusing=True) is None
 
     def run_periodic(self, durable_index: int, now_ms: float) -> None:
         """Check the space if the journal has grown, if the disk is full, or after `IDLE_EVERY_MS`."""

@@ -46,6 +46,8 @@ class GroupEvents:
         """A term has ended in which this node led. It may already lead in a later one."""
         self.transfer_changed: Event[[bool]] = Event()
         """A leadership transfer begins (True), or the next leader is known (False). Writes must wait."""
+        self.successor_wanted: Event[[float]] = Event()
+        """This leader's disk is full, and it may soon hand over: (ms for which new data waits, or 0)."""
         self.transfer_ordered: Event[[str | None]] = Event()
         """This leader has accepted an operator's transfer: to the named node, or to any other."""
         self.serving_changed: Event[[]] = Event()

@@ -36,6 +36,7 @@ from ironkv.replication.redirects import Redirects
 from ironkv.replication.relocation import Relocation
 from ironkv.replication.scheduler import Scheduler
 from ironkv.replication.skip_check import SkipCheck
+from ironkv.replication.stall_meter import StallMeter
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.table import Args
 from ironkv.state.machine.items import Deferred, Item
@@ -113,6 +114,7 @@ class Group:
         """While a thread reads the state (`hold_state`), the function that asks it to end; otherwise None."""
         self._wakes = False
         self.cron = Cron(scheduler, self._run_raft_timer, settings.raft.heartbeat_ms)
+        self.stall_meter = StallMeter(scheduler)
         self.environment = Environment(self, requests_seen)
         self.persistence = Persistence(settings, self.machine, self.environment, first)
         self.address_book = AddressBook(settings)
@@ -186,6 +188,8 @@ class Group:
             persistence.journal.term(self.machine.applied),
         )
         self.membership = Membership(environment, self.links, self.driver)
+        if settings.cluster.enabled:
+            self.stall_meter.start()
         self.machine.check_every_ms = 1000 * settings.cluster.compare_every_s
         self.machine.on_check = persistence.check
         if settings.cluster.enabled:
@@ -402,7 +406,10 @@ class Group:
         return min(wait_ms, self.settings.raft.election_timeout_ms / 3)
 
     def _maintain_storage(self) -> None:
+        was_lacking = self.persistence.lacking is not None
         self.scheduler.guard(self.persistence.run_periodic, clock.boot_ms())
+        if was_lacking != (self.persistence.lacking is not None):
+            self.events.disk_changed()
 
     def _warn_without_leader(self) -> None:
         if not self.address_book.is_removed:

@@ -191,10 +191,12 @@ class Membership:
     def _transfer(self, arguments: list[bytes], respond: Callable[[str], None]) -> None:
         _, *words = arguments
         force = bool(words) and words[-1].upper() == b"FORCE"
+        is_choice = not (len(words) == 2 and words[1].upper() == b"NOPIN")
         if force:
             words.pop()
         if words and self._is_me(words[0]):
-            self._env.transfer_ordered(words[0].decode())
+            if is_choice:
+                self._env.transfer_ordered(words[0].decode())
             respond("")
             return
         try:
@@ -203,7 +205,8 @@ class Membership:
         except (NotAvailable, UnicodeDecodeError) as error:
             respond(str(error))
         else:
-            self._env.transfer_ordered(target)
+            if is_choice:
+                self._env.transfer_ordered(target)
             respond("")
 
     def _is_me(self, node: bytes) -> bool:

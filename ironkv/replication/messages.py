@@ -22,10 +22,13 @@ docs/internals/forwarding.md shows the messages of one request.
         TICK     time_ms                Asks for an entry with this timestamp or a later one (`ticks`).
         OPEN     0                      Asks for a session.
         RESUME   remote, serial, ticket, user   Asks which requests of a group have happened.
-        OFFER    priority, applied      The sender would lead; with priority 0, it would not (`priority`).
+        OFFER    priority, applied, is_fit   Whether the sender would lead (`priority`).
+                 If not, its priority is 0. Version 0.6.0 sends no `is_fit`.
         FREE_MEMORY  applied, bytes, has_extra   What the sender's limit leaves, and whether a snapshot or
                  garbage holds a part of the rest (`features.memory.free_memory`).
         CHOSEN   term                   An operator has named the leader of this term (`priority`).
+    from a sick leader (`priority`)
+        OFFERS_WANTED                   Asks for an OFFER, whatever the receiver's priority is.
     between any two nodes (`barriers`)
         APPLY    number                 Asks for APPLIED once all that is committed now is applied.
         APPLIED  number
@@ -104,6 +107,7 @@ OFFER: Final = 32
 CHOSEN: Final = 33
 TRANSFERRED: Final = 34
 FREE_MEMORY: Final = 35
+OFFERS_WANTED: Final = 44
 AUDIT: Final = 48
 ARCHIVED: Final = 64
 ARCHIVE_TROUBLE: Final = 65

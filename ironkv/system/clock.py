@@ -9,9 +9,10 @@ stored earlier would still read the earlier clock.
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -40,6 +41,37 @@ _ROUNDING_MS: Final = 0.001
 _BOOTTIME: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
+class ThreadTime(NamedTuple):
+    """The kernel's account of one thread, in seconds."""
+
+    running_s: float
+    waiting_s: float
+    """Time in which the thread was ready to run, but all CPUs were busy or its CPU quota was used up."""
+
+    def since(self, earlier: ThreadTime | None) -> ThreadTime:
+        """Return the times since an earlier reading. None means that the thread did not exist then."""
+        if earlier is None:
+            return self
+        return ThreadTime(self.running_s - earlier.running_s, self.waiting_s - earlier.waiting_s)
+
+
+def _read_thread_times() -> dict[int, ThreadTime]:
+    """Read `schedstat` of each thread (Linux: Documentation/scheduler/sched-stats.rst)."""
+    times = {}
+    try:
+        for thread in os.listdir("/proc/self/task"):
+            with (
+                suppress(FileNotFoundError, ProcessLookupError),  # the thread has just exited
+                open(f"/proc/self/task/{thread}/schedstat", "rb", buffering=0) as file,
+            ):
+                running_ns, waiting_ns, *_ = map(int, file.read(200).split())
+                if running_ns:  # a kernel that keeps no such account shows zeros
+                    times[int(thread)] = ThreadTime(running_ns / 1e9, waiting_ns / 1e9)
+    except (OSError, ValueError):
+        return {}
+    return times
+
+
 class Clock(NamedTuple):
     """A source of time. Each field is a function, so that a frequent reading runs no Python code."""
 
@@ -58,6 +90,8 @@ class Clock(NamedTuple):
     """Seconds of processor time that all other threads of the process have used."""
     sleep: Callable[[float], None]
     """Blocks the calling thread for the given seconds."""
+    thread_times: Callable[[], dict[int, ThreadTime]]
+    """Times of this process's threads by their ids; empty if the system does not report them."""
 
 
 SYSTEM: Final = Clock(
@@ -68,22 +102,23 @@ SYSTEM: Final = Clock(
     cpu_s=time.thread_time,
     other_cpu_s=lambda: time.process_time() - time.thread_time(),
     sleep=time.sleep,
+    thread_times=_read_thread_times,
 )
 """The clock of the operating system."""
 
-boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep = SYSTEM
+boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep, thread_times = SYSTEM
 
 
 @contextmanager
 def injected(clock: Clock) -> Iterator[None]:
     """Make `clock` the clock of this process during the block."""
-    global boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep
-    before = Clock(boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep)
-    boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep = clock
+    global boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep, thread_times
+    before = Clock(boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep, thread_times)
+    boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep, thread_times = clock
     try:
         yield
     finally:
-        boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep = before
+        boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep, thread_times = before
 
 
 def boot_ms() -> float:

@@ -6,15 +6,17 @@ import os
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import Cluster, Node, wait_for
 from tests.guides.history import assert_has_all_data
 from tests.guides.sections import Section, shell
 from tests.small_disk import fill_completely, small_disk
+from tests.write_load import WriteLoad
 
 pytestmark = pytest.mark.system
 
@@ -162,14 +164,17 @@ def test_a_full_disk(cluster: Cluster, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_full_leader_hands_over(cluster: Cluster, tmp_path: Path) -> None:
-    section = Section("repair.md", "A full disk", cluster.directory)
     with on_small_disks(cluster, tmp_path, 64) as disks:
         cluster.start()
         full = cluster.wait_for_leader()
-        filler = fill_completely(disks[cluster.nodes.index(full)])
-        wait_for(lambda: "MiB missing" in reply_of(full, "INFO"), "it notices")
-        reply_of(full, *section.command("RAFT").split())
-        wait_for(lambda: cluster.leader() not in (None, full), "another node leads")
-        cluster.write("SET", "meanwhile", "yes")
+        connect = partial(Client, "127.0.0.1", cluster.proxy().port, 60)
+        with WriteLoad([connect] * 2) as load:
+            load.wait_acknowledged(20)
+            filler = fill_completely(disks[cluster.nodes.index(full)])
+            cluster.wait_for_leader(other_than=full)
+            load.wait_acknowledged(20)
+        assert load.errors == []
         filler.unlink()
+        with cluster.connect_to_leader() as client:
+            assert load.check(client) == []
         assert_has_all_data(cluster)

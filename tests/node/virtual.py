@@ -702,6 +702,11 @@ class VirtualClock:
         """Seconds that Lua has computed whenever it polls. So a long script leaves the event loop."""
         self.thread_cores = 1.0
         """Share of the steady time in which the thread of a script has a processor."""
+        self.thread_shares: tuple[float, float] | None = None
+        """Shares of the steady time in which the kernel says that a node runs, and that it waits for a CPU.
+
+        None stands for a kernel that does not say, so that no pause counts as a stall.
+        """
 
     def stop_stopwatch(self) -> None:
         """Let work take no time from now on."""
@@ -714,6 +719,11 @@ class VirtualClock:
 
     def _read_s(self) -> float:
         return self._read_ns() / 1e9
+
+    def _thread_times(self) -> dict[int, clock.ThreadTime]:
+        if self.thread_shares is None:
+            return {}
+        return {1: clock.ThreadTime(*(share * self._now_ms() / 1000.0 for share in self.thread_shares))}
 
     def _sleep(self, seconds: float) -> None:
         self.ns += round(1e9 * seconds)
@@ -729,6 +739,7 @@ class VirtualClock:
             cpu_s=self._read_s,
             other_cpu_s=lambda: self.thread_cores * self._now_ms() / 1000.0,
             sleep=self._sleep,
+            thread_times=self._thread_times,
         )
         # The election timeouts decide which node leads and when. A test must meet the same ones in each run.
         seeds = count()

@@ -248,7 +248,7 @@ def _elections(up: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield trouble(
             "elections",
             f"the leader has changed {len(terms)} times {RECENTLY}, and writes paused each time. "
-            f"{len(terms) - len(elections)} of these were transfers: find out what restarts the nodes or sends RAFT TRANSFER",
+            f"{len(terms) - len(elections)} of these were transfers: find out what restarts or stalls the nodes, or sends RAFT TRANSFER",
         )
 
 

@@ -225,7 +225,14 @@ def _kernel(node: NodeStatus) -> Iterator[Finding]:
 
 def _loop(node: NodeStatus) -> Iterator[Finding]:
     late = node.number("host_loop_late_p99_usec")
-    if late > LATE_US and node.number("host_loop_samples") >= ENOUGH_SAMPLES:
+    if (percent := node.number("host_stalled_percent")) > 0:
+        yield warning(
+            "event loop",
+            f"{node.id} is stalled for {percent} % of the time without using the CPU. Look for swapping, a log "
+            "that blocks, or a hypervisor that gives its CPU to others. Such a leader hands over after about "
+            "10 s, unless no follower is healthy or an operator has named it",
+        )
+    elif late > LATE_US and node.number("host_loop_samples") >= ENOUGH_SAMPLES:
         yield warning(
             "event loop",
             f"{node.id}'s event loop is often blocked for {late / 1000:.0f} ms or more. Look for slow commands (SLOWLOG GET) or a "

@@ -184,7 +184,8 @@ def _short(path: Path) -> str:
 def _make_preferred_lead(cluster: NodeSet, started: Sequence[Node]) -> None:
     """Transfer the leadership to the node with the highest priority, if it is among the started ones.
 
-    The leader would do so by itself, but only after that node has been stable for a while.
+    The leader would do so by itself, but only after that node has been stable for a while. This is no
+    choice of the operator, so NOPIN lets the node hand over again if it falls sick.
     """
     preferred = max(cluster.nodes, key=lambda node: node.settings.priority)
     if preferred not in started:
@@ -197,7 +198,7 @@ def _make_preferred_lead(cluster: NodeSet, started: Sequence[Node]) -> None:
         with contextlib.suppress(OSError, ErrorReply), leader.connect() as client:
             if leader.settings.priority == preferred.settings.priority:
                 return True
-            client.call("RAFT", "TRANSFER", preferred.id)
+            client.call("RAFT", "TRANSFER", preferred.id, "NOPIN")
         return False
 
     has_majority = 2 * sum(node.process() is not None for node in cluster.nodes) > len(cluster.nodes)

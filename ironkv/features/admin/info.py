@@ -208,6 +208,7 @@ class Info(Feature):
         facts = {
             **host_info(Path(settings.node.data_dir)),
             "data_in_place": int(is_in_place),
+            "stalled_percent": round(100 * group.stall_meter.share) if group.stall_meter.is_stalled else 0,
             "disk_reserve": persistence.disk.space.reserve,
             "cluster_secret": fingerprint(group.links.secret),
             "http_token": fingerprint(settings.http.token.encode("utf-8", "surrogateescape")),

@@ -43,12 +43,13 @@ class RaftCommands(Feature):
 
     @serves("RAFT|TRANSFER")
     def transfer(self, client: Client, args: Args) -> Reply:
-        """RAFT TRANSFER [id] [FORCE]: reply OK once the transfer has begun, or if that node already leads.
+        """RAFT TRANSFER [id] [FORCE | NOPIN]: reply OK once the transfer has begun, or if that node leads.
 
         A running script gets a second to finish, or with FORCE no time (`replication.transfer`). The leader
-        abandons the transfer an election timeout after that.
+        abandons the transfer an election timeout after that. A named node then leads until the next election,
+        unless NOPIN allows it to hand over by itself (`replication.priority`).
         """
-        if len(args) > 4 or (len(args) == 4 and args[3].upper() != b"FORCE"):
+        if len(args) > 4 or (len(args) == 4 and args[3].upper() not in (b"FORCE", b"NOPIN")):
             raise CommandError("ERR wrong number of arguments for 'raft|transfer' command")
         return change_members(self.group, args[1:])
 

@@ -36,6 +36,7 @@ from tests.sim.whole import (
     scenes,
     seeds,
     serial_clients,
+    sick_leaders,
     source,
     subscribers,
     threads,
@@ -258,6 +259,11 @@ class Cluster:
         may_fill = not (self.is_serial or self.is_feed_history) and seed not in seeds.WITHOUT_FULL_DISKS
         self.has_full_disks = may_fill and self.knobs.chance("full disks").random() < 0.2
         """Whether `full_disks` adds its troubles. Operators then prefer to remove voters."""
+        may_sicken = may_fill and seed not in seeds.WITHOUT_SICK_LEADERS
+        self.has_sick_leaders = may_sicken and self.knobs.chance("sick leaders").random() < 0.2
+        """Whether `sick_leaders` adds its troubles."""
+        if self.has_sick_leaders:
+            self.knobs.draw_for_sick_leaders()
         self.exceptions = Exceptions(self)
         self.streams = Streams(self)
         self.checks = Checks(self)
@@ -561,6 +567,8 @@ class Cluster:
                 self.world.after(600, Decay(self).go_on)
             if self.has_full_disks:
                 self.world.after(900, lambda: full_disks.go_on(self))
+            if self.has_sick_leaders:
+                self.world.after(700, lambda: sick_leaders.go_on(self))
             for number in range(scenes.STAGES * self.has_scenes):
                 self.world.after(600, scenes.Stage(self, number).go_on)
             if self.searches is not None:
@@ -693,6 +701,7 @@ class Cluster:
     def _calm(self) -> None:
         self.tell("the storm is over")
         self.stormy = False
+        self.world.reports_threads = False
         self.weather = troubles.CALM
         self.cuts.clear()
         for operator in self.operators:

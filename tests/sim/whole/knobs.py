@@ -255,6 +255,15 @@ OF_QUERIES: Final[Table] = {
 }
 """Thresholds that also change what the clients of indexes send and meet (`searches.py`)."""
 
+OF_SICK_LEADERS: Final[Table] = {
+    "replication.priority.STABLE_MS": (1.0, 200.0, 700.0),
+    "replication.priority.FULL_DISK_MS": (1.0, 200.0),
+    "replication.stall_meter.SAMPLE_S": (0.05, 0.2),
+    "replication.stall_meter.SAMPLES": (1, 3),
+    "replication.disk_monitor.HEADROOM_SHARE": (0.0, 0.1),
+}
+"""Thresholds of the runs with the troubles of `sick_leaders`."""
+
 OF_CLOCKS: Final[Table] = {
     "system.clock.STEP_MIN_MS": (1.0, 50.0),
     "system.clock.FRESH_MS": (150.0, 5_000.0),
@@ -364,6 +373,10 @@ class Knobs:
         """Draw `OF_SCRUBBING`, and let the nodes check their files all the time."""
         self.constants |= self._draw(OF_SCRUBBING, 0.4)
         self.settings["disk.scrub_interval_s"] = 1
+
+    def draw_for_sick_leaders(self) -> None:
+        """Draw all of `OF_SICK_LEADERS`. With the real values, no sickness would last long enough."""
+        self.constants |= self._draw(OF_SICK_LEADERS, 1.0)
 
     def draw_for_clocks(self) -> None:
         """Draw `OF_CLOCKS`."""

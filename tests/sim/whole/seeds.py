@@ -59,3 +59,5 @@ WITHOUT_LOCKS: Final = frozenset(FAILED[: FAILED.index(2419) + 1])
 """Seeds that failed before the applications of the proxy took locks."""
 WITHOUT_NODE_LISTENER: Final = frozenset(FAILED[: FAILED.index(2419) + 1])
 """Seeds that failed before runs checked the messages of a subscriber that is connected to a node."""
+WITHOUT_SICK_LEADERS: Final = frozenset(FAILED[: FAILED.index(2419) + 1])
+"""Seeds that failed before runs had the troubles of `sick_leaders`."""

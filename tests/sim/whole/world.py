@@ -87,6 +87,8 @@ class World:
         self._events: list[tuple[float, int, Callable[[], Any]]] = []
         self._order = count()
         self.turn_of: Computer | None = None
+        self.reports_threads = False
+        """Whether the kernel reports the times of threads. Only then do pauses count as stalls."""
 
     def after(self, delay_ms: float, work: Callable[[], Any]) -> None:
         heappush(self._events, (self.now + delay_ms, next(self._order), work))
@@ -129,6 +131,7 @@ class World:
             cpu_s=self.stopwatch.read_s,
             other_cpu_s=lambda: self.steady_ms() / 1000.0,
             sleep=self.stopwatch.advance,
+            thread_times=lambda: {1: clock.ThreadTime(0.0, 0.0)} if self.reports_threads else {},
         )
         estimate = HeldMemory.estimate
 

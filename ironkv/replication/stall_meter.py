@@ -1,0 +1,117 @@
+"""Stall meter: measures for how much of the time this node's process stands still.
+
+A process can stand still although it has work to do. For example, a hypervisor gives its CPU to another
+machine, its pages are swapped out, or it gets SIGSTOP. Each pause may be too short to cause an election, but
+if the node leads, every write waits for it. Another node would do better (`priority`).
+
+The meter sets a timer and adds up how late it fires. That alone cannot tell a stalled node from a busy one,
+so the meter subtracts the time in which the process was running or waiting for a CPU. For one second:
+
+    case                              timer late   running   waiting   stalled
+    a long script                         0.9 s     1.0 s       0 s       0 s
+    all nodes on an overloaded machine    0.7 s     0.2 s     0.8 s       0 s
+    a saturated CPU quota of 10 %         0.6 s     0.1 s     0.9 s       0 s
+    SIGSTOP for 180 ms of every 200       0.8 s    0.05 s       0 s    0.75 s
+
+Waiting for a CPU must not count. A leader has more work than its followers, so with equal quotas it is the
+only node that waits, and the next leader would wait just as long.
+
+Only Linux reports the waiting time. On other systems, no node ever counts as stalled.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from ironkv.system import clock
+
+if TYPE_CHECKING:
+    from ironkv.replication.scheduler import Scheduler
+
+PROBE_S: Final = 0.04
+"""Interval of the timer. The cron's timer will not do, because its interval depends on the node's role."""
+SAMPLE_S: Final = 1.0
+"""Minimum seconds between two readings of the threads' times."""
+SAMPLES: Final = 3
+"""Number of samples that the results cover. So a single pause, however long, is soon forgotten."""
+STALLED_SHARE: Final = 0.3
+"""Share of the time that a node must stand still to count as stalled."""
+STEADY_SHARE: Final = 0.1
+"""Share below which a node runs steadily enough to take over the leadership."""
+BUSY_SHARE: Final = 0.2
+"""Share of a core from which a node counts as busy, not as stalled.
+
+A quota that is enforced from outside, such as that of a virtual machine, looks like a stall from within.
+"""
+
+
+class _StallSample(NamedTuple):
+    elapsed_s: float
+    stalled_s: float
+    running_s: float
+    """CPU time of all threads."""
+
+
+class StallMeter:
+    """Share of the last few seconds in which this process stood still."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self._samples: deque[_StallSample] = deque(maxlen=SAMPLES)
+        self._sampled_s = 0.0
+        self._threads: dict[int, clock.ThreadTime] = {}
+        """Times of the threads at `_sampled_s`."""
+        self._due_s = 0.0
+        self._late_s = 0.0
+        """Sum of the timer's delays since `_sampled_s`."""
+
+    def start(self) -> None:
+        self._sampled_s = clock.boot_s()
+        self._threads = clock.thread_times()
+        self._set_timer(self._sampled_s)
+
+    @property
+    def share(self) -> float:
+        """Share of the recent time in which the process stood still, from 0 to 1."""
+        return self._share_of(sum(each.stalled_s for each in self._samples))
+
+    @property
+    def is_stalled(self) -> bool:
+        running = self._share_of(sum(each.running_s for each in self._samples))
+        return self.share >= STALLED_SHARE and running < BUSY_SHARE
+
+    @property
+    def is_steady(self) -> bool:
+        return self.share < STEADY_SHARE
+
+    def _share_of(self, seconds: float) -> float:
+        return seconds / sum(each.elapsed_s for each in self._samples) if self._samples else 0.0
+
+    def _set_timer(self, now_s: float) -> None:
+        self._due_s = now_s + PROBE_S
+        self._scheduler.call_later(PROBE_S, self._on_timer)
+
+    def _on_timer(self) -> None:
+        now_s = clock.boot_s()
+        self._late_s += max(now_s - self._due_s, 0.0)
+        self._set_timer(now_s)
+        if now_s - self._sampled_s >= SAMPLE_S:
+            self._take_sample(now_s)
+
+    def _take_sample(self, now_s: float) -> None:
+        before = self._threads
+        self._threads = clock.thread_times()
+        if before and self._threads:
+            spent = [now.since(before.get(thread)) for thread, now in self._threads.items()]
+            # The event loop can be late for its own thread, or for another one that holds the interpreter's
+            # lock. The sum of all threads would be too much, because they often wait at the same time.
+            explained_s = sum(sorted(each.running_s + each.waiting_s for each in spent)[-2:])
+            stalled_s = max(self._late_s - explained_s, 0.0)
+            self._samples.append(
+                _StallSample(now_s - self._sampled_s, stalled_s, sum(each.running_s for each in spent))
+            )
+        else:
+            self._samples.clear()
+        self._sampled_s = now_s
+        self._late_s = 0.0
