@@ -16,6 +16,7 @@ limit, the backend tries again until the client's deadline (`Backend.is_overdue`
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -29,7 +30,7 @@ from ironkv.proxy.link import LinkOwner, NodeLink, OnReply, encode
 from ironkv.proxy.link_queue import QueuedLink, Urgency
 from ironkv.proxy.replies import ERROR, OK, decode
 from ironkv.proxy.reply_counter import ReplyCounter
-from ironkv.proxy.restoring import NO_ROOM, NOT_NOW, is_passing, needs_login_first, restore_request
+from ironkv.proxy.restoring import NO_ROOM, NOT_NOW, in_parts, is_passing, needs_login_first, restore_request
 from ironkv.proxy.session import OpenRequestGroup
 from ironkv.proxy.shard import ProxyShard
 from ironkv.resp.proxy_notices import BLOCKED_NOTICE, FINAL_NOTICE, STOP_NOTICE
@@ -42,7 +43,7 @@ from ironkv.retry_limit import (
 from ironkv.state.commands.table import Args
 
 HARMLESS_BYTES: Final = 64 << 10
-"""Bytes up to which a connection state is restored however many leaders were lost while restoring it.
+"""Bytes up to which an IRONKV RESTORE is sent however many leaders were lost while they ran it.
 
 A leader has accepted each part of the state before. But a long transaction now arrives as a single request,
 which could stall one leader after the other. So a larger state falls under the rule of `ironkv.retry_limit`.
@@ -131,9 +132,9 @@ class Backend(LinkOwner):
 
     __slots__ = (
         "_awaits_header", "_closed_by", "_counter", "_failure", "_group", "_is_final", "_is_plain",
-        "_needed_poll", "_owner", "_pause_s", "_proxy", "_receiver", "_refused_at", "_restore_tried_in",
-        "_retry_at", "_sent_at", "_term", "_waits_since", "attempts", "in_flight", "is_ready", "is_restored",
-        "is_running", "link", "map_label", "refusal", "shard",
+        "_needed_poll", "_owner", "_part_restored_at", "_pause_s", "_proxy", "_receiver", "_refused_at",
+        "_restore_tried_in", "_retry_at", "_sent_at", "_term", "_waits_since", "attempts", "in_flight",
+        "is_ready", "is_restored", "is_running", "link", "map_label", "refusal", "shard",
     )  # fmt: skip
 
     def __init__(
@@ -152,6 +153,8 @@ class Backend(LinkOwner):
         """Label of the map that the proxy had when it restored the link."""
         self.is_restored = False
         """Whether the link has the client's connection state."""
+        self._part_restored_at: float | None = None
+        """Time at which the leader confirmed the latest part of a state that is still being restored."""
         self.is_ready = False
         """Whether there is a link, and no request of the proxy itself is in flight on it."""
 
@@ -225,12 +228,17 @@ class Backend(LinkOwner):
         Normally they fail after the failover timeout. But with thousands of clients, the new leader may have
         been known for seconds while a link is still in the proxy's own queue. As long as that queue advances,
         the requests get more time (`QUEUED_TIMEOUT_FACTOR`).
+
+        While a large state is restored in parts, the timeout applies to each part. Otherwise every request
+        would make the restoration start over.
         """
         if not self.shard.is_overdue(waited_s):
             return False
         proxy = self._proxy
         if self.link is None or self.shard.tracker.leader is None:
             return True
+        if self._part_restored_at is not None:
+            return proxy.now - self._part_restored_at >= proxy.options.failover_timeout_s
         if self.refusal or proxy.now - self.link.progress_at >= STALLED_S:
             return True
         if self._waits_since is not None:
@@ -337,21 +345,36 @@ class Backend(LinkOwner):
             self._restore()
 
     def _restore(self) -> None:
-        """Give the link the client's connection state, in one request that succeeds or fails as a whole."""
+        """Give the link the client's connection state. The link is ready only if all of that succeeds."""
         self.map_label = self._proxy.shards.table.label
-        request = restore_request(self._owner.restoring_requests(self))
-        if sum(map(len, request)) > HARMLESS_BYTES:
+        first, *later = in_parts(self._owner.restoring_requests(self))
+        logins = self._owner.state.logins_for_later_parts()
+        parts = deque([restore_request(first), *(restore_request([*logins, *part]) for part in later)])
+        if any(sum(map(len, part)) > HARMLESS_BYTES for part in parts):
             if is_exhausted(self._restore_tried_in, self._term, self.shard.tracker.transferred_terms()):
                 self._owner.on_restored(self, NOT_REPEATED.wire)
                 return
             self._restore_tried_in |= {self._term}
-        if needs_login_first(request):
-            self._log_in(lambda: self.ask(request, self._on_restored))
+        if needs_login_first(parts[0]):
+            self._log_in(lambda: self._restore_next(parts))
         else:
-            self.ask(request, self._on_restored)
+            self._restore_next(parts)
+
+    def _restore_next(self, parts: deque[Args]) -> None:
+        """Send the first of these IRONKV RESTORE requests, and then the others, one after the other."""
+
+        def on_reply(wire: bytes) -> None:
+            if parts and wire[0] != ERROR:
+                self._part_restored_at = self._proxy.now
+                self._restore_next(parts)
+            else:
+                self._on_restored(wire)
+
+        self.ask(parts.popleft(), on_reply)
 
     def _on_restored(self, wire: bytes) -> None:
         self._restore_tried_in = NO_TERMS
+        self._part_restored_at = None
         if wire.startswith(NO_ROOM):
             self.try_again(wire)
             return
@@ -707,6 +730,7 @@ class Backend(LinkOwner):
         self.link = None
         self.is_ready = False
         self.is_restored = False
+        self._part_restored_at = None
         self.in_flight = 0
         self._awaits_header = False
         self._is_final = False

@@ -363,6 +363,16 @@ class ConnectionState:
         former = [[b"AUTH", user, password] for user, password in self._former_users.items()]
         return [*self.login(), *former]
 
+    def logins_for_later_parts(self) -> list[Args]:
+        """Return the AUTH requests that each further IRONKV RESTORE on a restored link must begin with.
+
+        The link is logged in already, so it needs them only if a former user may have made a subscription.
+        That cannot be the case with RESP2, in which a subscriber may not send AUTH.
+        """
+        if self._former_users and self.proto == 3:
+            return self.logins()
+        return []
+
     @property
     def has_lost_watch(self) -> bool:
         """Whether the client has a watch that cannot be restored, so that its EXEC must return null."""

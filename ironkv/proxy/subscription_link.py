@@ -17,7 +17,7 @@ from ironkv.proxy.link import LinkOwner, NodeAddress, encode
 from ironkv.proxy.link_queue import Urgency
 from ironkv.proxy.merge import LinkMessage
 from ironkv.proxy.replies import ARRAY, ERROR, decode, text_of
-from ironkv.proxy.restoring import NOT_NOW, is_passing, needs_login_first, restore_request
+from ironkv.proxy.restoring import NOT_NOW, in_parts, is_passing, needs_login_first, restore_request
 from ironkv.resp.positions import EVENTS
 from ironkv.state.commands.table import Args
 
@@ -53,9 +53,9 @@ class SubscriptionLink(LinkOwner):
     """One client's subscriptions at one node."""
 
     __slots__ = (
-        "_after_change", "_answered", "_asked", "_backlog", "_backlog_bytes", "_changes", "_link",
-        "_login", "_owner", "_proxy", "_refused_at", "_silent_since", "_state", "has_events", "heard_at",
-        "is_refused", "is_trusted", "node", "progress", "start", "started_at",
+        "_after_change", "_answered", "_asked", "_backlog", "_backlog_bytes", "_changes", "_link", "_login",
+        "_owner", "_parts_left", "_proxy", "_refused_at", "_silent_since", "_state", "has_events", "heard_at",
+        "is_refused", "is_trusted", "node", "opened_at", "progress", "start", "started_at",
     )  # fmt: skip
 
     def __init__(
@@ -65,14 +65,15 @@ class SubscriptionLink(LinkOwner):
         address: NodeAddress,
         owner: SubscriptionLinkOwner,
         state: ConnectionState,
-        requests: list[Args],
+        parts: list[list[Args]],
         urgency: Urgency,
     ) -> None:
-        """Connect to a node, log in as the user of `state`, and send `requests` as the first change."""
+        """Connect to a node, log in as the user of `state`, and send each of `parts` as a change."""
         self._proxy = proxy
         self._owner = owner
         self._state = state
         self.node = node
+        self.opened_at = proxy.now
         self.has_events = False
         """Whether the node has keyspace notifications enabled."""
 
@@ -80,7 +81,7 @@ class SubscriptionLink(LinkOwner):
         self.progress: dict[int, int] = {}
         """Progress that the node last reported."""
         self.start: dict[int, int] | None = None
-        """Progress after the first change; None until then. Earlier messages must come from other links."""
+        """Progress once the link has all subscriptions; else None. Other links owe the earlier messages."""
         self.started_at = 0.0
         """Time at which `start` became known."""
         self.is_trusted = False
@@ -108,8 +109,13 @@ class SubscriptionLink(LinkOwner):
         """Time at which the node first refused the present change."""
         self._login = state.login()
         """Login with which the link will make its next change."""
-        self._changes = deque([self._first_change(requests)])
+        first, *later = parts
+        self._changes = deque([self._first_change(first)])
         """Requests of each change that the node has not confirmed. Only the first change is in flight."""
+        logins = state.logins_for_later_parts()
+        self._changes += ([restore_request([*logins, *part])] for part in later)
+        self._parts_left = len(parts)
+        """Number of those initial changes that the node has not confirmed."""
 
         self._link = proxy.links.open(address, self, urgency)
         self._send_change()
@@ -125,6 +131,11 @@ class SubscriptionLink(LinkOwner):
     def is_changing(self) -> bool:
         """Whether the node has yet to confirm a change."""
         return bool(self._changes)
+
+    @property
+    def is_restoring(self) -> bool:
+        """Whether this is a replacement that still lacks subscriptions which the client has long had."""
+        return self._parts_left > 0 and not self.is_trusted
 
     @property
     def is_waiting(self) -> bool:
@@ -153,6 +164,8 @@ class SubscriptionLink(LinkOwner):
 
     def hold(self, message: LinkMessage) -> None:
         """Keep a message until the link is trusted."""
+        if self.start is None:  # the message precedes `start`, so the other links have to deliver it
+            return
         self._backlog.append(message)
         self._backlog_bytes += len(message.items)
 
@@ -167,18 +180,19 @@ class SubscriptionLink(LinkOwner):
     def change(self, requests: list[Args]) -> None:
         """Run requests as the client's present user, after all earlier changes.
 
-        With no requests, the change only fetches the node's progress. If the node refuses a change for good,
-        the link fails.
+        Many requests are sent in parts. With no requests, the change only fetches the node's progress. If
+        the node refuses a change for good, the link fails.
         """
         login = self._state.login()
         if login != self._login:
             self._login = login
             requests = [*login, *requests]
+        was_changing = self.is_changing
         if requests:
-            self._changes.append([restore_request(requests)])
+            self._changes += ([restore_request(part)] for part in in_parts(requests))
         else:
             self._changes.append([])
-        if len(self._changes) == 1:
+        if not was_changing:
             self._send_change()
 
     def _send_change(self) -> None:
@@ -244,6 +258,7 @@ class SubscriptionLink(LinkOwner):
             return
         self._refused_at = None
         self._changes.popleft()
+        self._parts_left = max(0, self._parts_left - 1)
         self._send_change()
 
     def _on_progress(self, rows: list[list[int]]) -> None:

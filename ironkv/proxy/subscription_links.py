@@ -9,6 +9,9 @@ link. Passing on its messages at once would make `merge` drop the earlier ones a
 until the new link is *trusted*, which it is once a trusted link has reached the new link's start. If the last
 trusted link fails, or never gets that far, the client may have missed a message, and the proxy closes it.
 
+A new link gets many subscriptions in parts (`restoring.in_parts`), which can take seconds. The client's own
+changes do not wait for such a link. The link makes them afterwards, and only then has its start.
+
 **Subscribing** takes two steps. First all links subscribe, and the subscription takes effect after the
 furthest progress that they report. Only then are the nodes told to count it. So if PUBLISH has counted this
 client, the message is on all links.
@@ -32,6 +35,7 @@ from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.link import NodeAddress
 from ironkv.proxy.link_queue import Urgency
 from ironkv.proxy.merge import LinkMessage, MessageMerge, Name
+from ironkv.proxy.restoring import in_parts
 from ironkv.proxy.shard import ProxyShard
 from ironkv.proxy.subscription_link import SubscriptionLink
 from ironkv.resp.positions import EVENTS, LOG
@@ -132,8 +136,6 @@ class SubscriptionLinks:
         active = self._merge.since
         self._is_changing = True
         self._changed_at = self._proxy.now
-        for link in self._links.values():
-            link.hurry()
         if is_end:
             self._unsubscribing = [name for name in names if name in active]
         else:
@@ -153,7 +155,9 @@ class SubscriptionLinks:
 
     def _continue_change(self) -> None:
         """Take the next step of the change under way, if all links have completed the previous one."""
-        links = self._links.values()
+        links = [link for link in self._links.values() if not link.is_restoring]
+        for link in links:
+            link.hurry()
         if any(link.is_changing for link in links):
             return
         if self._subscribing:
@@ -362,7 +366,7 @@ class SubscriptionLinks:
         # Do not wait again for a shard that is known to be lost, because other clients' writes wait, too.
         is_lost = not reachable and self._shard.silent_s >= timeout_s
         is_overdue = is_lost or now - self._changed_at > timeout_s
-        if self._subscribing and is_overdue and all(link.start is None for link in self._links.values()):
+        if self._subscribing and is_overdue and not any(map(self._has_accepted, self._links.values())):
             self._socket.give_up("no node accepts its subscriptions")
         links = [*self._links.values()]
         silent = [link for link in links if link.silent_s > SILENT_S or link.node not in reachable]
@@ -372,12 +376,23 @@ class SubscriptionLinks:
                 self._drop(link, "it was removed")
             elif link.is_waiting and link.node in reachable:
                 continue  # a new link would only begin at the end of the queue of handshakes
+            elif link.is_restoring and link.progress and link.silent_s <= timeout_s:
+                continue  # nobody waits for this link, and a new one would have to repeat all parts
             elif link in silent:
                 can_spare = has_good_link or (not self._merge.since and link.node not in reachable)
                 if can_spare or not link.is_trusted or link.silent_s > timeout_s:
                     self._drop(link, "no answer")
             elif not link.is_trusted and link.start is not None and now - link.started_at > timeout_s:
                 self._socket.give_up(f"it has missed messages that node {link.node} has delivered")
+
+    def _has_accepted(self, link: SubscriptionLink) -> bool:
+        """Return whether a link's node has accepted the subscriptions, or has begun to do so in time.
+
+        A link that was opened after the timeout does not count until it is complete. Otherwise a node that
+        always refuses a later part would keep the client waiting for ever.
+        """
+        is_in_time = link.opened_at - self._changed_at <= self._proxy.options.failover_timeout_s
+        return link.start is not None or (is_in_time and bool(link.progress))
 
     def _drop_surplus(self) -> None:
         """Go back to two links after a third was opened at a new leader. Drop the less useful follower."""
@@ -420,19 +435,17 @@ class SubscriptionLinks:
         due_at = {node: self._pauses.get(node, _NO_PAUSE).ends_at for node in addresses}
         for node in sorted(due_at, key=lambda node: (not self._is_leader(node), due_at[node], node)):
             if self._wants_link_to(node) and due_at[node] <= self._proxy.now:
-                requests = self._requests_for_new_link()
-                urgency = Urgency.REQUEST if self._is_changing else Urgency.IDLE
+                parts = self._parts_for_new_link()
+                urgency = Urgency.IDLE if self._merge.since else Urgency.REQUEST
                 self._links[node] = SubscriptionLink(
-                    self._proxy, node, addresses[node], self, self._state, requests, urgency
+                    self._proxy, node, addresses[node], self, self._state, parts, urgency
                 )
 
-    def _requests_for_new_link(self) -> list[Args]:
-        """Return the requests that bring a new link level with the others, also amid a change."""
-        return [
-            *one_by_one(b"subscribe", self._merge.since),
-            self._count_request,
-            *one_by_one(b"subscribe", self._subscribing),  # these are counted only in the second step
-        ]
+    def _parts_for_new_link(self) -> list[list[Args]]:
+        """Return the changes that bring a new link level with the others, also amid a change."""
+        in_effect = in_parts(one_by_one(b"subscribe", self._merge.since))
+        uncounted = in_parts(one_by_one(b"subscribe", self._subscribing))  # until the second step
+        return [[*part, self._count_request] for part in in_effect] + uncounted
 
 
 def one_by_one(word: bytes, names: Collection[Name]) -> list[Args]:

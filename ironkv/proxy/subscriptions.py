@@ -193,18 +193,17 @@ class ClientSubscriptions:
         if self._changing or self._due:
             return False
         shards = self._socket.proxy.shards.all
-        names = sorted(self._names)
         for shard, links in [*self._links.items()]:
             if shard in shards:
                 continue
             if links.has_subscriptions:  # its last messages may still be under way
-                self._change([links], names, is_end=True)
+                self._change([links], sorted(self._names), is_end=True)
                 return False
             self._links.pop(shard).close()
         missing = [shard for shard in shards if shard not in self._links]
-        if names and missing:
+        if self._names and missing:
             self._joined.update(dict.fromkeys(missing))
-            self._change([*map(self._add_links, missing)], names, is_end=False)
+            self._change([*map(self._add_links, missing)], sorted(self._names), is_end=False)
             return False
         self._check_joined()
         return not self._joined

@@ -6,10 +6,12 @@ from typing import Any
 
 import pytest
 
+from ironkv.features.connection_restore import ConnectionRestore, Restoring
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.features.scripts.busy import BusyScript
-from ironkv.proxy import link_queue
-from ironkv.state.commands.table import TABLE
+from ironkv.proxy import link_queue, restoring
+from ironkv.server.client import Client
+from ironkv.state.commands.table import TABLE, Args
 from tests.node.virtual import Cluster, VirtualNode
 from tests.proxy.virtual import Application, VirtualProxy
 
@@ -363,11 +365,83 @@ def test_many_subscriptions_are_restored(cluster: Cluster, proxy: VirtualProxy, 
     assert subscription_link_count(cluster) == 2
 
 
-def test_subscriptions_of_several_users_get_new_links(
-    cluster: Cluster, proxy: VirtualProxy, app: Application
+def slow_down_subscribing(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
+    """Let each subscription be a part of its own, for which a node needs so many seconds."""
+    run_one = ConnectionRestore._run_one
+    delayed: list[Args] = []
+
+    def run_slowly(self: ConnectionRestore, client: Client, progress: Restoring, args: Args) -> bool:
+        if args[0] != b"subscribe" or any(each is args for each in delayed):
+            return run_one(self, client, progress, args)
+        delayed.append(args)
+        client.suspend(progress)
+        self.group.scheduler.call_later(seconds, client.resume)
+        return False
+
+    monkeypatch.setattr(ConnectionRestore, "_run_one", run_slowly)
+    monkeypatch.setattr(restoring, "PART_BYTES", 1)
+
+
+CHANNELS = [f"task-{number}" for number in range(12)]
+
+
+@pytest.mark.parametrize("proto", [2, 3])
+def test_restoring_subscriptions_may_take_longer_than_any_timeout(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, proto: int
 ) -> None:
-    app.ask("ACL SETUSER ann on >p &a +subscribe", "ACL SETUSER bob on >p &b +subscribe")
-    app.ask("HELLO 3 AUTH ann p", "SUBSCRIBE a", "AUTH bob p", "SUBSCRIBE b")
+    proxy = VirtualProxy(cluster, failover_timeout_s=2.0)
+    app = proxy.client()
+    app.ask(f"HELLO {proto}", " ".join(["SUBSCRIBE", *CHANNELS]))
+    slow_down_subscribing(cluster, monkeypatch, 0.4)
+    proxy.fail_over()
+    app.send("PING")
+    assert proxy.client().ask("PUBLISH task-0 during") == [1]
+    cluster.advance(6_000)
+    during, pong = app.take()
+    assert (during[-1], pong) == (b"during", b"PONG" if proto == 3 else [b"pong", b""])
+    cluster.boot("node2")
+    proxy.kill("node1")
+    cluster.elect()
+    cluster.advance(300)
+    assert proxy.client().ask("PUBLISH task-11 after") == [1]
+    assert app.take() == [[b"message", b"task-11", b"after"]]
+
+
+def test_a_first_subscription_may_take_longer_than_the_timeout(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app = VirtualProxy(cluster, failover_timeout_s=2.0).client()
+    slow_down_subscribing(cluster, monkeypatch, 0.3)
+    app.send(" ".join(["SUBSCRIBE", *CHANNELS]))
+    cluster.advance(4_000)
+    assert len(app.take()) == len(CHANNELS)
+
+
+def test_a_change_does_not_wait_for_a_link_that_is_being_restored(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Celery subscribes for each task, and the writes of all other clients wait for that."""
+    app.ask(" ".join(["SUBSCRIBE", *CHANNELS]))
+    slow_down_subscribing(cluster, monkeypatch, 0.2)
+    proxy.kill("node1")
+    cluster.advance(300)
+    app.send("SUBSCRIBE new", "UNSUBSCRIBE task-11")
+    cluster.advance(300)
+    assert app.take() == [[b"subscribe", b"new", 13], [b"unsubscribe", b"task-11", 12]]
+    cluster.advance(3_000)
+    cluster.boot("node1")
+    proxy.fail_over()
+    assert proxy.client().ask("PUBLISH new x", "PUBLISH task-11 y") == [1, 0]
+    assert app.take() == [[b"message", b"new", b"x"]]
+
+
+@pytest.mark.parametrize("part_bytes", [1, restoring.PART_BYTES])
+def test_subscriptions_of_several_users_get_new_links(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch, part_bytes: int
+) -> None:
+    monkeypatch.setattr(restoring, "PART_BYTES", part_bytes)
+    app.ask("ACL SETUSER ann on >p &a* +subscribe", "ACL SETUSER bob on >p &b +subscribe")
+    app.ask("HELLO 3 AUTH ann p", "SUBSCRIBE a a2", "AUTH bob p", "SUBSCRIBE b")
     proxy.fail_over()
     cluster.advance(1500)
     assert subscription_link_count(cluster) == 2

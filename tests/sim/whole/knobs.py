@@ -153,6 +153,7 @@ CONSTANTS: Final[Table] = {
     "proxy.node_watch.LAG_S": (0.2, 1.0),
     "proxy.node_watch.CHECKS_PER_TICK": (1,),
     "proxy.restoring.PIECE_BYTES": (7, 100),
+    "proxy.restoring.PART_BYTES": (1, 1, 80),
     "features.connection_restore.PIECES_PER_TURN": (1,),
     "proxy.backend.PAUSE_MAX_S": (0.0, 0.02),
     "proxy.leader_tracker.SILENT_MAX_S": (2.0,),
