@@ -375,10 +375,14 @@ class ClientSocket(asyncio.Protocol):
     # -- the end of the connection
 
     @property
+    def unsent_bytes(self) -> int:
+        """Bytes of replies and messages that wait for the client to read."""
+        return self._transport.get_write_buffer_size() + sum(map(len, self._pushes))
+
+    @property
     def memory(self) -> int:
         """Approximate bytes of the unparsed input and the unsent output."""
-        unsent = self._transport.get_write_buffer_size() + sum(map(len, self._pushes))
-        return self.unparsed_bytes + self.parser.overhead + unsent
+        return self.unparsed_bytes + self.parser.overhead + self.unsent_bytes
 
     def finish(self) -> None:
         """Accept no more requests, and close the connection after the replies to those so far."""
@@ -431,10 +435,10 @@ class ClientSocket(asyncio.Protocol):
             self.proxy.statistics.unrestored_connections += 1
             self.close(last)
 
-    def evict(self) -> None:
-        """Close the connection at once and discard its output, to free its memory."""
+    def evict(self, setting: str = "--maxmemory-clients") -> None:
+        """Close the connection at once and discard its output, because it exceeds the limit `setting`."""
         held = self.owner.memory
-        log.warning("closing %s, which holds %d bytes: see --maxmemory-clients", self.address, held)
+        log.warning("closing %s, which holds %d bytes: see %s", self.address, held, setting)
         self.proxy.statistics.evicted_clients += 1
         self._end()
         self._transport.abort()

@@ -21,7 +21,7 @@ from ironkv.system.tls import BACKLOG
 COUNTERS: Final = {
     "connections": "Connections received.",
     "rejected_connections": "Connections rejected by a limit, by protected mode, or for lack of a leader.",
-    "evicted_clients": "Clients closed because of --maxmemory-clients.",
+    "evicted_clients": "Clients closed because of --maxmemory-clients or client-output-buffer-limit.",
     "unrestored_connections": "Clients closed because their connection could not continue at a new leader.",
     "abandoning_clients": "Clients that left with a write in flight, usually because of a short timeout.",
     "requests": "Requests received.",

@@ -77,6 +77,18 @@ class MapReport(NamedTuple):
     """Whether the node belongs to the first shard, or to a cluster without shards."""
 
 
+class SubscriberLimit(NamedTuple):
+    """A node's `client-output-buffer-limit` of the class `pubsub`, in bytes of unsent output; 0 for no limit.
+
+    The defaults stand in for nodes of version 0.6.0, which do not report the setting.
+    """
+
+    hard: int = 32 << 20
+    soft: int = 0
+    """Bytes that a subscriber may exceed for at most `soft_s` seconds without a break."""
+    soft_s: int = 0
+
+
 class _PollAnswer(NamedTuple):
     """Reply of one node to IRONKV LEADER."""
 
@@ -91,6 +103,7 @@ class _PollAnswer(NamedTuple):
     transferred: list[int]
     """Recent terms that ended with a leadership transfer."""
     map_report: MapReport
+    subscriber_limit: SubscriberLimit
 
     @property
     def names_cluster(self) -> bool:
@@ -101,7 +114,7 @@ class _PollAnswer(NamedTuple):
 def _parse(wire: bytes) -> _PollAnswer | None:
     """Return the answer in a reply; None if the reply is an error, or comes from another kind of server."""
     try:
-        term, leader, node, _, members, cluster, transferred, of_shards, *_ = decode(wire)
+        term, leader, node, _, members, cluster, transferred, of_shards, *later = decode(wire)
         addresses = [NodeAddress(host.decode(), int(port), name.decode()) for name, host, port, *_ in members]
         applied, shard, encoded_map, is_first, *_ = of_shards
         return _PollAnswer(
@@ -112,6 +125,7 @@ def _parse(wire: bytes) -> _PollAnswer | None:
             int(cluster, 16),
             [int(each) for each in transferred],
             MapReport(int(cluster, 16), int(applied), shard, encoded_map, bool(is_first)),
+            SubscriberLimit(*map(int, later[0][:3])) if later else SubscriberLimit(),
         )
     except (TypeError, ValueError, AttributeError):
         return None
@@ -306,6 +320,8 @@ class LeaderTracker:
         """Time at which any leader last replied."""
         self.confirmed_poll = 0
         """Number of the last poll that the leader has answered."""
+        self.subscriber_limit = SubscriberLimit()
+        """Limit that the leader last reported. CONFIG SET through the proxy changes the leader's value."""
         self._member_ids: set[str] = set()
         """Ids of the members, as the leader last listed them."""
         self._on_confirmed = on_confirmed
@@ -529,6 +545,7 @@ class LeaderTracker:
         """Adopt the leader's answer, and stop polling the nodes that it no longer lists as members."""
         self.heard_at = self.now
         self.confirmed_poll = leader.answered_poll
+        self.subscriber_limit = answer.subscriber_limit
         self._member_ids = {answer.node, *(address.node for address in answer.members)}
         wanted = {*self._seeds, *answer.members, leader.address}
         for address in sorted(self._polled.keys() - wanted):

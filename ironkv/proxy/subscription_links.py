@@ -53,8 +53,6 @@ RETRY_MAX_S: Final = 30.0
 """Maximum seconds of that pause."""
 RETRY_REFUSED_MAX_S: Final = 1.0
 """The maximum after a refusal that may pass. It is short, so that the client soon has two links again."""
-UNSENT_MAX: Final = 32 << 20
-"""Bytes of messages that may wait for a client, as with the default `client-output-buffer-limit` of Redis."""
 
 
 class _NodePause(NamedTuple):
@@ -86,6 +84,8 @@ class SubscriptionLinks:
         """Request that makes a node count a link's subscriptions, under one name for all links."""
         self._merge = MessageMerge()
         self.began_at = 0.0
+        self._above_soft_since: float | None = None
+        """Time since which the client's unsent output exceeds `SubscriberLimit.soft`; None if it does not."""
 
         # The links.
         self._links: dict[str, SubscriptionLink] = {}
@@ -223,11 +223,8 @@ class SubscriptionLinks:
             self._continue_change()
 
     def on_chunk_end(self, size: int) -> None:
-        socket = self._socket
-        socket.flush()
-        # Unlike replies, messages cannot be slowed down by back-pressure: the publishers do not wait.
-        if (socket.is_slow or socket.partial) and socket.owner.memory > UNSENT_MAX:
-            socket.give_up("it does not read its messages")
+        self._socket.flush()
+        self._enforce_output_limit()
         self._proxy.grew(size)
 
     def on_failed(self, link: SubscriptionLink, reason: str) -> None:
@@ -236,6 +233,26 @@ class SubscriptionLinks:
             self.check()
         else:
             self._shard.watch.request_check(self)
+
+    def _enforce_output_limit(self) -> None:
+        """Close a client that does not keep up with its messages, by the rule that a node applies to its own.
+
+        Unlike replies, messages cannot be slowed down by back-pressure, because the publishers do not wait.
+        The proxy reads all of them, so the nodes never notice that this client is slow.
+        """
+        socket = self._socket
+        unsent = socket.unsent_bytes if self.has_subscriptions else 0
+        limit = self._shard.tracker.subscriber_limit
+        now = self._proxy.now
+        if not limit.soft or unsent < limit.soft:
+            self._above_soft_since = None
+        elif self._above_soft_since is None:
+            self._above_soft_since = now
+        is_too_long = self._above_soft_since is not None and now - self._above_soft_since > limit.soft_s
+        if is_too_long or 0 < limit.hard <= unsent:
+            socket.evict("client-output-buffer-limit")
+        elif unsent:
+            self.check_later(CHECK_S)  # the soft limit may expire, or an operator may lower a limit
 
     # -- trust
 
@@ -301,6 +318,7 @@ class SubscriptionLinks:
             self._ask_trusted()
         self.check()
         self._socket.flush()
+        self._enforce_output_limit()
 
     def _is_settled(self) -> bool:
         """Return whether only an event can make another check necessary, and not the passing of time.

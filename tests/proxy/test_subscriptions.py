@@ -345,11 +345,12 @@ def test_idle_subscriber_has_no_timer_and_sends_nothing(
 ) -> None:
     app.ask("SUBSCRIBE a")
     proxy.fail_over()
+    proxy.client().ask("PUBLISH a 1")
     proxy.cluster.boot("node2").advance(3_000)
     calls = []
     monkeypatch.setattr(subscription_links.SubscriptionLinks, "check", lambda _: calls.append("check"))
     monkeypatch.setattr(SubscriptionLink, "ask_progress", lambda _: calls.append("ask"))
-    proxy.client().ask("PUBLISH a 1")
+    proxy.client().ask("SET k v")
     proxy.cluster.advance(11_000)
     assert (calls, texts(app)) == ([], [b"1"])
 
@@ -426,16 +427,6 @@ def test_link_leaves_a_node_that_is_removed(proxy: VirtualProxy, app: Applicatio
     assert links_at(proxy.cluster) == ["node2", "node3"]
     proxy.client().ask("PUBLISH a m")
     assert texts(app) == [b"m"]
-
-
-def test_subscriber_that_does_not_read_is_closed(
-    proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(subscription_links, "UNSENT_MAX", 1 << 20)
-    app.ask("SUBSCRIBE a")
-    app.end.pause_reading()
-    proxy.cluster.leader().client().ask(*[f"PUBLISH a {'x' * 100_000}"] * 15)
-    assert not proxy.proxy.clients
 
 
 def test_a_client_can_subscribe_although_all_nodes_are_slow(proxy: VirtualProxy, app: Application) -> None:

@@ -47,7 +47,11 @@ class SessionCommands(Feature):
 
     @serves("IRONKV|LEADER")
     def leader(self, client: Client, args: Args) -> Reply:
-        """Return [term, leader or "", this node, feature level, members, cluster id, transferred terms, map].
+        """Return what a proxy must know about this node and its cluster.
+
+        The reply is [term, leader or "", this node, feature level, members, cluster id, transferred terms,
+        map, limit]. The last two need the label. `limit` is [hard bytes, soft bytes, soft seconds] of
+        `client-output-buffer-limit pubsub`, which the proxy applies to its own subscribers.
 
         A member is [id, host, port]. A transferred term is a recent one whose leader has handed over.
 
@@ -86,6 +90,7 @@ class SessionCommands(Feature):
                     *self.map_report.current(args[4], client.is_tls),
                 ]
             )
+            reply.append([*self.server.clients.output_limit])
         # Each proxy polls ten times a second, which would make an idle cluster look busy.
         self.server.statistics.leave_out(len(encode([*args])), len(encode(reply, client.proto)))
         return reply

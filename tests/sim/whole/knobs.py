@@ -146,7 +146,6 @@ CONSTANTS: Final[Table] = {
     # the proxy
     "proxy.core.SUBSCRIBING_MAX_S": (0.0, 0.02),
     "proxy.core.SLOW_SUBSCRIBER_S": (0.0,),
-    "proxy.subscription_links.UNSENT_MAX": (0, 100),
     "proxy.subscription_links.CHECK_S": (0.05,),
     "proxy.subscription_links.SILENT_S": (0.03, 0.2),
     "proxy.subscription_links.UNUSED_S": (0.2, 1.0),
