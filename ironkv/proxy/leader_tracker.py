@@ -234,8 +234,9 @@ class _PolledNode(LinkOwner):
             self.answered_poll = number
             self.place_of = answer.node
         failures = self._tracker.network.failures
-        if self.failure and not self.is_seed and self._tracker.knows_id:
-            failures.add(str(self.address), self.failure)
+        if self.failure:
+            if not self.is_seed and self._tracker.knows_id:  # a seed may well lead to another shard
+                failures.add(str(self.address), self.failure)
         elif not was_answering:  # the node was down or cut off, which explains the earlier failures
             failures.clear(str(self.address))
         self._tracker.choose_leader(self)
@@ -271,7 +272,8 @@ class _PolledNode(LinkOwner):
         """Return why this node is not the proxy's leader, for the log."""
         if self.problem:
             return self.problem
-        if self.answer is None:
+        is_late = self._awaits_answer and self._tracker.now - self._polled_at > POLL_EVERY_S
+        if self.answer is None or is_late:
             return "no answer"
         return "does not lead"
 

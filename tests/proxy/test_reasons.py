@@ -9,6 +9,7 @@ from ironkv.admin.diagnosis.findings import Finding, Level
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.proxy import replies
 from tests.node.virtual import Cluster
+from tests.proxy.test_leader import answer_as_stranger
 from tests.proxy.virtual import VirtualProxy
 
 
@@ -84,6 +85,20 @@ def test_without_a_leader_the_error_names_each_node(cluster: Cluster, proxy: Vir
     [error] = proxy.client().take()
     assert error.startswith("-CLUSTERDOWN the proxy finds no leader")
     assert "10.0.0.1:7002: Connection refused" in error
+
+
+def test_a_stranger_at_the_address_of_a_seed_is_logged_once(
+    cluster: Cluster, proxy: VirtualProxy, caplog: pytest.LogCaptureFixture
+) -> None:
+    answer_as_stranger(cluster, "node1")
+    cluster.advance(6_000)
+    assert caplog.text.count("10.0.0.1:7000: belongs to another cluster") == 1
+
+
+def test_a_busy_leader_is_not_said_to_follow(cluster: Cluster, proxy: VirtualProxy) -> None:
+    proxy.mute("node2")
+    cluster.advance(1_000)
+    assert "10.0.0.1:7001: no answer" in proxy.proxy.shards.first.tracker.problems()
 
 
 def test_the_text_that_older_proxies_match_is_unchanged() -> None:
