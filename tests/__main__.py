@@ -53,6 +53,7 @@ NIGHT = {
     "the Raft core in virtual time": (sys.executable, "-m", "tests.sim", "1", "20000"),
     "real nodes under kills, beside one Redis": (sys.executable, "-m", "tests.serial", "--minutes", "60"),
     "real nodes under faults": ("tools/chaos", "--minutes", "35"),
+    "faults that stay": ("tools/chaos", "--liveness"),
     "faults that no client may notice": (sys.executable, "-m", "tests.chaos.unnoticed"),
     "applications behind the proxy, under kills": (sys.executable, "-m", "tests.applications"),
     "applications behind two proxies, with growth": (sys.executable, "-m", "tests.applications.growth"),

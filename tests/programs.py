@@ -141,6 +141,7 @@ IPTABLES: Final = Program("iptables", APT.format("iptables"))
 MOUNT: Final = Program("mount", APT.format("mount"))
 PROMETHEUS: Final = Program("prometheus", APT.format("prometheus"))
 PROMTOOL: Final = Program("promtool", APT.format("prometheus"))
+SETPRIV: Final = Program("setpriv", APT.format("util-linux"))
 SYSTEMD_ANALYZE: Final = Program("systemd-analyze", APT.format("systemd"))
 UNSHARE: Final = Program("unshare", APT.format("util-linux"))
 

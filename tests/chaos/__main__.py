@@ -13,7 +13,9 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import wait_for
+from tests.chaos import lasting_faults
 from tests.chaos.clients import Load
 from tests.chaos.faults import Faults
 from tests.chaos.hosts import Hosts, build_weather
@@ -29,6 +31,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     seed = options.seed if options.seed is not None else int(time.time())
     directory = Path(tempfile.mkdtemp(prefix="ironkv-chaos-"))
     try:
+        if options.liveness is not None:
+            return _check_liveness(directory, options, seed)
         build_weather(directory)
         with Network(options.hosts) as network:
             network.enter()
@@ -55,6 +59,28 @@ def main(arguments: Sequence[str] | None = None) -> int:
             shutil.rmtree(directory, ignore_errors=True)
 
 
+def _check_liveness(directory: Path, options: argparse.Namespace, seed: int) -> int:
+    """Run each chosen fault that stays, also after one has failed. Return the exit status."""
+    began = time.monotonic()
+
+    def say(line: str) -> None:
+        if not options.quiet:
+            print(f"{time.monotonic() - began:8.2f}  {line}", flush=True)
+
+    status = 0
+    for name in options.liveness or lasting_faults.FAULTS:
+        try:
+            longest_s = lasting_faults.run(name, directory / name, options.clients, seed, say)
+        except (Violation, AssertionError, ExceptionGroup, OSError, ErrorReply) as error:
+            print(f"✗ {name}: {error!r}\n{directory / name} is kept")
+            print(f"again: tools/chaos --seed {seed} --liveness {name}", flush=True)
+            options.keep = True
+            status = 1
+        else:
+            print(f"✓ {name}: new clients were served within {longest_s:.1f} s", flush=True)
+    return status
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="tools/chaos", description=__doc__)
     parser.add_argument("--minutes", type=float, default=1.0, help="of trouble (1)")
@@ -62,6 +88,14 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--clients", type=int, default=6)
     parser.add_argument("--caches", type=int, default=4, help="clients that also cache what they read (4)")
     parser.add_argument("--hosts", type=int, default=5, help="three are members at first (5)")
+    parser.add_argument(
+        "--liveness",
+        nargs="*",
+        choices=lasting_faults.FAULTS,
+        metavar="FAULT",
+        help="instead, inject faults that stay, and check that new clients are served. By default, all of: "
+        + ", ".join(lasting_faults.FAULTS),
+    )
     parser.add_argument("--keep", action="store_true", help="keep the nodes' directories and logs")
     parser.add_argument("--quiet", action="store_true", help="tell only the end")
     return parser

@@ -6,10 +6,12 @@ own network is not changed.
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import os
 import secrets
 import subprocess
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final, Self
 
@@ -17,6 +19,8 @@ from tests.programs import IP, IPTABLES, Program
 
 CLONE_NEWNET: Final = 0x40000000
 BRIDGE: Final = "10.77.0.1"
+SECOND_BRIDGE: Final = "10.77.0.254"
+"""Another address of the bridge, for a second name server."""
 
 
 class NotAllowed(RuntimeError):
@@ -58,7 +62,7 @@ class Network:
     def _make(self) -> None:
         self._add(self.hub)
         self._ip(self.hub, "link add bridge type bridge", f"addr add {BRIDGE}/24 dev bridge")
-        self._ip(self.hub, "link set bridge up", "link set lo up")
+        self._ip(self.hub, f"addr add {SECOND_BRIDGE}/24 dev bridge", "link set bridge up", "link set lo up")
         for number, (host, address) in enumerate(zip(self.hosts, self.addresses, strict=True)):
             self._add(host)
             self._ip(self.hub, f"link add to{number} type veth peer name eth0 netns {host}")
@@ -91,6 +95,30 @@ class Network:
 
     def cut_from_clients(self, sender: int) -> None:
         self._rule(sender, "-A", "-d", BRIDGE)
+
+    @contextlib.contextmanager
+    def resetting(self, hosts: Iterable[int]) -> Iterator[None]:
+        """During a block, let these hosts answer each TCP packet of another host with a reset."""
+        rule = f"INPUT ! -s {BRIDGE} -p tcp ! --tcp-flags RST RST -j REJECT --reject-with tcp-reset".split()
+        with contextlib.ExitStack() as stack:
+            for host in hosts:
+                _run(*self.inside(host), self._iptables_path, "-A", *rule)
+                stack.callback(_run, *self.inside(host), self._iptables_path, "-D", *rule)
+            yield
+
+    def move(self, host: int) -> str:
+        """Give a host another address, and return that. Packets to the old address are dropped silently."""
+        address = f"10.77.0.{host + 102}"
+        self._ip(self.hosts[host], f"addr add {address}/24 dev eth0")
+        _run(*self.inside(host), self._iptables_path, "-A", "INPUT", "-d", self.addresses[host], "-j", "DROP")
+        self._ip(self.hosts[host], f"route replace 10.77.0.0/24 dev eth0 src {address}")
+        self.addresses[host] = address
+        return address
+
+    def limit_ports(self, host: int, count: int) -> None:
+        """Leave a host only this many local ports for its new connections to each address."""
+        ports = f"20000 {20000 + count - 1}"
+        _run(*self.inside(host), "sh", "-c", f"echo {ports} > /proc/sys/net/ipv4/ip_local_port_range")
 
     def heal(self) -> None:
         for host in range(len(self.hosts)):

@@ -11,7 +11,7 @@ import pytest
 
 from tests.chaos.clients import Record
 from tests.profiles import scaled
-from tests.programs import COMPILER, IP, IPTABLES
+from tests.programs import COMPILER, IP, IPTABLES, MOUNT, SETPRIV, UNSHARE
 from tests.sim.checks import Violation
 from tests.sim.whole.history import UNKNOWN, History, Op
 
@@ -38,6 +38,17 @@ def test_short_run_finds_no_violation() -> None:
         pytest.skip(f"NOT TESTED: real nodes cut off from each other. {found.stdout}")
     assert found.returncode == 0, found.stdout + found.stderr
     assert " answered" in found.stdout
+
+
+@pytest.mark.nightly
+def test_new_clients_are_served_while_dns_stays_slow() -> None:
+    for program in (IP, IPTABLES, MOUNT, SETPRIV, UNSHARE):
+        program.require()
+    words = [sys.executable, "-m", "tests.chaos", "--clients", "2", "--liveness", "first-name-server-silent"]
+    found = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=200, check=False)
+    if found.returncode == 77:
+        pytest.skip(f"NOT TESTED: real nodes with their own name servers. {found.stdout}")
+    assert found.returncode == 0, found.stdout + found.stderr
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,282 @@
+"""Faults that stay, for the liveness mode (`liveness`).
+
+Each function injects a fault, and never heals it. It then does what makes processes connect anew, such as a
+restart or a failover, as far as a healthy majority remains. It also checks that the cause is named.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import signal
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.testing import wait_for
+from tests.chaos.hosts import FIRST
+from tests.chaos.liveness import BOUND_S, HOSTS, PATIENCE_S, Site, SiteNode, SiteProxy, name_of
+from tests.chaos.name_servers import ADDRESSES
+from tests.chaos.network import Network
+from tests.sim.checks import Violation
+from tests.system.test_certificates import for_servers_only
+
+FOUND_S: Final = 3.0
+"""Seconds within which a node that listens at a new IP address must be found."""
+HANDOVER_S: Final = 30.0
+"""Seconds within which a sick leader must have handed over, and writes must be prompt again."""
+NOBODY: Final = 65534
+
+Fault = Callable[[Site], None]
+FAULTS: Final[dict[str, Fault]] = {}
+"""Each fault by its name on the command line."""
+
+
+def lasting(fault: Fault) -> Fault:
+    FAULTS[fault.__name__.replace("_", "-")] = fault
+    return fault
+
+
+def run(name: str, directory: Path, clients: int, seed: int, say: Callable[[str], None]) -> float:
+    """Run one fault on a new site, and return the longest time (s) until new clients were served.
+
+    Raises Violation, AssertionError or NotAllowed. The calling thread stays in a network that is removed.
+    """
+    fault = FAULTS[name]
+    uses_tls = fault is certificate_for_servers_only or Random(f"{seed} {name}").random() < 0.5
+    say(f"{name}, {'with' if uses_tls else 'without'} TLS")
+    directory.mkdir()
+    with contextlib.ExitStack() as stack:
+        network = stack.enter_context(Network(HOSTS))
+        network.enter()
+        site = Site(stack, network, directory, say, uses_tls=uses_tls)
+        try:
+            site.start()
+            with site.load(clients, seed):
+                fault(site)
+        except BaseException:
+            site.keep_data()
+            raise
+        return site.longest_s
+
+
+def _must_contain(text: str, words: str) -> None:
+    if words not in text:
+        raise Violation(f"{words!r} is missing in {text[-2000:]!r}")
+
+
+# -- the log
+
+
+def _serve_without_log(site: Site, reason: str) -> None:
+    for node in site.nodes:
+        node.call("SAVE")  # a snapshot writes log lines, as an election does
+    site.must_serve()
+    site.doctor_must_say("log", reason)
+    site.fail_over()
+
+
+@lasting
+def log_of_another_user(site: Site) -> None:
+    """Create the new log files of all nodes with another owner, as a wrong rule of logrotate does."""
+    for node in site.nodes:
+        node.log_file.rename(node.home / "node.log.1")
+        new = node.home / "new.log"
+        new.touch(0o644)
+        os.chown(new, NOBODY, NOBODY)
+        new.replace(node.log_file)
+    _serve_without_log(site, "Permission denied")
+
+
+@lasting
+def log_on_a_full_disk(site: Site) -> None:
+    for node in site.nodes:
+        node.log_file.rename(node.home / "node.log.1")
+        (node.home / "new.log").symlink_to("/dev/full")
+        (node.home / "new.log").replace(node.log_file)
+    _serve_without_log(site, "No space left")
+
+
+# -- DNS
+
+
+@lasting
+def first_name_server_silent(site: Site) -> None:
+    """Make each lookup take 5 s. Even processes that start must work."""
+    site.dns.silent = {ADDRESSES[0]}
+    site.must_serve()
+    site.restart(site.follower())
+    site.fail_over()
+    site.say("the proxy restarts")
+    site.proxy.kill()
+    site.proxy.start_serving()
+    site.must_serve()
+
+
+@lasting
+def dns_down(site: Site) -> None:
+    """Silence both name servers, and then reset all connections, as a firewall does when it restarts."""
+    site.dns.silent = set(ADDRESSES)
+    site.must_serve()
+    site.say("all connections of the nodes are reset")
+    with site.network.resetting(range(FIRST)):
+        time.sleep(2)
+    site.must_serve()
+    for node in site.nodes:
+        site.wait_until_member(node, BOUND_S)
+    site.fail_over()
+    site.doctor_must_say("dns", "cannot resolve")
+
+
+@lasting
+def node_at_a_new_address(site: Site) -> None:
+    """Let a node return under its name, as a pod does. Its old address drops all packets."""
+    node = site.follower()
+    node.kill()
+    address = site.network.move(node.number)
+    node.settings = replace(node.settings, host=address)
+    time.sleep(2)  # the others are amid attempts at the old address now
+    node.start()
+    wait_for(node.facts, f"{node.id} listens", PATIENCE_S, 0.1)
+    site.dns.records[name_of(node.number)] = address
+    began = time.monotonic()
+    site.wait_until_member(node, FOUND_S)
+    wait_for(lambda: _is_polled(node), f"the proxy polls {node.id}", FOUND_S, 0.1)
+    site.say(f"{node.id} is found at {address} after {time.monotonic() - began:.1f} s")
+    site.fail_over()
+
+
+def _is_polled(node: SiteNode) -> bool:
+    return "proxy0" in info(node.call("INFO", "health"))
+
+
+@lasting
+def stranger_at_an_old_address(site: Site) -> None:
+    """Give a node's address to a staging cluster with the same name and secret, while DNS is down."""
+    site.dns.silent = set(ADDRESSES)
+    time.sleep(4)  # until then, the last lookups still vouch for the address
+    gone = site.follower()
+    gone.kill()
+    stranger = SiteNode(site, gone.number, is_stranger=True)
+    stranger.start()
+    wait_for(lambda: (facts := stranger.facts()) and facts.role == "leader", "it leads", PATIENCE_S, 0.1)
+    leader = site.leader()
+    # With TLS, the stranger is the first to object, because it does not know the hosts of its callers.
+    reason = "during the handshake" if site.uses_tls else "DNS has not confirmed"
+    wait_for(lambda: reason in leader.log_file.read_text(), "it is refused", BOUND_S, 0.1)
+    site.must_serve()
+    if site.sees(leader, gone) or stranger.call("DBSIZE"):
+        raise Violation("the stranger passes for a member")
+
+
+# -- certificates
+
+
+@lasting
+def certificate_for_servers_only(site: Site) -> None:
+    """Restart a follower with a certificate that is not valid for clients, so it cannot call the others."""
+    node = site.follower()
+    node.kill()
+    for_servers_only(node.certificate, site.authority)
+    node.start()
+    site.doctor_must_say("certificates", "clientAuth")
+    site.doctor_must_say("links", "certificate purpose")
+    site.must_serve()
+
+
+# -- one of two proxies
+
+
+def _second_proxy(site: Site) -> SiteProxy:
+    proxy = SiteProxy(site, FIRST + 1)
+    proxy.start_serving()
+    return proxy
+
+
+def _must_explain(site: Site, proxy: SiteProxy, reason: str) -> None:
+    """Check that a proxy refuses new clients with the reason, and that the other proxy serves."""
+    began = time.monotonic()
+    error = proxy.write_as_new_client()
+    site.say(f"a client of {proxy.id} gets: {error}")
+    if not error.startswith("CLUSTERDOWN ") or time.monotonic() - began > BOUND_S:
+        raise Violation(f"a new client gets {error!r} after {time.monotonic() - began:.1f} s")
+    _must_contain(error, reason)
+    _must_contain(proxy.log_path.read_text(), reason)
+    site.doctor_must_say("proxies", reason)
+    site.must_serve()
+
+
+@lasting
+def proxy_without_free_ports(site: Site) -> None:
+    """Leave a proxy four local ports, and let as many clients keep theirs."""
+    proxy = _second_proxy(site)
+    site.network.limit_ports(proxy.number, 4)
+    with contextlib.ExitStack() as clients:
+        for _ in range(4):
+            clients.enter_context(proxy.connect()).call("PING")
+        _must_explain(site, proxy, "no local port is free")
+
+
+@lasting
+def proxy_cut_from_the_leader(site: Site) -> None:
+    """Drop only the packets between one proxy and the leader, so there is no election."""
+    proxy = _second_proxy(site)
+    leader = site.leader()
+    with proxy.connect() as client:
+        client.call("INCR", "old client")
+        site.network.cut(proxy.number, leader.number)
+        site.network.cut(leader.number, proxy.number)
+        try:
+            client.call("INCR", "old client")
+        except ErrorReply as error:
+            site.say(f"a write in flight gets: {error}")
+            _must_contain(str(error), "UNKNOWN the proxy got no reply")
+        else:
+            raise Violation("a write has passed the partition")
+    _must_explain(site, proxy, f"cannot connect to {name_of(leader.number)}")
+
+
+# -- a sick leader
+
+
+def _has_successor(site: Site, sick: SiteNode) -> bool:
+    others = [node for node in site.nodes if node is not sick]
+    return any((facts := node.facts()) and facts.role == "leader" for node in others)
+
+
+@lasting
+def stalled_leader(site: Site) -> None:
+    """Stop the leader for 180 ms of every 200, as a noisy neighbour would."""
+    sick = site.leader()
+    process = sick.process()
+    assert process is not None
+    is_over = threading.Event()
+
+    def stall() -> None:
+        while not is_over.is_set():
+            process.send(signal.SIGSTOP)
+            time.sleep(0.18)
+            process.send(signal.SIGCONT)
+            time.sleep(0.02)
+
+    thread = threading.Thread(target=stall)
+    thread.start()
+    site.stack.callback(thread.join)
+    site.stack.callback(is_over.set)
+    site.must_serve(HANDOVER_S, once=lambda: _has_successor(site, sick))
+
+
+@lasting
+def leader_with_a_full_disk(site: Site) -> None:
+    """Fill the leader's disk up to its reserve. Writes are refused until another node leads."""
+    sick = site.leader()
+    with (sick.disk / "filler").open("wb") as filler:
+        # On a completely full disk, the leader could not write its journal, and would step down for that.
+        os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(sick.disk).free - (4 << 20))
+    site.must_serve(HANDOVER_S, once=lambda: _has_successor(site, sick), tolerated=["MISCONF"])
