@@ -118,3 +118,10 @@ def test_status_names_a_shard_without_a_leader(capsys: pytest.CaptureFixture[str
     ]  # fmt: skip
     output.report(seen.shown())
     assert "i 100 slots still to move" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("age_s", "count"), [(0.5, 3), (30, 0)])
+def test_a_failing_connection_to_another_shard_is_reported_with_its_reason(age_s: float, count: int) -> None:
+    text = "cannot connect to node2 at h:7100: timed out"
+    found = wrong(cluster(s1={"connection_failure0": f"target=node2 at h:7100,age={age_s},text={text}"}))
+    assert [(each.shard, text in each.text) for each in found] == [("s1", True)] * count
