@@ -56,7 +56,7 @@ def reason_of(error: BaseException) -> str:
     return str(error) or type(error).__name__
 
 
-class Failure(NamedTuple):
+class ConnectionFailure(NamedTuple):
     """Last failure of one target."""
 
     text: str
@@ -92,9 +92,11 @@ class FailureLog:
         """Stop reporting a target, because it works again or is no longer needed."""
         self._last.pop(target, None)
 
-    def recent(self) -> dict[str, Failure]:
+    def recent(self) -> dict[str, ConnectionFailure]:
         """Return the failures of the last `KEPT_S` that have not been cleared, by their target."""
         now = self._now()
         return {
-            target: Failure(text, now - at) for target, (text, at) in self._last.items() if now - at < KEPT_S
+            target: ConnectionFailure(text, now - at)
+            for target, (text, at) in self._last.items()
+            if now - at < KEPT_S
         }

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from ironkv.system.failures import Failure
+from ironkv.system.failures import ConnectionFailure
 
 LEADER: Final = "leader"
 RECENTLY: Final = "in the last ten minutes"
@@ -88,13 +88,13 @@ class NodeStatus:
         return sum(int(fields(text)["keys"]) for text in databases)
 
     @property
-    def failures(self) -> dict[str, Failure]:
+    def failures(self) -> dict[str, ConnectionFailure]:
         """Recent failures of lookups and connections, by their target (`system.failures`)."""
         found = {}
         for name, value in self.info.items():
             if name.startswith("connection_failure"):
                 head, _, text = value.partition(",text=")
-                found[fields(head)["target"]] = Failure(text, float(fields(head)["age"]))
+                found[fields(head)["target"]] = ConnectionFailure(text, float(fields(head)["age"]))
         return found
 
     def number(self, name: str) -> int:
