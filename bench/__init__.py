@@ -10,6 +10,7 @@
     pauses             latency over time during a snapshot, mass expiry, UNLINK and FLUSHALL
     commands           processor time of every data command
     key_sizes          the same with each option, on a small and a huge key, alone and in a script
+    client_counts      requests beside 10 and 5,000 clients, waiters, subscriptions, consumers or users
     throughput         redis-benchmark against all of them, in turns
     cost, floor        processor time of GET and SET, beside the least that these libraries need
     cost_check         the nightly check that no request has become more expensive; history gives the old code

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from bench import (
     busy,
+    client_counts,
     collections,
     commands,
     connections,
@@ -108,6 +109,7 @@ def _measure(
             report.commands = commands.measure(parent, report.rounds, is_wanted, log)
         case "sizes":
             report.key_sizes = key_sizes.measure(parent, report.rounds, is_wanted, log)
+            report.client_counts = client_counts.measure(parent, report.rounds, is_wanted, log)
         case "throughput":
             report.throughput = throughput.measure(
                 parent, throughput.workloads(quick), report.rounds, quick, log
@@ -171,7 +173,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--quick", action="store_true", help="rough results in a few minutes")
     parser.add_argument(
-        "--only", default="", metavar="REGEX", help="names of workloads, data sets or commands"
+        "--only", default="", metavar="REGEX", help="names of workloads, data sets, commands or crowds"
     )
     parser.add_argument(
         "--clients",

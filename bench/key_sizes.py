@@ -167,6 +167,8 @@ def measure(
 ) -> list[Result]:
     """Return the results of the requests that are cheap in Redis, the worst first."""
     wanted = [case for case in cases(with_options=True) if is_wanted(case.request.split()[0])]
+    if not wanted:
+        return []
     # The deadline of a field changes the structure of its hash for good, so these requests come last.
     wanted.sort(key=lambda case: "FIELDS" in case.request)
     log(f"{len(wanted)} requests on small and huge values")

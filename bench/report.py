@@ -10,7 +10,19 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from statistics import median
 
-from bench import busy, commands, cost, data_sets, durable, key_sizes, pauses, scripts, ways, workloads
+from bench import (
+    busy,
+    client_counts,
+    commands,
+    cost,
+    data_sets,
+    durable,
+    key_sizes,
+    pauses,
+    scripts,
+    ways,
+    workloads,
+)
 from bench.collections import Collections
 from bench.connections import Crowd
 from bench.failover import Pauses
@@ -78,6 +90,7 @@ class Report:
     pauses: pauses.Latencies | None = None
     commands: list[commands.Result] = field(default_factory=list)
     key_sizes: list[key_sizes.Result] = field(default_factory=list)
+    client_counts: list[client_counts.Result] = field(default_factory=list)
     throughput: list[Cell] = field(default_factory=list)
     cost: dict[Workload, cost.Cost] = field(default_factory=dict)
     scripts: dict[str, scripts.Evals] = field(default_factory=dict)
@@ -97,7 +110,7 @@ class Report:
         """Return each target that this run has measured, with its value."""
         found = workloads.stats(self.workloads) + ways.stats(self.ways) + durable.stats(self.durable)
         found += data_sets.stats(self.memory) + commands.stats(self.commands)
-        found += key_sizes.stats(self.key_sizes)
+        found += key_sizes.stats(self.key_sizes) + client_counts.stats(self.client_counts)
         if self.pauses is not None:
             found += pauses.stats(self.pauses)
         cells = {cell.workload: cell for cell in self.throughput}
@@ -149,6 +162,7 @@ class Report:
             data_sets.answers(self.memory),
             commands.answers(self.commands),
             key_sizes.answers(self.key_sizes),
+            client_counts.answers(self.client_counts),
         ):
             if found:
                 parts += ["", *table(heads, found)]
@@ -212,6 +226,9 @@ class Report:
             "commands_us": {each.case.request: each.us for each in self.commands},
             "key_sizes_us": [
                 [each.case.request, each.is_scripted, each.own, each.redis] for each in self.key_sizes
+            ],
+            "client_counts_us": [
+                [each.crowd, each.probe.requests, each.own, each.redis] for each in self.client_counts
             ],
             "throughput": [
                 {

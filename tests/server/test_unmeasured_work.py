@@ -65,7 +65,7 @@ def test_swaps_do_not_visit_many_watched_keys(node: VirtualNode, monkeypatch: py
 
 @pytest.mark.parametrize(
     ("watchers", "keys", "visits_max"),
-    [(1, " ".join(KEYS.split()[:400]), 800), (1, "k" * 400_000, 0), (100, "k", 10)],
+    [(1, " ".join(KEYS.split()[:400]), 800), (1, "k" * (1_300 * watched_keys.KEY_BYTES), 0), (100, "k", 10)],
     ids=["many keys", "a long name", "many watches"],
 )
 def test_flushes_of_an_entry_share_one_limit_of_visits(

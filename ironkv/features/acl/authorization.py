@@ -18,6 +18,7 @@ from ironkv.features.acl.stale_denials import StaleDenials
 from ironkv.features.acl.stale_logins import StaleLogins
 from ironkv.features.admin.host_info import fingerprint
 from ironkv.features.pubsub.subscriptions import SubscriptionKind, Subscriptions
+from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.refusals import depends_on_reason
 from ironkv.replication.events import Event
 from ironkv.resp.quoting import decode_text
@@ -142,7 +143,7 @@ class Authorizer(Feature, Observer):
 
     def _configure(self) -> None:
         self.accounts.log.maximum = self.settings.limits.acllog_max_len
-        self._users_changed()
+        self._check_all_clients()
 
     @reports("stats")
     def _denials(self) -> Fields:
@@ -234,12 +235,29 @@ class Authorizer(Feature, Observer):
             client.enter(Guard(permissions))
 
     def table_changed(self, table: Table[Any]) -> None:
-        self._users_changed()
+        """Apply changed users to the clients that they may concern, after a log entry or a snapshot.
 
-    def _users_changed(self) -> None:
-        """Apply changed users to all clients, after a log entry or a snapshot."""
+        These include all clients that get messages, because they may have asked for these as another user.
+        """
+        changed = self.stale_logins.on_change()
+        self._check_clients(
+            [
+                client
+                for client in self.server.clients.all
+                if client.user in changed or client.listens or client.state(TrackedClient) is not None
+            ]
+        )
+
+    def _check_all_clients(self) -> None:
         self.stale_logins.on_change()
-        for client in [*self.server.clients.all]:
+        self._check_clients([*self.server.clients.all])
+
+    def _check_clients(self, clients: list[Client]) -> None:
+        """Give clients the present permissions of their users, or close them."""
+        self.stale_logins.close_stale([client for client in clients if client.is_listed])
+        for client in clients:
+            if client not in self.server.clients.all:  # it was closed above
+                continue
             user = self.accounts.user(client.user)
             if client.is_listed and (user is None or not _may_listen(client, user)):
                 self._disconnect(client)
@@ -260,7 +278,7 @@ class Authorizer(Feature, Observer):
             for client in [*self.server.clients.by_id.values()]:
                 if client.leave(_GavePassword) is None or not self.accounts.setting_counts:
                     self._reset_user(client)
-            self._users_changed()
+            self._check_all_clients()
 
     def _disconnect(self, client: Client) -> None:
         """Close a connection after the reply that it is owed: the client may have deleted its own user."""

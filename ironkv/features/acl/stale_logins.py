@@ -21,7 +21,7 @@ watches others without the right to do so.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from ironkv.features.monitor import Monitoring
@@ -45,7 +45,10 @@ _WATCHING: Final[dict[type[State], Args]] = {
     Monitoring: [b"MONITOR"],
     TrackedClient: [b"CLIENT", b"TRACKING", b"ON"],
 }
-"""States in which a client learns what others do, each with the request that begins it."""
+"""States in which a client learns what others do, each with the request that begins it.
+
+`Authorizer.table_changed` must select the clients in these states, whichever user has changed.
+"""
 
 
 class ProvisionalLogin(State):
@@ -104,34 +107,41 @@ class StaleLogins(Observer):
             return False
         return self._barriers.has_applied(peer, self._valid_from.get(name, 0))
 
-    def on_change(self) -> None:
-        """Handle a change of the users."""
-        self._before = self._after
-        self._after = dict(self._accounts.defined)
+    def on_change(self) -> set[bytes]:
+        """Record a change of the users. Return the names of those that are new, different or deleted."""
+        before = self._before = self._after
+        after = self._after = dict(self._accounts.defined)
         if (default := self._accounts.user(DEFAULT_NAME)) is not None:
-            self._after[DEFAULT_NAME] = default  # with the passwords of the settings
-        valid_from = dict.fromkeys(self._after, self._group.keyspace.applied_index)
-        for name, before in self._before.items():
-            after = self._after.get(name)
-            if after is before or (after is not None and not _accepts_less(before, after)):
-                valid_from[name] = self._valid_from[name]
-        self._valid_from = valid_from
+            after[DEFAULT_NAME] = default  # with the passwords of the settings
+        changed = {
+            name for name, user in after.items() if (old := before.get(name)) is not user and old != user
+        }
+        for name in changed:
+            if name not in before or _accepts_less(before[name], after[name]):
+                self._valid_from[name] = self._group.keyspace.applied_index
+        deleted = before.keys() - after.keys()
+        for name in deleted:
+            del self._valid_from[name]
+        return changed | deleted
+
+    def close_stale(self, clients: Iterable[Client]) -> None:
+        """Close those of these clients that may owe their rights to the users before the last change."""
         if not self._group.loading:
-            self._close(has_skipped=any(is_late() for is_late in self._doubts))
+            self._close(clients, has_skipped=any(is_late() for is_late in self._doubts))
 
     def keys_replaced(self, replacement: Replacement) -> None:
         # The changes of users before such a state are unknown.
         if replacement.cause in (Cause.START, Cause.SNAPSHOT, Cause.REFETCH):
             self._valid_from = dict.fromkeys(self._valid_from, self._group.keyspace.applied_index)
         if replacement.cause is Cause.SNAPSHOT:
-            self._close(has_skipped=True)
+            self._close([*self._clients.by_id.values()], has_skipped=True)
 
-    def _close(self, *, has_skipped: bool) -> None:
+    def _close(self, clients: Iterable[Client], *, has_skipped: bool) -> None:
         """Close the connections that may owe their rights to old users.
 
         `has_skipped` says that there may have been further changes between `_before` and `_after`.
         """
-        for client in [*self._clients.by_id.values()]:
+        for client in clients:
             if not client.authenticated or isinstance(client, ConsoleClient):
                 continue
             before = self._before.get(client.user)

@@ -18,12 +18,12 @@ https://redis.io/docs/latest/develop/reference/client-side-caching/
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Sequence
 from heapq import heappop, heappush
 from typing import Final
 
 from ironkv.errors import CommandError, SyntaxFault
+from ironkv.features.prefix_map import PrefixMap
 from ironkv.features.tracking.mode import TrackingMode, joined, parse_mode
 from ironkv.features.tracking.tracked_client import TrackedClient, memory_of_prefixes
 from ironkv.replication.batch import ReplyReceiver
@@ -41,6 +41,8 @@ EVICTED_SHARE: Final = 1024
 """A full table evicts 1/`EVICTED_SHARE` of its keys at a time, because finding the oldest key is slow."""
 KEY_BYTES: Final = 150
 """Bytes of memory for each tracked key, in addition to the key's name."""
+FEW_CLIENTS: Final = 32
+"""Number of clients of one key up to which a search in a tuple is quick enough."""
 STALE_SPARE: Final = 64
 """Outdated deadlines that the heap may always hold."""
 
@@ -52,15 +54,18 @@ class Tracking(Feature, Observer):
         super().__init__(server)
         self.clients: dict[TrackedClient, None] = {}
         self._keys_max = 0
-        self._table: dict[bytes, tuple[TrackedClient, ...]] = {}
-        """Key -> clients that may have cached it, in any database. Clients may have left since."""
+        self._table: dict[bytes, tuple[TrackedClient, ...] | dict[TrackedClient, None]] = {}
+        """Key -> clients that may have cached it, in any database. Clients may have left since.
+
+        Most keys have few clients, for which a tuple takes a quarter of the memory of a dictionary.
+        """
         self._items = 0
         """Number of (key, client) pairs in the table."""
         self._bytes = 0
         """Approximate memory of the table. It may be as much as `maxmemory-clients`."""
         self._deadlines: list[tuple[int, bytes]] = []
         """Heap of (deadline in ms, key)."""
-        self._prefixes: dict[bytes, dict[TrackedClient, None]] = {}
+        self._prefixes: PrefixMap[dict[TrackedClient, None]] = PrefixMap()
         self._changed: dict[bytes, ReplyReceiver | None] = {}
         """Keys that have changed since the last `_flush`, for BCAST -> the client that changed them."""
         self._emptied_at = -1
@@ -215,8 +220,12 @@ class Tracking(Feature, Observer):
                 self._add_deadline(key, database)
             elif tracked in clients:
                 continue
-            else:
+            elif isinstance(clients, dict):
+                clients[tracked] = None
+            elif len(clients) < FEW_CLIENTS:
                 table[key] = (*clients, tracked)
+            else:
+                table[key] = dict.fromkeys((*clients, tracked))
             self._items += 1
         if was_empty:
             self._listen()
@@ -300,14 +309,14 @@ class Tracking(Feature, Observer):
         """Send each BCAST client the changed keys with its prefixes, in one message for each prefix."""
         changed = self._changed
         self._changed = {}
-        ordered = sorted(changed)
-        for prefix, clients in [*self._prefixes.items()]:
-            # Comparing every key with every prefix could take minutes.
-            start = stop = bisect_left(ordered, prefix)
-            while stop < len(ordered) and ordered[stop].startswith(prefix):
-                stop += 1
-            keys = ordered[start:stop]
-            for tracked in [*clients] if keys else ():
+        keys_by_prefix: dict[bytes, list[bytes]] = {}
+        clients_by_prefix: dict[bytes, dict[TrackedClient, None]] = {}
+        for key in sorted(changed):
+            for prefix, clients in self._prefixes.find(key):
+                keys_by_prefix.setdefault(prefix, []).append(key)
+                clients_by_prefix[prefix] = clients
+        for prefix, keys in keys_by_prefix.items():
+            for tracked in [*clients_by_prefix[prefix]]:  # a client that exceeds its limit leaves
                 client = tracked.client
                 mine = [key for key in keys if not tracked.mode.no_loop or changed[key] is not client]
                 if mine:

@@ -19,7 +19,7 @@ from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.slots import slot_of
 from ironkv.state.types.field_expiry import NEVER, ExpiringHash
 
-KEY_BYTES: Final = 300
+KEY_BYTES: Final = 450
 """Bytes of memory for each watched key, in addition to the key's name."""
 VISITED_MAX: Final = 1_000
 """Number of watched keys that the flushes and swaps of one entry may visit. Beyond it, all watches fail.
@@ -53,7 +53,7 @@ class WatchedKeys(Observer):
 
     def __init__(self, group: Group) -> None:
         self._keyspace = group.keyspace
-        self._by_key: dict[Key, list[Watch]] = {}
+        self._by_key: dict[Key, dict[Watch, None]] = {}
         """Watches of each key. A key leaves once it has changed, so that no later change visits them."""
         self._visited_at = 0
         self._visited = 0
@@ -68,7 +68,7 @@ class WatchedKeys(Observer):
                 deadline = self._deadline(key)
                 watch.keys[key] = deadline is not None and deadline <= now_ms
                 watch.memory += KEY_BYTES + len(name)
-                self._by_key.setdefault(key, []).append(watch)
+                self._by_key.setdefault(key, {})[watch] = None
                 value = database.values[slot_of(name)].get(name)
                 if type(value) is ExpiringHash and not watch.keys[key]:
                     next_ms = value.deadlines.next_ms(now_ms)
@@ -77,9 +77,9 @@ class WatchedKeys(Observer):
 
     def forget(self, watch: Watch) -> None:
         for key in watch.keys:
-            watching = self._by_key.get(key, [])
+            watching = self._by_key.get(key, {})
             if watch in watching:
-                watching.remove(watch)
+                del watching[watch]
                 if not watching:
                     del self._by_key[key]
         if not self._by_key:
@@ -125,7 +125,7 @@ class WatchedKeys(Observer):
         for watch in self._by_key.pop(db_key, ()):
             if event == b"expired" and watch.keys[db_key]:
                 watch.keys[db_key] = False
-                self._by_key.setdefault(db_key, []).append(watch)
+                self._by_key.setdefault(db_key, {})[watch] = None
             else:
                 watch.dirty = True
 

@@ -110,6 +110,7 @@ CONSTANTS: Final[Table] = {
     "features.pubsub.subscriber_counts.SILENT_BEATS": (2, 3),
     "features.pubsub.throttle.CREDIT_BYTES": (0, 100),
     "features.pubsub.pattern_index.PATTERN_NS": (30 * MS, 100 * MS),
+    "features.tracking.tracking.FEW_CLIENTS": (1,),
     "features.notifications.SHARING_FROM": (0,),
     "replication.presence.SILENT_BEATS": (1, 2),
     "features.hot_keys.KEPT": (1, 3),
