@@ -21,7 +21,7 @@ PATTERN_NS: Final = 500
 """Estimated nanoseconds for comparing the channel of a message with one pattern."""
 
 
-class _Pattern(NamedTuple, Generic[V]):
+class _IndexedPattern(NamedTuple, Generic[V]):
     number: int
     """Position in the order of addition."""
     text: bytes
@@ -33,7 +33,7 @@ class PatternIndex(Generic[V]):
     """Glob patterns, each with a value. Another thread may call `matching` during a change."""
 
     def __init__(self) -> None:
-        self._groups: PrefixMap[dict[bytes, _Pattern[V]]] = PrefixMap()
+        self._groups: PrefixMap[dict[bytes, _IndexedPattern[V]]] = PrefixMap()
         """Patterns by their literal prefix, and then by their text."""
         self._numbers = count()
         self._prefixes: dict[bytes, bytes] = {}
@@ -50,7 +50,7 @@ class PatternIndex(Generic[V]):
     def add(self, pattern: bytes, value: V) -> None:
         """Compile a pattern, and add it."""
         prefix = literal_prefix(pattern)
-        compiled = _Pattern(next(self._numbers), pattern, matcher(pattern), value)
+        compiled = _IndexedPattern(next(self._numbers), pattern, matcher(pattern), value)
         self._groups.setdefault(prefix, {})[pattern] = compiled
         self._prefixes[pattern] = prefix
 
@@ -64,7 +64,7 @@ class PatternIndex(Generic[V]):
 
     def matching(self, channel: bytes) -> list[tuple[bytes, V]]:
         """Return (pattern, value) for each pattern that matches a channel, in the order of their addition."""
-        found: list[_Pattern[V]] = []
+        found: list[_IndexedPattern[V]] = []
         for _, group in self._groups.find(channel):
             # Use a copy: the event loop may change the patterns while a script's thread is here.
             found += [pattern for pattern in [*group.values()] if pattern.matches(channel)]

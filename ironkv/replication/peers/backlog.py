@@ -19,7 +19,7 @@ STEP_MAX_S: Final = 0.1
 """Maximum seconds that count between two measurements. During a pause of this node, nothing can be sent."""
 
 
-class Backlog:
+class LinkBacklog:
     """Unsent bytes of one connection, and the time for which they have not shrunk."""
 
     def __init__(self, transport: asyncio.WriteTransport) -> None:

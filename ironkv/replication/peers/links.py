@@ -26,7 +26,7 @@ from typing import Any, Final, NamedTuple, Protocol, cast
 
 from ironkv.raft.messages import Message
 from ironkv.replication.peers import wire
-from ironkv.replication.peers.backlog import Backlog
+from ironkv.replication.peers.backlog import LinkBacklog
 from ironkv.replication.peers.certificates import check_certificate
 from ironkv.replication.peers.events import LinkEvents
 from ironkv.replication.peers.probes import PeerProber
@@ -570,7 +570,7 @@ class PeerLink(asyncio.Protocol):
     """
 
     transport: asyncio.Transport
-    backlog: Backlog
+    backlog: LinkBacklog
     dialled: bool
 
     def __init__(self, links: Links) -> None:
@@ -600,7 +600,7 @@ class PeerLink(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
-        self.backlog = Backlog(self.transport)
+        self.backlog = LinkBacklog(self.transport)
         sock = transport.get_extra_info("socket")
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         _notice_silence(sock)
