@@ -1938,6 +1938,13 @@ PLANTS: Final = (
         ("tests/features/transactions/test_transactions.py",),
     ),
     Plant(
+        "a flat table is searched for a name that contains a separator",
+        "state/types/flat.py",
+        " or _NAME_BYTE in name or _VALUE_BYTE in name",
+        "",
+        ("tests/state/types/test_flat.py",),
+    ),
+    Plant(
         "a no-op write is answered without a lease",
         "server/writes.py",
         "return self._group.has_lease()",

@@ -27,7 +27,7 @@ from ironkv.state.slots import SLOTS
 from ironkv.state.tables.registry import TABLES, Tables
 from ironkv.state.tables.table import Table
 from ironkv.state.tables.views import NO_EXPIRY_MS, SlotOwnership, Upstream
-from ironkv.state.types.packing import PACKED_AT_ONCE, UNPACKED_MAX, UNPACKED_NAME_MAX
+from ironkv.state.types.packing import PACKED_AT_ONCE, UNPACKED_FLAT_MAX, UNPACKED_MAX, UNPACKED_NAME_MAX
 from ironkv.state.types.values import Value
 from ironkv.state.types.write_limits import WriteLimits
 
@@ -330,7 +330,7 @@ class Keyspace:
             if type(accesses) is not type(database.accesses):
                 database.accesses = accesses
 
-    def pack_later(self, index: int, key: bytes) -> None:
+    def pack_later(self, index: int, key: bytes, was_flat: bool = False) -> None:
         """Note that a key of database `index` has become a structure, which `pack_oldest` may pack again."""
         self.unpacked[index, key] = None
         if len(key) > UNPACKED_NAME_MAX:
@@ -338,7 +338,7 @@ class Keyspace:
             # a megabyte would add up.
             self.unpacked.move_to_end((index, key), last=False)
             self.packing_due = True
-        elif len(self.unpacked) > UNPACKED_MAX:
+        elif len(self.unpacked) > (UNPACKED_FLAT_MAX if was_flat else UNPACKED_MAX):
             self.packing_due = True
 
     def pack_oldest(self) -> None:

@@ -13,6 +13,8 @@ from typing import Any, ClassVar, Self
 
 from ironkv.interruption import interruptible
 from ironkv.state.tables import encoding_limits
+from ironkv.state.types import flat
+from ironkv.state.types.flat import FlatPairs
 from ironkv.state.types.overlay import layered, layered_list
 from ironkv.state.types.random_access import append_all, index, random_index, random_sample, swap_remove, walk
 
@@ -92,6 +94,20 @@ class Hash:
         words = iter(items)
         return cls.rebuilt(encoding, zip(words, words, strict=True))
 
+    @classmethod
+    def from_flat(cls, encoding: bytes, data: bytes, length: int) -> Self:
+        """Build a small hash of `length` fields around a result of `flattened`, without parsing it."""
+        table: Any = FlatPairs(data, length)
+        new = cls.__new__(cls)
+        new._table = table
+        new._names = None
+        new._values = []
+        return new
+
+    def flattened(self, bytes_max: int) -> bytes | None:
+        """Return a small hash as a flat string of at most `bytes_max` bytes, or None if it has none."""
+        return FlatPairs.flattened(self._table, bytes_max) if self._names is None else None
+
     def extend(self, items: list[bytes]) -> None:
         if self._names is None:
             self._table.update(zip(items[::2], items[1::2], strict=True))
@@ -117,6 +133,7 @@ class Hash:
     def get_all(self, fields: list[bytes]) -> list[bytes | None]:
         """Return the value of each field."""
         if self._names is None and type(self) is Hash:  # a subclass may hide expired fields
+            self.expect_lookups(len(fields))
             return [*map(self._table.get, fields)]
         return [*map(self.get, fields)]
 
@@ -214,6 +231,7 @@ class Hash:
         limits = encoding_limits.active
         if self._names is not None:
             return
+        self.expect_lookups(len(words) // 2)
         if len(words) > 2 * limits.hash_entries:
             self._index()
             return
@@ -221,6 +239,10 @@ class Hash:
             if len(word) > limits.hash_value:
                 self._index()
                 return
+
+    def expect_lookups(self, count: int) -> None:
+        """Prepare for a command that reads, sets or removes `count` fields. This affects only its speed."""
+        flat.expect(self._table, count)
 
     def remove(self, field: bytes) -> bool:
         """Remove a field and return whether it existed."""

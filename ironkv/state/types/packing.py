@@ -15,28 +15,39 @@ Invariants
 
 A packed value is the MessagePack array [form, [item, …]]. The items are those of `Structure.pieces`, as in a
 snapshot, except that the members of an intset are numbers.
+
+A hash or set with more than `ELEMENTS_MAX` elements would take too long to unpack for each command. If Redis
+keeps it compact, too, it gets a *flat* form instead: the same five bytes of header, and then a string that
+its structure searches and changes without unpacking it (`flat`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
+from struct import Struct
 from typing import Any, ClassVar, Final, NamedTuple
 
 from ironkv.message_pack import Packed, pack_fast, unpack_trusted
-from ironkv.state.types.sets import INTSET
+from ironkv.state.types import flat
+from ironkv.state.types.hashes import Hash
+from ironkv.state.types.sets import INTSET, LISTPACK, Set
 from ironkv.state.types.value_types import VALUE_TYPES
 from ironkv.state.types.values import Structure, Value
 from ironkv.state.types.zsets import SortedSet
 
 ELEMENTS_MAX: Final = 128
-"""Maximum elements of a packed hash, set or list. The time to unpack a value grows with them."""
+"""Maximum elements of a hash, set or list in MessagePack. The time to unpack a value grows with them."""
+FLAT_ELEMENTS_MAX: Final = 512
+"""Maximum elements of a hash or set in a flat form. By default, Redis keeps as many in a compact encoding."""
 SCORED_MAX: Final = 64
 """Maximum members of a packed sorted set, which must be sorted when it is unpacked."""
 BYTES_MAX: Final = 8192
 """Maximum bytes of the strings in a packed value."""
 UNPACKED_MAX: Final = 1024
 """Maximum keys that stay unpacked after a write, so that further writes find their structures."""
+UNPACKED_FLAT_MAX: Final = 256
+"""The same after a write to a flat value, whose structure may take four times as much memory."""
 UNPACKED_NAME_MAX: Final = 4096
 """Maximum bytes in the name of a key that stays unpacked."""
 PACKED_AT_ONCE: Final = 64
@@ -53,6 +64,8 @@ class _PackedForm(NamedTuple):
     encoding: bytes
     items_each: int
     """Items of one element."""
+    from_flat: Callable[[bytes, bytes, int], Structure] | None = None
+    """(encoding, flat string, number of elements) -> the structure. None for a form in MessagePack."""
 
 
 def _all_forms() -> list[_PackedForm]:
@@ -61,18 +74,22 @@ def _all_forms() -> list[_PackedForm]:
         for encoding in value_type.packed_encodings:
             structure = value_type.structures[value_type.name]
             forms.append(_PackedForm(len(forms), structure, encoding, value_type.items_each))
+    for flat_structure, encoding in (Hash, LISTPACK), (Set, INTSET), (Set, LISTPACK):
+        items_each = VALUE_TYPES[flat_structure.type_name].items_each
+        forms.append(_PackedForm(len(forms), flat_structure, encoding, items_each, flat_structure.from_flat))
     return forms
 
 
 _FORMS: Final = _all_forms()
 """All forms, by number. The numbers may change between versions, because no packed value leaves memory."""
-_BY_NAMES: Final = {(form.structure.type_name, form.encoding): form for form in _FORMS}
+_BY_NAMES: Final = {(form.structure.type_name, form.encoding): form for form in _FORMS if not form.from_flat}
+_FLAT_BY_NAMES: Final = {(form.structure.type_name, form.encoding): form for form in _FORMS if form.from_flat}
 _PACKABLE: Final = frozenset(form.structure for form in _FORMS)
 _HEADS: Final = [pack_fast((form.number, None))[:-1] for form in _FORMS]
 """Bytes in front of the array of items, by number of the form."""
 _IMAGE_HEADS: Final = {
     form.number: pack_fast((form.structure.type_name, form.encoding, None))[:-1]
-    for form in _FORMS
+    for form in _BY_NAMES.values()
     if form.encoding is not INTSET and form.structure is not SortedSet
 }
 """The same in the image of a slot, for the forms whose items are all strings."""
@@ -80,6 +97,9 @@ _SHORT_STRING: Final = 255
 """Maximum bytes of a MessagePack string whose header has two bytes."""
 _ARRAY_16: Final = 0xDC
 """First byte of a MessagePack array of 16 to 65,535 items. A shorter array has its length in that byte."""
+_array_head: Final = Struct(">BH").pack
+_FLAT_START: Final = 5
+"""Position of the string in a flat value: behind the form, `_ARRAY_16` and the number of items."""
 
 
 class PackedValue(bytes):
@@ -98,6 +118,10 @@ class PackedValue(bytes):
     def encoding(self) -> bytes:
         return _FORMS[self[1]].encoding
 
+    @property
+    def is_flat(self) -> bool:
+        return _FORMS[self[1]].from_flat is not None
+
     def __len__(self) -> int:
         """Return the number of elements."""
         # Byte 0 begins the outer array, byte 1 is the form, and byte 2 begins the array of items.
@@ -109,6 +133,8 @@ class PackedValue(bytes):
 
     def items(self) -> list[Any]:
         """Return the concatenated pieces of the structure."""
+        if self.is_flat:
+            return flat.words_of(self[_FLAT_START:])
         items: list[Any]
         number, items = unpack_trusted(self)
         if _FORMS[number].encoding is INTSET:
@@ -117,7 +143,9 @@ class PackedValue(bytes):
 
     def unpacked(self) -> Structure:
         """Return the value as a new structure."""
-        _, structure, encoding, _ = _FORMS[self[1]]
+        _, structure, encoding, items_each, from_flat = _FORMS[self[1]]
+        if from_flat is not None:
+            return from_flat(encoding, self[_FLAT_START:], (self[3] << 8 | self[4]) // items_each)
         return structure.from_pieces(encoding, self.items())
 
 
@@ -144,8 +172,13 @@ def readable(value: Value) -> Value:
 def packed(value: Value) -> Value:
     """Return a value as it is stored while it is not in use: packed if it is a small collection."""
     kind = type(value)
+    if kind not in _PACKABLE:
+        return value
+    length = len(value)
     maximum = SCORED_MAX if kind is SortedSet else ELEMENTS_MAX
-    if kind not in _PACKABLE or not 0 < len(value) <= maximum:
+    if (kind is Hash or kind is Set) and maximum < length <= FLAT_ELEMENTS_MAX:
+        return _flat_value(value, length)
+    if not 0 < length <= maximum:
         return value
     (items,) = value.pieces(maximum)
     strings = items[::2] if kind is SortedSet else items
@@ -157,10 +190,20 @@ def packed(value: Value) -> Value:
     return PackedValue(pack_fast((form.number, items)))
 
 
+def _flat_value(value: Hash | Set, length: int) -> Value:
+    """Return a hash or set in its flat form, or unchanged if it has none."""
+    data = value.flattened(BYTES_MAX)
+    if data is None:
+        return value
+    form = _FLAT_BY_NAMES[value.type_name, value.encoding()]
+    return PackedValue(_HEADS[form.number] + _array_head(_ARRAY_16, form.items_each * length) + data)
+
+
 def to_encoded(value: PackedValue) -> tuple[Packed, int, int] | None:
     """Return a value as a snapshot holds it, the number of its items, and the sum of their lengths.
 
-    This is the reverse of `from_encoded`: it only replaces the header. Return None if some items are numbers.
+    This is the reverse of `from_encoded`: it only replaces the header. Return None if the value is flat, or
+    if some items are numbers.
     """
     head = _IMAGE_HEADS.get(value[1])
     if head is None:

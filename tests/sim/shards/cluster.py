@@ -89,7 +89,7 @@ OF_NODES: Final = (
     "server.budget.SLICE", "replication.proposals.", "replication.preparation.",
     "state.machine.state_machine.",
     "replication.driver.", "state.commands.bulk.", "server.shortcut.", "state.expiry.",
-    "state.types.field_expiry.",
+    "state.types.field_expiry.", "state.types.flat.",
     "state.types.packing.", "state.types.lists.", "state.types.zsets.", "state.keyspace.slot_codec.",
 )  # fmt: skip
 LAYOUTS: Final = ((1, 3), (3, 1), (3, 3), (1, 3, 1), (1, 1, 3), (3, 1, 1), (1, 3, 3), (1, 1, 1), (1, 1, 3, 1))

@@ -108,8 +108,9 @@ def test_images_are_those_of_version_0_2() -> None:
 @pytest.mark.parametrize(
     ("command", "each", "maximum"),
     [
-        ("HSET", "f{} v", packing.ELEMENTS_MAX),
-        ("SADD", "{}", packing.ELEMENTS_MAX),
+        ("HSET", "f{} v", packing.FLAT_ELEMENTS_MAX),
+        ("HSET", "{:031} " + "v" * 30, packing.BYTES_MAX // 63),
+        ("SADD", "{}", packing.FLAT_ELEMENTS_MAX),
         ("SADD", "m{}", packing.ELEMENTS_MAX),
         ("RPUSH", "{}", packing.ELEMENTS_MAX),
         ("ZADD", "1 m{}", packing.SCORED_MAX),
@@ -244,7 +245,7 @@ def test_long_names_of_deleted_keys_are_not_kept() -> None:
     assert (0, name.encode()) not in keyspace.unpacked
 
 
-@pytest.mark.parametrize("count", [1, 7, 8, 15, 16, 128])
+@pytest.mark.parametrize("count", [1, 7, 8, 15, 16, 128, 200])
 @pytest.mark.parametrize("length", [0, 12, 251, 252, 256])
 def test_both_forms_fill_the_parts_of_an_image_alike(count: int, length: int) -> None:
     """The weights decide where a slot's parts end, and so they are part of its digest."""

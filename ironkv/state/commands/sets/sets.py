@@ -86,6 +86,7 @@ def srem(db: Database, args: Args, now_ms: int) -> Reply:
     set_ = find_set(db, args[1])
     if set_ is None:
         return 0
+    set_.expect_lookups(len(args) - 2)
     removed = sum(map(set_.remove, args[2:]))
     if removed:
         db.notify(b"srem", args[1])
@@ -190,7 +191,10 @@ def sismember(db: Database, args: Args, now_ms: int) -> Reply:
 def smismember(db: Database, args: Args, now_ms: int) -> Reply:
     """Return 1 or 0 for each member: SMISMEMBER key member [member ...]."""
     set_ = find_set(db, args[1])
-    return [1 if set_ is not None and member in set_ else 0 for member in args[2:]]
+    if set_ is None:
+        return [0] * (len(args) - 2)
+    set_.expect_lookups(len(args) - 2)
+    return [1 if member in set_ else 0 for member in args[2:]]
 
 
 @command("SCARD", 2, Route.READ, "readonly fast @set", keys=ONE_KEY, key_flags="RO")
