@@ -171,8 +171,8 @@ def test_relay_fails_even_with_certificates_for_both_nodes(
     """An application on the host of a node may have a certificate for that host."""
     load = tls._load
 
-    def load_with_version(context: Any, files: tls.Files) -> None:
-        load(context, files)
+    def load_with_version(context: Any, files: tls.Files, own: tls.OwnCertificate) -> None:
+        load(context, files, own)
         context.maximum_version = tls.VERSIONS[version]
 
     monkeypatch.setattr(tls, "_load", load_with_version)
