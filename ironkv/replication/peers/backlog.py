@@ -16,7 +16,7 @@ BACKLOG_BYTES: Final = 2 << 20
 STALLED_S: Final = 3.0
 """Seconds for which a backlog may fail to shrink before the other node counts as stalled."""
 STEP_MAX_S: Final = 0.1
-"""Maximum seconds that count between two measurements. During a pause of this node, nothing can be sent."""
+"""Maximum seconds that count between two checks. During a pause of this node, nothing can be sent."""
 
 
 class LinkBacklog:
@@ -26,7 +26,7 @@ class LinkBacklog:
         self._transport = transport
         self._unsent = 0
         """Unsent bytes at the last measurement."""
-        self._measured_s = 0.0
+        self._asked_s = 0.0
         self._stuck_s = 0.0
 
     def write(self, frame: bytes) -> bool:
@@ -39,16 +39,19 @@ class LinkBacklog:
         return True
 
     def holds_up_publishers(self) -> bool:
-        """Return whether there is a backlog, and the other node has not stalled."""
+        """Return whether there is a backlog, and the other node has not stalled.
+
+        Only these calls count the time of a stall, because the event loop can send between two of them. It
+        cannot between the writes of one turn, however long these take.
+        """
+        now_s = clock.boot_s()
+        self._stuck_s += min(now_s - self._asked_s, STEP_MAX_S)
+        self._asked_s = now_s
         self._measure()
         return self._unsent >= BACKLOG_BYTES and self._stuck_s < STALLED_S
 
     def _measure(self) -> None:
-        now_s = clock.boot_s()
         unsent = self._transport.get_write_buffer_size()
-        if BACKLOG_BYTES <= self._unsent <= unsent:
-            self._stuck_s += min(now_s - self._measured_s, STEP_MAX_S)
-        else:
+        if self._unsent < BACKLOG_BYTES or unsent < self._unsent:
             self._stuck_s = 0.0
         self._unsent = unsent
-        self._measured_s = now_s

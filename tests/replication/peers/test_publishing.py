@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import count
 from typing import Any
 
 import pytest
 
 from ironkv.raft.messages import Vote
 from ironkv.replication.peers import backlog, wire
+from tests.node.virtual import Transport, VirtualClock
 from tests.replication.peers.test_links import before_b, ends, run, until
 
 pytestmark = pytest.mark.system
@@ -95,6 +97,16 @@ def test_peer_misses_messages_only_after_it_has_stalled(
             assert a.links.missed == stalls
 
     run(test)
+
+
+def test_slow_writes_within_one_turn_are_no_stall() -> None:
+    transport: Any = Transport()
+    transport.buffered = backlog.BACKLOG_BYTES
+    link = backlog.LinkBacklog(transport)
+    seconds = count()
+    with VirtualClock(lambda: 1000.0 * next(seconds)).applied():
+        assert all(link.write(b"frame") for _ in range(100))
+        assert link.holds_up_publishers()
 
 
 def test_messages_on_an_older_connection_are_dropped() -> None:
