@@ -18,6 +18,7 @@ Reading order
     undo_point                what a node keeps after a flush, so that it can be undone
     scrubbing                 damage in the files of a running node, and its repair
     disk_monitor, full_disks  a lack of space on this node, and on a majority
+    write_pacing              how writes wait for a snapshot instead of being refused
     priority, stall_meter     the handover to a preferred node, and from a sick leader
     membership, comparison    changes of the members, and replicas that differ
     address_book, relocation  where the members are, and how all of them can move

@@ -6,7 +6,7 @@ import logging
 from typing import Final
 
 from ironkv.errors import NoRoom
-from ironkv.storage.disk_space import LARGE, DiskSpace, DiskUsage
+from ironkv.storage.disk_space import GROWTH_MIN, LARGE, DiskSpace, DiskUsage
 from ironkv.storage.journal import Journal
 from ironkv.storage.snapshots.policy import SnapshotPolicy
 from ironkv.storage.snapshots.store import SnapshotStore
@@ -19,6 +19,15 @@ CHECK_BYTES: Final = 1 << 20
 """Bytes of new entries after which a node checks the space at once."""
 HEADROOM_SHARE: Final = 0.1
 """Growth of its files that a node must have space for in order to take over the leadership."""
+UNPACED: Final = 1 << 60
+"""Allowance in bytes of a node that does not slow down writes (`replication.write_pacing`)."""
+PACED_SHARE: Final = 0.42
+"""Share of the room for unsaved entries that may be logged before a snapshot, and again during it.
+
+The rest is for the writes that are already on their way when the allowance ends.
+"""
+FIRST_SHARE: Final = 0.2
+"""Share of a snapshot's allowance that it grants at its beginning. The rest follows its progress."""
 
 
 class DiskMonitor:
@@ -40,6 +49,8 @@ class DiskMonitor:
         """Whether the disk has space to keep the journal entries that followers and archives still lack."""
         self.is_journal_too_long = False
         """Whether the journal has outgrown its share of the disk, the quota or its map."""
+        self._paced_bytes = 0
+        """Bytes that may be logged before a snapshot, and again during it; 0 if too few for pacing."""
         self._due_ms = 0.0
         """Time at which an idle node checks again."""
         self._index = 0
@@ -71,6 +82,23 @@ class DiskMonitor:
         used = self.usage.journal_used + self.usage.snapshots_used
         grown = self.usage.with_entry(int(HEADROOM_SHARE * used))
         return self.lacking is None and self.space.shortage(grown, refusing=True) is None
+
+    def allowance(self, done_share: float | None) -> int:
+        """Return the bytes that may be logged for now, or UNPACED if waiting for a snapshot would not help.
+
+        `done_share` is the progress of the current snapshot from 0 to 1, or None if none is being taken. For
+        example, there is room for 100 MB of unsaved entries. Then 42 MB may be logged before a snapshot
+        begins, and another 42 MB by its end. These are the unsaved entries when the next one begins.
+        """
+        policy = self._policy
+        paced = self._paced_bytes
+        if not paced or self.wants_snapshot or policy.has_failed:
+            return UNPACED
+        if done_share is None:
+            return paced - policy.bytes_since
+        before = policy.bytes_since - policy.bytes_since_begun
+        during = min(paced, 2 * paced - before)
+        return int(during * (FIRST_SHARE + (1 - FIRST_SHARE) * done_share)) - policy.bytes_since_begun
 
     def run_periodic(self, durable_index: int, now_ms: float) -> None:
         """Check the space if the journal has grown, if the disk is full, or after `IDLE_EVERY_MS`."""
@@ -131,7 +159,14 @@ class DiskMonitor:
     def _check(self) -> None:
         self._logged_bytes = self._policy.applied.bytes
         usage = self.usage = self._measure()
-        self._policy.fit(growth_max=usage.growth_max, tail_max=usage.journal_room // 4)
+        unsaved_max = self.space.unsaved_max(usage)
+        self._paced_bytes = int(PACED_SHARE * unsaved_max) if unsaved_max >= 3 * GROWTH_MIN else 0
+        growth_max = usage.growth_max
+        if (
+            self._paced_bytes
+        ):  # a snapshot must be due before the allowance ends, or writes would wait in vain
+            growth_max = min(growth_max, self._paced_bytes * 4 // 5)
+        self._policy.fit(growth_max=growth_max, tail_max=usage.journal_room // 4)
         lacking = self.space.shortage(usage, refusing=self.lacking is not None)
         if (lacking is None) != (self.lacking is None):
             if lacking is None:

@@ -390,6 +390,8 @@ class Driver:
             return
         if self._waits_for_commit():
             return
+        if self._transfer.drains_until is None and self._env.must_wait_for_disk(now):
+            return
         proposals.stats.now_ms = now
         stamp_ms = max(self.clock.now_ms(now), self.machine.keyspace.stamp_ms)
         if proposals.outpaces_expiry and self._frees_dead_keys(now):

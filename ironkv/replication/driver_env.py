@@ -18,6 +18,9 @@ class DriverEnv(Protocol):
     def wall_ms(self) -> float:
         """Return the time of this machine's wall clock."""
 
+    def must_wait_for_disk(self, now_ms: float) -> bool:
+        """Return whether waiting batches must not be proposed yet (`replication.write_pacing`)."""
+
     def check_room(self, size: int) -> None:
         """Raise NoRoom if this node's disk has no space for an entry of `size` bytes."""
 

@@ -104,6 +104,9 @@ class Environment:
 
     # -- the journal
 
+    def must_wait_for_disk(self, now_ms: float) -> bool:
+        return self._group.write_pacing.must_wait(self._group.proposals, now_ms)
+
     def check_room(self, size: int) -> None:
         self._group.persistence.disk.check_entry(size)
 

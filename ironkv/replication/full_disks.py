@@ -68,6 +68,10 @@ class FullDisks:
         """Whether this node is the only voter, and its journal waits for space."""
         return self._persistence.writer.full and self._env.driver.core.members.voters.alone
 
+    def is_short(self, peer: str) -> bool:
+        """Return whether a peer has reported that its disk is too full for new data."""
+        return peer in self._reports
+
     def why_no_leader(self) -> str | None:
         """Return which disks are full, if that keeps the cluster from electing a leader."""
         return self._explain([node for node, report in self._reports.items() if report.journal_waits])

@@ -37,6 +37,7 @@ from ironkv.replication.relocation import Relocation
 from ironkv.replication.scheduler import Scheduler
 from ironkv.replication.skip_check import SkipCheck
 from ironkv.replication.stall_meter import StallMeter
+from ironkv.replication.write_pacing import WritePacing
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.table import Args
 from ironkv.state.machine.items import Deferred, Item
@@ -164,6 +165,9 @@ class Group:
             self.channel,
             self.cron,
             changed=self.events.disk_changed,
+        )
+        self.write_pacing: WritePacing = WritePacing(
+            self.environment, self.persistence, self.full_disks, self.channel, self.cron
         )
 
     def start(self) -> None:

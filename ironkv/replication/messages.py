@@ -26,6 +26,7 @@ docs/internals/forwarding.md shows the messages of one request.
                  If not, its priority is 0. Version 0.6.0 sends no `is_fit`.
         FREE_MEMORY  applied, bytes, has_extra   What the sender's limit leaves, and whether a snapshot or
                  garbage holds a part of the rest (`features.memory.free_memory`).
+        DISK_ALLOWANCE  applied, bytes   How much may be logged after that entry for now (`write_pacing`).
         CHOSEN   term                   An operator has named the leader of this term (`priority`).
     from a sick leader (`priority`)
         OFFERS_WANTED                   Asks for an OFFER, whatever the receiver's priority is.
@@ -118,6 +119,7 @@ FACTS: Final = 113
 PRESENT: Final = 96
 TOPOLOGY: Final = 97
 DISK_FULL: Final = 104
+DISK_ALLOWANCE: Final = 107
 REQUEST_COUNTS: Final = 120
 TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT, OPEN, RESUME)
 FROM_LEADER: Final = (PART, KEYS_READ, DONE, REFUSED, BLOCKED, CLOSED, LEAVING, OPENED, RESUMED, INTERRUPTED)

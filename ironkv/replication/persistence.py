@@ -22,7 +22,7 @@ from ironkv import __version__
 from ironkv.errors import CommandError, Fault
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry
-from ironkv.replication.disk_monitor import DiskMonitor
+from ironkv.replication.disk_monitor import UNPACED, DiskMonitor
 from ironkv.replication.persistence_status import LoadProgress, PersistenceStatus
 from ironkv.replication.scrubbing import Scrubber
 from ironkv.replication.snapshot_requests import REPEAT_MS, SnapshotRequests
@@ -211,6 +211,17 @@ class Persistence:
         """Whether a snapshot is being taken."""
         return self._snapshotting.active
 
+    def allowance(self) -> int:
+        """Return the bytes that may be logged until the current or the next snapshot has made progress."""
+        if self._snapshotting.active:
+            return self.disk.allowance(self._snapshotting.done_share)
+        return self.disk.allowance(None) if self._can_begin else UNPACED
+
+    @property
+    def _can_begin(self) -> bool:
+        # A snapshot of a suspect state would hide the failed effect from the next start.
+        return not (self._receiving.active or self._machine.suspect_index)
+
     def encoders(self) -> list[CaptureEncoder]:
         """Return the encoders of the snapshot and of the check, as far as these are in progress."""
         return [each for each in (self._snapshotting.encoder, self.hasher.encoder) if each is not None]
@@ -276,8 +287,7 @@ class Persistence:
     def begin(self) -> bool:
         """Begin a snapshot now. Return False if one is in progress or there are no new entries."""
         assert not self._machine.is_within_entry, "a restart would lose the rest of the entry"
-        # A snapshot of a suspect state would hide the failed effect from the next start.
-        if self._receiving.active or self._machine.suspect_index:
+        if not self._can_begin:
             return False
         self._snapshotting.pinned |= self.undo_point.pinned  # the flush may be newer than `run_periodic`
         if not self._snapshotting.begin(self._env.driver.applied_term):
@@ -339,8 +349,7 @@ class Persistence:
 
     def _begin_requested(self) -> None:
         """Begin one snapshot for all requests so far, unless it has to wait."""
-        must_wait = self._snapshotting.active or self._receiving.active or self._machine.suspect_index
-        if must_wait or not self._is_requested:
+        if self._snapshotting.active or not self._can_begin or not self._is_requested:
             return
         futures = self._queued
         self._queued = []
@@ -430,7 +439,9 @@ class Persistence:
 
     def _longest_pause_ms(self) -> float:
         """Return the pause between two slices under full load."""
-        if self._is_awaited or self._is_hurried or self.disk.is_pressed:
+        # A snapshot speeds up well before writes have to wait for it.
+        is_near_pacing = self.is_saving and self.allowance() < self.compaction.bytes_since_begun
+        if self._is_awaited or self._is_hurried or self.disk.is_pressed or is_near_pacing:
             return pacing.PAUSE_MS
         return pacing.HURRIED_PAUSE_MS if self.compaction.behind else pacing.BUSY_PAUSE_MS
 

@@ -278,6 +278,21 @@ class DiskSpace:
         on_disk = max(usage.journal_share, min(usage.space // 3, usage.spare))
         return usage.journal_used <= min(on_disk, self.journal_max)
 
+    def unsaved_max(self, usage: DiskUsage) -> int:
+        """Return the size of the unsaved entries at which `shortage` begins, if nothing else changes."""
+        per_byte = 2 * FRAGMENTATION
+        snapshots = 2 * usage.per_snapshot
+        beside_journal = usage.space - snapshots - usage.journal_used
+        further = min(
+            (usage.space * (1 - JOURNAL_SHARE) - snapshots) / per_byte,
+            (beside_journal - usage.journal_free) / per_byte,
+            beside_journal / (per_byte + 1),
+            self._map_size * MAP_SHARE - usage.journal_used,
+        )
+        if self._quota:
+            further = min(further, self._quota - usage.journal_used - usage.snapshots_used)
+        return usage.unsaved + int(further)
+
     def for_history(self, usage: DiskUsage, older_bytes: int) -> bool:
         """Return whether the journal and `older_bytes` of old images can stay without a risk of refusals.
 

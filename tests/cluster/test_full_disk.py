@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import contextlib
 import os
+import random
 import shutil
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -94,6 +96,29 @@ def test_deletes_free_space_although_the_snapshots_have_no_free_pages(disk: Path
         with node.connect(30) as client:
             client.call("DEL", *(f"key{number}" for number in range(20, count)))
         wait_for(lambda: takes_writes(node), "there is room again after the deletes", 30)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_overwrites_are_never_refused_on_a_disk_of_four_times_the_data(tmp_path: Path, nodes: int) -> None:
+    keys = (239 << 20) // 20_000
+    chance = random.Random(1)
+    values = [chance.randbytes(20_000) for _ in range(1_000)]  # too far apart for the compression to notice
+    longest_s = 0.0
+    with contextlib.ExitStack() as stack:
+        cluster = Cluster(nodes, parent=tmp_path, settings={"raft": {"election_timeout_ms": 3_000}})
+        for each in cluster.nodes:
+            each.data_dir.parent.mkdir(exist_ok=True)
+            stack.enter_context(small_disk(each.data_dir, 1 << 20))
+        stack.enter_context(cluster)
+        client = stack.enter_context(cluster.wait_for_leader().connect(60))
+        order = [*range(keys), *chance.choices(range(keys), k=keys)]
+        for at in range(0, len(order), 10):
+            began_s = time.monotonic()
+            replies = client.pipeline([("SET", key, chance.choice(values)) for key in order[at : at + 10]])
+            longest_s = max(longest_s, time.monotonic() - began_s)
+            assert replies == ["OK"] * len(replies)
+    print(f"the longest pipeline took {longest_s:.2f} s")
 
 
 def test_snapshot_without_room_stops_new_data_and_leaves_the_reserve(disk: Path, node: Node) -> None:

@@ -188,3 +188,23 @@ def test_history_gives_way_before_anything_is_refused(
     )
     assert space.for_history(usage, older_mb << 20) is stays
     assert stays or space.shortage(usage, refusing=False) is None
+
+
+@pytest.mark.parametrize("quota_mb", [0, 320])
+@pytest.mark.parametrize(("journal_mb", "journal_free_mb"), [(10, 0), (10, 300), (40, 100)])
+def test_the_shortage_begins_at_the_maximum_of_unsaved_entries(
+    tmp_path: Path, journal_mb: int, journal_free_mb: int, quota_mb: int
+) -> None:
+    space = DiskSpace(tmp_path, quota_mb << 20, 64 << 20, 1 << 40)
+    usage = DiskUsage(
+        free=(1_024 - journal_mb - journal_free_mb - 250) << 20,
+        reserve=64 << 20,
+        journal_used=journal_mb << 20,
+        journal_free=journal_free_mb << 20,
+        snapshots_used=250 << 20,
+        saved=250 << 20,
+        unsaved=5 << 20,
+    )
+    further = space.unsaved_max(usage) - usage.unsaved
+    assert space.shortage(usage.with_entry(further - 10), refusing=False) is None
+    assert space.shortage(usage.with_entry(further + 10), refusing=False) is not None

@@ -123,7 +123,7 @@ class SnapshotPolicy:
 
         The work of the entries does not count: a shorter restart is no reason to slow down a saturated node.
         """
-        return self.applied.bytes - self._begun.bytes >= self._enough
+        return self.bytes_since_begun >= self._enough
 
     @property
     def entries_since(self) -> int:
@@ -134,6 +134,21 @@ class SnapshotPolicy:
     def bytes_since(self) -> int:
         """Size of these entries."""
         return self.applied.bytes - self._last.bytes
+
+    @property
+    def bytes_since_begun(self) -> int:
+        """Size of the entries applied since the last snapshot began, which may still be in progress."""
+        return self.applied.bytes - self._begun.bytes
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the last snapshot has failed."""
+        return self._failed_at > -inf
+
+    def bytes_at(self, index: int) -> int:
+        """Return the position of an applied entry in bytes. It may be up to `MARK_BYTES` too high."""
+        place = bisect_left(self.marks, index, key=lambda mark: mark.index)
+        return self.marks[place].bytes if place < len(self.marks) else self.applied.bytes
 
     def due(self, now: float, *, short_of_room: bool = False, wanted: bool = False) -> bool:
         """Return whether a snapshot should begin.

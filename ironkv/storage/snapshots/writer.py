@@ -14,16 +14,19 @@ import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 from ironkv.raft.configuration import Configuration
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage.io_thread import Done
 from ironkv.storage.snapshots.capture import Capture
 from ironkv.storage.snapshots.encoder import AppliedState, CaptureEncoder, EncoderEnv, reason_of
-from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
+from ironkv.storage.snapshots.store import CHECK_BYTES, EXTRAS, Manifest, SnapshotStore
 
 log = logging.getLogger(__name__)
+
+WRITING_SHARE: Final = 0.8
+"""Usual share of a snapshot's duration that writing takes. The rest is for reading it again."""
 
 
 class WriterEnv(EncoderEnv, Protocol):
@@ -47,6 +50,8 @@ class _Job:
     is_whole: bool
     """Whether the snapshot shares no image with earlier ones."""
     finishing: bool = False
+    check_steps: int = 0
+    """Number of steps in which the written snapshot was read again so far."""
 
 
 class SnapshotWriter:
@@ -93,6 +98,18 @@ class SnapshotWriter:
     def progress(self) -> float:
         """Fraction of the current snapshot that is encoded, from 0 to 1."""
         return self._job.encoder.capture.progress if self._job is not None else 0.0
+
+    @property
+    def done_share(self) -> float:
+        """Estimated fraction of the current snapshot's whole duration that has passed, from 0 to 1."""
+        job = self._job
+        if job is None:
+            return 0.0
+        size = max(self._snapshots.room.newest_bytes, 1)
+        if job.finishing:
+            return WRITING_SHARE + (1 - WRITING_SHARE) * min(job.check_steps * CHECK_BYTES / size, 1.0)
+        # The groups alone would mislead if one hash tag has most of the data.
+        return WRITING_SHARE * min(self.progress, job.encoder.bytes_written / size)
 
     def begin(self, term: int) -> bool:
         """Begin a snapshot of the current state. Return False if one is in progress or nothing is new.
@@ -239,6 +256,7 @@ class SnapshotWriter:
             expected = snapshots.expected | expected
             changed = snapshots.digests | changed
         for _ in snapshots.check(manifest, expected):
+            job.check_steps += 1
             yield
             if job is not self._job:
                 return  # it was abandoned, so the next job may have removed its images

@@ -22,6 +22,7 @@ from unittest import mock
 from ironkv.config.settings import Settings, validate
 from ironkv.features.memory import free_memory, machine_memory, pressure
 from ironkv.raft.configuration import Configuration
+from ironkv.replication.disk_monitor import UNPACED, DiskMonitor
 from tests import versions
 from tests.node.exceptions import Unexpected, no_countdown
 from tests.sim.checks import Violation, must
@@ -663,6 +664,11 @@ class Cluster:
             """
             return has_room(size) if self.stormy else size <= MACHINE_BYTES
 
+        def allowance(monitor: DiskMonitor, done_share: float | None) -> int:
+            """Let a drawn `PACED_SHARE` end with the storm. It allows only a few writes for each snapshot."""
+            is_lifted = not self.stormy and self.knobs.concern("PACED_SHARE")
+            return UNPACED if is_lifted else real_allowance(monitor, done_share)
+
         def below_limits() -> int:
             """Let each node have a limit. In the storm it is sometimes nearly reached, or exceeded."""
             if not self.has_memory_limits:
@@ -672,6 +678,7 @@ class Cluster:
             return scenes.TIGHT_MACHINE_BYTES
 
         limits = self.knobs.chance("free memory")
+        real_allowance = DiskMonitor.allowance
         has_room = pressure._has_room_for_snapshot
         memory = Memory(self.memory, scenes.TIGHT_MACHINE_BYTES if self.is_tight else MACHINE_BYTES)
         fragmentation = self.knobs.chance("fragmentation")
@@ -687,6 +694,7 @@ class Cluster:
             source.applied(self),
             lifecycle.applied(),
             mock.patch.object(pressure, "_has_room_for_snapshot", has_room_for_snapshot),
+            mock.patch.object(DiskMonitor, "allowance", allowance),
             mock.patch.object(free_memory, "below_limits", below_limits),
             mock.patch.object(free_memory, "without_gaps", return_value=-free_memory.GAPS_MAX),
             mock.patch("ironkv.system.clock.may_stop", return_value=self.reads == "read_index"),

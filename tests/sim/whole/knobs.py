@@ -51,6 +51,8 @@ CONSTANTS: Final[Table] = {
     "replication.peers.probes.LEADER_LIMIT_S": (0.2, 0.7),
     "replication.priority.STABLE_MS": (200.0, 700.0),
     "replication.priority.FORGIVEN_MS": (300.0,),
+    "replication.disk_monitor.PACED_SHARE": (1e-5, 1e-4),
+    "replication.write_pacing.WAIT_MAX_MS": (0.0, 60.0),
     "replication.raft_core.APPLY_BYTES": (1, 200),
     "state.commands.bulk.BULK_MIN": (2, 3),
     "state.commands.bulk.WORDS_MAX": (3, 5),

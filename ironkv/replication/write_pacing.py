@@ -1,0 +1,124 @@
+"""Write pacing: slows writes down to the progress of a snapshot, so that overwrites do not fill a disk.
+
+A node counts each logged byte as new data until a snapshot has shown otherwise (`replication.disk_monitor`).
+With 240 MB of data on a disk of 1 GB, it has room for about 80 MB of such unsaved entries. A client can
+overwrite that much in less time than a snapshot takes, and would then get MISCONF although the data has not
+grown. So each node derives an *allowance* from its snapshot's progress: the bytes that may be logged for now.
+The leader proposes no entry while its own allowance is used up, or that of too many followers for a majority.
+
+Pacing only keeps a node away from its limit, and never replaces the refusal. No write is held for longer than
+`WAIT_MAX_MS`. So if a snapshot is stuck, or the data really grows, the limit is reached and writes are
+refused before they are logged. Nodes of version 0.6.0 neither send allowances nor obey them.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from ironkv.replication import messages
+from ironkv.replication.batch import Batch
+from ironkv.replication.channel import Channel
+from ironkv.replication.cron import Cron
+from ironkv.replication.disk_monitor import UNPACED
+from ironkv.replication.full_disks import FullDisks
+from ironkv.replication.persistence import Persistence, PersistenceEnv
+from ironkv.replication.proposals import Proposals
+
+WAIT_MAX_MS: Final = 800.0
+"""Longest time for which the leader holds back a write."""
+REPORTED_MAX: Final = 256 << 20
+"""Allowance in bytes above which a follower sends no report. No leader logs that much between two reports."""
+VALID_S: Final = 1.0
+"""Seconds for which a report counts. A follower that has crashed must not slow down the others."""
+
+
+class _DiskAllowance(NamedTuple):
+    until_bytes: int
+    """Position in the leader's log, in bytes (`LogPosition.bytes`), at which the allowance is used up."""
+    valid_until_s: float
+
+
+class WritePacing:
+    """Reports of this node while it follows, and the decision whether writes wait while it leads."""
+
+    def __init__(
+        self,
+        env: PersistenceEnv,
+        persistence: Persistence,
+        full_disks: FullDisks,
+        channel: Channel,
+        cron: Cron,
+    ) -> None:
+        self._env = env
+        self._persistence = persistence
+        self._full_disks = full_disks
+        self._channel = channel
+        self._cron = cron
+        self._reports: dict[str, _DiskAllowance] = {}
+        self._reported = 0, UNPACED
+        """Applied index and allowance of this node's last report."""
+        self._held_from_ms: float | None = None
+        """Steady time since which writes are waiting, or None."""
+        self._first_unreleased: Batch | None = None
+        """Batch behind those whose wait has ended, until these are all proposed."""
+        channel.on([messages.DISK_ALLOWANCE], self._on_report)
+        cron.every(0.0, self._run_periodic)
+
+    def must_wait(self, proposals: Proposals, now_ms: float) -> bool:
+        """Return whether the waiting batches must not be proposed yet. The Raft timer asks again."""
+        if self._first_unreleased is not None:
+            # Batches with scripts are proposed one at a time, and must not each wait again.
+            if self._first_unreleased in (*proposals.closed, proposals.open_batch)[1:]:
+                return False
+            self._first_unreleased = None
+        if self._persistence.allowance() <= 0 or (self._reports and self._of_majority() <= 0):
+            if self._held_from_ms is None:
+                self._held_from_ms = now_ms
+            if now_ms - self._held_from_ms < WAIT_MAX_MS:
+                return True
+        if self._held_from_ms is not None:
+            self._held_from_ms = None
+            proposals.close_batch()
+            self._first_unreleased = proposals.open_batch
+        return False
+
+    def _of_majority(self) -> int:
+        """Return the bytes that a majority of the voters still allows, if this leader is among them.
+
+        As with a full disk, one slow follower holds nobody up while the others can commit without it. That is
+        not so once another follower is down or refuses data.
+        """
+        voters = self._env.driver.core.members.voters
+        applied_bytes = self._persistence.compaction.applied.bytes
+
+        def allowance(peer: str) -> int:
+            if not self._env.links.online(peer) or self._full_disks.is_short(peer):
+                return -UNPACED
+            return self._reports[peer].until_bytes - applied_bytes if peer in self._reports else UNPACED
+
+        allowed = voters.quorum_value(UNPACED, allowance)
+        # Without a usable majority, waiting gains nothing: new data is refused, and deletes must go on.
+        return UNPACED if allowed == -UNPACED else allowed
+
+    def _run_periodic(self) -> None:
+        if self._reports:
+            now_s = self._cron.now_s
+            self._reports = {peer: each for peer, each in self._reports.items() if now_s < each.valid_until_s}
+        leader = self._env.leader()
+        if self._env.driver.leading or leader is None or not self._env.links.online(leader):
+            return
+        allowance = self._persistence.allowance()
+        report = self._persistence.compaction.applied.index, allowance
+        if allowance > REPORTED_MAX and self._reported[1] > REPORTED_MAX:
+            return
+        if report != self._reported or allowance <= 0:  # an idle cluster stays silent
+            self._reported = report
+            self._channel.send(leader, [messages.DISK_ALLOWANCE, *report])
+
+    def _on_report(self, peer: str, message: messages.Message) -> None:
+        _, applied, allowance, *_ = message
+        if type(applied) is not int or type(allowance) is not int:
+            raise TypeError("a report of a disk's allowance consists of two integers")
+        if self._env.driver.leading:
+            until_bytes = self._persistence.compaction.bytes_at(applied) + allowance
+            self._reports[peer] = _DiskAllowance(until_bytes, self._cron.now_s + VALID_S)
