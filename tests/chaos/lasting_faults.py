@@ -49,7 +49,8 @@ def run(name: str, directory: Path, clients: int, seed: int, say: Callable[[str]
     Raises Violation, AssertionError or NotAllowed. The calling thread stays in a network that is removed.
     """
     fault = FAULTS[name]
-    uses_tls = fault is certificate_for_servers_only or Random(f"{seed} {name}").random() < 0.5
+    needs_tls = fault in (certificate_for_servers_only, certificates_that_hang)
+    uses_tls = needs_tls or Random(f"{seed} {name}").random() < 0.5
     say(f"{name}, {'with' if uses_tls else 'without'} TLS")
     directory.mkdir()
     with contextlib.ExitStack() as stack:
@@ -190,6 +191,17 @@ def certificate_for_servers_only(site: Site) -> None:
     site.must_serve()
 
 
+@lasting
+def certificates_that_hang(site: Site) -> None:
+    """Make reading the certificate block on all nodes, as on a network file system whose server is gone."""
+    for node in site.nodes:
+        os.mkfifo(node.home / "pipe")
+        (node.home / "pipe").replace(node.certificate)
+    site.doctor_must_say("certificates", "has not returned")
+    site.must_serve()
+    site.fail_over()
+
+
 # -- one of two proxies
 
 
@@ -274,9 +286,9 @@ def stalled_leader(site: Site) -> None:
 
 @lasting
 def leader_with_a_full_disk(site: Site) -> None:
-    """Fill the leader's disk up to its reserve. Writes are refused until another node leads."""
+    """Fill the leader's disk up to its reserve. Writes wait until another node leads."""
     sick = site.leader()
     with (sick.disk / "filler").open("wb") as filler:
         # On a completely full disk, the leader could not write its journal, and would step down for that.
         os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(sick.disk).free - (4 << 20))
-    site.must_serve(HANDOVER_S, once=lambda: _has_successor(site, sick), tolerated=["MISCONF"])
+    site.must_serve(HANDOVER_S, once=lambda: _has_successor(site, sick))

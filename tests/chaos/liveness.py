@@ -17,7 +17,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -258,17 +258,10 @@ class Site:
 
     # -- the checks
 
-    def must_serve(
-        self,
-        bound_s: float = BOUND_S,
-        *,
-        once: Callable[[], bool] = lambda: True,
-        tolerated: Sequence[str] = (),
-    ) -> None:
+    def must_serve(self, bound_s: float = BOUND_S, *, once: Callable[[], bool] = lambda: True) -> None:
         """Check that new clients are served promptly within the bound. Raises Violation.
 
-        Clients count only after `once` has returned True. No client may get an error, also before that,
-        unless the error begins with one of the `tolerated` codes.
+        Clients count only after `once` has returned True. No client may get an error, also before that.
         """
         began = time.monotonic()
         waited_s = 0.0
@@ -277,10 +270,10 @@ class Site:
             counts = once()
             connected = time.monotonic()
             error = self.proxy.write_as_new_client()
-            if error and not error.startswith(tuple(tolerated)):
+            if error:
                 raise Violation(f"a new client gets {error}")
             is_prompt = time.monotonic() - connected < PROMPT_S
-            in_a_row = in_a_row + 1 if counts and is_prompt and not error else 0
+            in_a_row = in_a_row + 1 if counts and is_prompt else 0
             if in_a_row <= 1:
                 waited_s = time.monotonic() - began
             if waited_s > bound_s:
