@@ -1227,6 +1227,13 @@ PLANTS: Final = (
         ("tests/proxy/test_restoring.py",),
     ),
     Plant(
+        "the failover timeout cuts off a restoration that makes progress",
+        "proxy/backend.py",
+        "if self._part_restored_at is not None:",
+        "if False:",
+        ("tests/proxy/test_restoring.py",),
+    ),
+    Plant(
         "an idle subscriber keeps links that have broken together with those of the tracker",
         "proxy/node_watch.py",
         "node not in self._states.reachable or self._lost_until[node] > since",
