@@ -21,7 +21,7 @@ ENTRY = [[b"k", [[b"1-1", [b"f", b"v"]]]]]
 
 @pytest.fixture
 def leader(make_cluster: Maker) -> VirtualNode:
-    return make_cluster(1).boot().elect()
+    return make_cluster(1, maxclients=4 * MANY).boot().elect()
 
 
 def block(node: VirtualNode, lines: Iterable[str]) -> list[Client]:
