@@ -231,3 +231,15 @@ def test_proxy_serves_and_stops_in_order_without_its_log_and_files(tmp_path: Pat
                 assert client.call("INCR", "n") == count
         proxy.terminate()
         assert proxy.wait(30) == 0
+
+
+@pytest.mark.parametrize("fault", ["missing", "forbidden"])
+def test_node_serves_while_its_uploader_cannot_read_the_recipients(tmp_path: Path, fault: str) -> None:
+    outside = tmp_path / "o"
+    outside.mkdir()
+    archive = {"url": f"file://{tmp_path}/archive", "recipients_file": str(outside / "recipients")}
+    node = Server(parent=tmp_path, settings={"archive": archive})
+    obey_permissions(node)
+    with failing(outside, fault), node, node.connect() as client:
+        wait_for(lambda: REASONS[fault] in str(tool("doctor", node)[1]), "the doctor reports it", pause=0.3)
+        assert client.call("INCR", "n") == 1
