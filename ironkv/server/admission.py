@@ -35,6 +35,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from itertools import chain, repeat
+from math import ceil
 from typing import Any, Final, NamedTuple, Protocol
 
 from ironkv.errors import (
@@ -438,7 +439,8 @@ class Admission:
                 sizes[key] = cost.scratch
         if worst > sizes[key]:
             worst = min(worst, (1 + others) * sum(sizes.values()))
-        count = worst // UNPACKED_BYTES
+        # Round up, or a pipeline would lose up to a whole unit for each of its requests.
+        count = ceil(worst / UNPACKED_BYTES) if worst > LARGE else 0
         if count and BYTE_NS * UNPACKED_BYTES * (enlarging + count) > self.limits.write_ns:
             return None
         return Cost(0, extra, enlarging=count)
