@@ -6,6 +6,7 @@ comparison of replicas (`hasher`), it does not.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Protocol
 
@@ -63,6 +64,8 @@ class CaptureEncoder:
         self._chunks: list[Chunk] = []
         """Complete chunks not yet handed to the disk thread."""
         self._chunks_bytes = 0
+        self._orders: deque[list[Chunk]] = deque()
+        """Chunks of the tasks that the disk thread has not begun, oldest first."""
         self._tasks = 0
         """Number of tasks that the disk thread has not finished."""
         self._queued = 0
@@ -116,8 +119,13 @@ class CaptureEncoder:
             self.stop()
 
     def stop(self) -> None:
-        """Release the state at once. Tasks of the disk thread may still hold this object."""
+        """Release the state and the waiting chunks at once. From now on, they would count as data.
+
+        Tasks of the disk thread may still hold this object.
+        """
         self.capture.end()
+        self._orders.clear()
+        self._chunks = []
         self._walk = None
 
     def in_thread(self, work: Callable[[], object], done: Done) -> None:
@@ -164,12 +172,16 @@ class CaptureEncoder:
 
     def _hand_over(self) -> None:
         """Hand the complete chunks to the disk thread."""
-        chunks = self._chunks
+        self._orders.append(self._chunks)
         size = self._chunks_bytes
         self._chunks = []
         self._chunks_bytes = 0
 
         def write() -> None:
+            try:
+                chunks = self._orders.popleft()
+            except IndexError:  # the encoding was stopped
+                return
             for chunk in chunks:
                 self.digests.add(chunk)
             self.bytes_written += self._store(chunks)

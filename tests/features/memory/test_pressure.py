@@ -73,6 +73,20 @@ def test_a_follower_gives_up_its_snapshot_for_an_entry(
     assert_next_snapshot_is_complete(cluster, follower)
 
 
+def test_a_stopped_snapshot_drops_the_images_that_wait_for_the_disk(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tasks: list[Any] = []
+    monkeypatch.setattr(leader.persistence, "in_thread", lambda work, done: tasks.append(work))
+    leader.client().ask("SET k v")
+    assert leader.persistence.begin()
+    cluster.advance(100)
+    leader.persistence.encoders()[0].stop()
+    for work in tasks:
+        work()
+    assert not [*leader.persistence.snapshots.image_indexes()]
+
+
 @pytest.mark.parametrize("fits", [True, False])
 def test_a_snapshot_gives_way_before_a_write_copies_a_long_string(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, fits: bool
