@@ -14,17 +14,13 @@
     throughput         redis-benchmark against all of them, in turns
     cost, floor        processor time of GET and SET, beside the least that these libraries need
     cost_check         the nightly check that no request has become more expensive; history gives the old code
-    scripts            small EVALs, and BullMQ
     failover           pause in writes when the leader is killed, stopped or replaced
     faults             lost and doubled writes, errors and pauses, beside Redis with Sentinel
     join_under_load    write throughput while a node joins
     restart            time to restart with a long log
     connections        thousands of clients at once
-    large_state        memory, restart and slowest write with millions of keys
-    collections        lists, sets, sorted sets and hashes: throughput, access to a large one, memory
     overload           misbehaving and idle clients; cost of metrics, ACL, rate limits and TLS
     busy               elections and errors during heavy commands, with all cores busy
-    proxy              processor time, memory and failover pause of `ironkv proxy`
     report, targets    targets, tables, JSON
     plot               the charts of the documentation
     summary            the figures in the README and in the documentation

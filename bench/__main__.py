@@ -13,7 +13,6 @@ from pathlib import Path
 from bench import (
     busy,
     client_counts,
-    collections,
     commands,
     connections,
     cost,
@@ -23,11 +22,9 @@ from bench import (
     join_under_load,
     json_documents,
     key_sizes,
-    large_state,
     overload,
     pauses,
     restart,
-    scripts,
     search,
     summary,
     throughput,
@@ -39,8 +36,8 @@ from bench.report import Report
 from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
-    "workloads", "ways", "durable", "memory", "pauses", "commands", "sizes", "throughput", "cost", "scripts",
-    "state", "failover", "replay", "connections", "collections", "json", "search", "limits", "busy", "faults",
+    "workloads", "ways", "durable", "memory", "pauses", "commands", "sizes", "throughput", "cost",
+    "failover", "replay", "connections", "json", "search", "limits", "busy", "faults",
 )  # fmt: skip
 NEED_ROOT = frozenset({"faults"})
 """Sections that run only if they are named."""
@@ -116,10 +113,6 @@ def _measure(
             )
         case "cost":
             report.cost = cost.measure(parent, 1 if quick else 5, 0.2 if quick else 1.0, log)
-        case "scripts":
-            report.scripts = scripts.measure(parent, report.rounds, 2_000 if quick else 20_000, log)
-        case "state":
-            report.state = large_state.measure(parent, 50_000 if quick else 1_000_000, report.rounds, log)
         case "failover":
             tries = failover.Tries(3, 3, 3) if quick else failover.Tries(50, 10, 20)
             report.failover = failover.measure(parent, tries, log)
@@ -129,9 +122,6 @@ def _measure(
             report.replay = restart.measure(parent, 100_000 if quick else 1_000_000, log)
         case "connections":
             report.connections = connections.measure(parent, [1_000] if quick else [1_000, 10_000], log)
-        case "collections":
-            size = 100_000 if quick else 1_000_000
-            report.collections = collections.measure(parent, size, report.rounds, quick, log)
         case "json":
             report.json = json_documents.measure(parent, quick, log)
         case "search":

@@ -10,25 +10,11 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from statistics import median
 
-from bench import (
-    busy,
-    client_counts,
-    commands,
-    cost,
-    data_sets,
-    durable,
-    key_sizes,
-    pauses,
-    scripts,
-    ways,
-    workloads,
-)
-from bench.collections import Collections
+from bench import busy, client_counts, commands, cost, data_sets, durable, key_sizes, pauses, ways, workloads
 from bench.connections import Crowd
 from bench.failover import Pauses
 from bench.faults import outcomes
 from bench.join_under_load import Growth
-from bench.large_state import LargeState
 from bench.machine import Machine
 from bench.overload import Limits
 from bench.restart import Replay
@@ -93,14 +79,11 @@ class Report:
     client_counts: list[client_counts.Result] = field(default_factory=list)
     throughput: list[Cell] = field(default_factory=list)
     cost: dict[Workload, cost.Cost] = field(default_factory=dict)
-    scripts: dict[str, scripts.Evals] = field(default_factory=dict)
-    state: LargeState | None = None
     failover: Pauses | None = None
     faults: outcomes.Results | None = None
     growth: list[Growth] = field(default_factory=list)
     replay: Replay | None = None
     connections: list[Crowd] = field(default_factory=list)
-    collections: Collections | None = None
     json: list[tuple[Target, float]] = field(default_factory=list)
     search: SearchFigures | None = None
     limits: Limits | None = None
@@ -118,10 +101,6 @@ class Report:
             if workload in cells:
                 found.append((target, cells[workload].ratio(partner)))
         found += cost.stats(self.cost)
-        if self.scripts:
-            found += scripts.stats(self.scripts)
-        if self.state is not None:
-            found += self.state.stats()
         if self.failover is not None:
             found.append((KILLED, median(self.failover.killed)))
             found.append((KILLED_WORST, max(self.failover.killed)))
@@ -134,8 +113,6 @@ class Report:
             found.append((Target(named, REPLAYED.at_least, REPLAYED.aim, " s", True), self.replay.one_node_s))
         if self.connections:
             found.append((CONNECTED, max((c.asked for c in self.connections if c.is_clean), default=0)))
-        if self.collections is not None:
-            found += self.collections.stats()
         found += self.json
         if self.search is not None:
             found += self.search.figures
@@ -175,10 +152,6 @@ class Report:
                 parts += ["", f"Runs repeated because the leader changed during the run: {spoiled}"]
         if self.cost:
             parts += ["", *table(*cost.answers(self.cost))]
-        if self.scripts:
-            parts += ["", *table(["scripts", "found"], scripts.answers(self.scripts))]
-        if self.state is not None:
-            parts += ["", *table(["large state", "found"], self.state.answers())]
         if self.failover is not None:
             parts += ["", *_failover_table(self.failover)]
         if self.faults is not None:
@@ -189,8 +162,6 @@ class Report:
             parts += ["", *_replay_table(self.replay)]
         if self.connections:
             parts += ["", *_connections_table(self.connections)]
-        if self.collections is not None:
-            parts += ["", *table(["collections", "found"], self.collections.answers())]
         if self.search is not None:
             parts += ["", *table(["search", "found"], self.search.answers())]
         if self.limits is not None:
@@ -242,14 +213,11 @@ class Report:
                 for cell in self.throughput
             ],
             "cost": {str(workload): asdict(each) for workload, each in self.cost.items()},
-            "scripts": {name: asdict(each) for name, each in self.scripts.items()},
-            "state": asdict(self.state) if self.state else None,
             "failover_s": asdict(self.failover) if self.failover else None,
             "faults": self.faults.plain() if self.faults else None,
             "growth": [each._asdict() for each in self.growth],
             "replay": asdict(self.replay) if self.replay else None,
             "connections": [asdict(crowd) for crowd in self.connections],
-            "collections": dict(self.collections.answers()) if self.collections else None,
             "limits": dict(self.limits.answers()) if self.limits else None,
             "busy": {name: asdict(outcome) for name, outcome in self.busy.items()},
             "targets": [

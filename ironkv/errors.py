@@ -100,13 +100,6 @@ LOADING: Final = NotAvailable("LOADING Redis is loading the dataset in memory")
 """Reply while the state is not loaded yet, or may differ from that of the other replicas."""
 WAITING: Final = "LOADING Redis is waiting for an operator: "
 """Beginning of the reply that replaces `LOADING` if no time will end it. Proxies match its first words."""
-NO_PROXY: Final = CommandError(
-    "ERR this cluster has shards, which the proxy does not support before version 0.4.0: upgrade it"
-)
-"""Reply of a shard to an IRONKV LEADER that does not ask for the map.
-
-A proxy of version 0.4.0 asks in that way first, and recognizes a shard by exactly these words.
-"""
 OUT_OF_MEMORY: Final = NoRoom("OOM command not allowed when used memory > 'maxmemory'.")
 """Reply to commands that add data while the leader's memory is full."""
 MACHINE_IS_FULL: Final = NoRoom("OOM command not allowed: a node has too little free memory")

@@ -104,14 +104,15 @@ def mark_rest_of_sweeps(items: list[pytest.Item]) -> None:
                 item.add_marker(pytest.mark.slow)
 
 
-def pytest_collection_finish() -> None:
-    """Exclude the thousands of collected tests from garbage collections."""
-    gc.freeze()
-
-
 @pytest.fixture(scope="module", autouse=True)
 def collect_garbage() -> Iterator[None]:
-    """Report an unclosed socket or file at the end of the module that has left it, not in some later test."""
+    """Report an unclosed socket or file at the end of the module that has left it, not in some later test.
+
+    What is alive before a module begins, such as the collected tests and the reports of earlier ones, is
+    frozen. A collection then visits only the objects of this module.
+    """
+    gc.collect()  # pytest still held the last test of the previous module during that module's collection
+    gc.freeze()
     yield
     gc.collect()
 

@@ -24,13 +24,16 @@ KNOWN = {
     "state.types.stream_blocks._word_sizes": "reset",
 }
 """The variables of modules that may change, and why no test sees what an earlier test has done to them."""
+_NEW_PROCESS_MEMORY = dict(vars(type(process_memory)()))
+"""Attributes of `process_memory` in a new process. Its constructor probes the allocators, which is slow."""
 
 
 def reset() -> None:
     """Return to the state of a new process."""
     for command in every():
         command.usage.clear()  # the counters are in the row, so that a request needs no lookup
-    process_memory.__init__()  # type: ignore[misc]
+    vars(process_memory).clear()
+    vars(process_memory).update(_NEW_PROCESS_MEMORY)
     encoding_limits.active = encoding_limits.DEFAULT
     stream_blocks._word_sizes.clear()
     forget_recent()

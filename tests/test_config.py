@@ -527,10 +527,3 @@ def test_the_variables_of_a_kubernetes_service_are_no_settings(service: str) -> 
         "PORT_6379_TCP_PORT": "6379", "PORT_6379_TCP_ADDR": "10.0.0.11",
     }  # fmt: skip
     assert load([], {f"{service}_{name}": value for name, value in variables.items()}) == load([], {})
-
-
-def test_removed_setting_is_ignored(tmp_path: Path) -> None:
-    file = tmp_path / "node.toml"
-    file.write_text('[limits]\nmax_name_bytes = "4kb"\n')
-    assert load(["--config", str(file)], {}).ignored == ("limits.max_name_bytes",)
-    assert load([], {"IRONKV_LIMITS_MAX_NAME_BYTES": "4kb"}).ignored == ("limits.max_name_bytes",)

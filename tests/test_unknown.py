@@ -13,7 +13,7 @@ from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine import entry_codec
-from ironkv.state.machine.state_machine import StateMachine
+from tests.versions import new_machine
 
 SET = [b"SET", b"a", b"x"]
 
@@ -35,19 +35,19 @@ SET = [b"SET", b"a", b"x"]
 )
 def test_unknown_item_in_the_log_stops_the_node(item: Any) -> None:
     with pytest.raises(Fault):
-        StateMachine().apply(Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [item])))
+        new_machine().apply(Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [item])))
 
 
 @pytest.mark.parametrize("effect", [[*SET, b"NEWER"], [b"LIBRARIES", 0, [], b"NEWER"]], ids=repr)
 def test_unknown_form_of_an_effect_makes_the_state_suspect(effect: list[Any]) -> None:
     """The node then stops if a member runs another version (`tests/replication/test_failed_effects.py`)."""
-    machine = StateMachine()
+    machine = new_machine()
     machine.apply(Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [[b"EFFECTS", [0, effect]]])))
     assert machine.suspect_index == 1
 
 
 def test_client_error_does_not_stop_the_node() -> None:
-    machine = StateMachine()
+    machine = new_machine()
     replies = machine.run(1, 1, [SET, [b"LPUSH", b"a", b"x"], [b"EXEC", 0, [[b"INCR", b"a"]]]])
     assert machine.failures == 1
     assert "not an integer" in str(replies[2])

@@ -11,6 +11,7 @@ from typing import Final
 
 from ironkv.state.commands.strings.strings import append
 from ironkv.state.commands.table import ONE_KEY, TABLE, Command, Route
+from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables import feature_level
 
 OLD: Final = feature_level.LEVEL
@@ -25,6 +26,13 @@ MARK: Final = Command(
     keys=ONE_KEY,
     level=NEW,
 )
+
+
+def new_machine() -> StateMachine:
+    """Return an empty state machine that applies writes at once, as after the first item of a real log."""
+    machine = StateMachine()
+    machine.keyspace.feature_level = feature_level.LEVEL
+    return machine
 
 
 def as_version(level: int) -> AbstractContextManager[None]:

@@ -45,8 +45,6 @@ from ironkv.system.redaction import without_secrets
 
 REDIS_DEFAULTS: Final = {"server.bind": "* -::*", "node.data_dir": "."}
 """What a redis.conf means if it has no `bind` or no `dir`. The other defaults of Redis are IronKV's, too."""
-REMOVED: Final = ("limits.max_name_bytes",)
-"""Settings of version 0.5.0 that no longer exist. They cause a warning, so that an upgraded node starts."""
 FILE_MAX: Final = 1 << 20
 """Maximum bytes of a settings file. The stock redis.conf has a tenth of that."""
 _SERVICE_LINK: Final = re.compile(
@@ -90,7 +88,6 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     tree: Tree = {}
     for layer in reversed(layers):
         merge(tree, layer.tree)
-    removed = _drop_removed(tree)
     _complete(tree, well_known=not file)
     try:
         settings = validate(tree, layers)
@@ -102,21 +99,9 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     settings.sources = {key: source for key, source in sources.items() if source != DEFAULT}
     settings.has_default_maxmemory = "limits.maxmemory" not in settings.sources
     settings.config_file = "" if file == "-" else file
-    settings.ignored = (*translation.ignored, *removed)
+    settings.ignored = tuple(translation.ignored)
     settings.redis_files = translation.data_files()
     return settings
-
-
-def _drop_removed(tree: Tree) -> list[str]:
-    """Delete the `REMOVED` settings from a tree, and return those that it had."""
-    found = []
-    for key in REMOVED:
-        section, name = key.split(".")
-        values = tree.get(section)
-        if isinstance(values, dict) and name in values:
-            del values[name]
-            found.append(key)
-    return found
 
 
 def _file(name: str) -> tuple[list[Directive], Layer]:

@@ -87,8 +87,8 @@ class ProxiedClients(Feature):
         The reply also has 1 if the default user has no password.
 
         RESUMED says that the client has had other connections, and WATCHING that it has lost a watch there.
-        NOTICES says that the proxy understands the messages of `ironkv.retry_limit`. A proxy without it is
-        older than 0.4.0, and is refused. MAP names the version of the map that the proxy has.
+        NOTICES says that the proxy understands the messages of `ironkv.retry_limit`. A proxy without it
+        would misread them, and is refused. MAP names the version of the map that the proxy has.
         """
         words = args[3:]
         map_label = b""
@@ -101,7 +101,7 @@ class ProxiedClients(Feature):
             raise SyntaxFault
         if b"NOTICES" not in options:
             client.close_after_replies()  # the client's requests follow in the same pipeline
-            raise CommandError("ERR this node needs a proxy of version 0.4.0 or later: upgrade the proxy")
+            raise CommandError("ERR this proxy is too old for this node: upgrade the proxy")
         if client.state(Attached) or client.state(Subscriptions) or not client.is_listed:
             raise CommandError("ERR this connection cannot be attached")
         digest = hashlib.sha256(args[2]).digest()

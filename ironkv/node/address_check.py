@@ -40,7 +40,7 @@ class AddressCheck:
         self._address = _text(group.address_book.own)
         try:
             self._previous = self._file.read_text(errors="replace").strip()
-        except FileNotFoundError:  # the directory is new, or is of version 0.4.0
+        except FileNotFoundError:  # the directory is new
             self._previous = ""
 
     @property

@@ -68,7 +68,7 @@ class FeatureLevel(ReplyReceiver):
         members = group.driver.core.configuration.everybody - {group.settings.node.id}
         if self._is_new_cluster():
             members &= known.keys()
-        levels = {member: known.get(member, feature_level.OLDEST) for member in sorted(members)}
+        levels = {member: known.get(member, feature_level.OLDEST_PEER) for member in sorted(members)}
         keyspace.note_outdated_members(member for member, level in levels.items() if level < wanted)
         common = min([wanted, *levels.values()])
         if common > keyspace.feature_level:

@@ -8,18 +8,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Final
 
 from ironkv.errors import Fault
 from ironkv.raft.configuration import Configuration
-from ironkv.raft.messages import EntryKind
+from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication.group import Group
 from ironkv.state.keyspace.observers import Cause
-from ironkv.state.machine.early_entries import EarlyEntries
-from ironkv.state.tables.registry import Tables
+from ironkv.state.machine import entry_codec
+from ironkv.state.machine.state_machine import check_first_batch
+from ironkv.state.tables.feature_level import OLDEST, TooOld
 from ironkv.storage.advice import after_damage
 from ironkv.storage.snapshots.store import Damaged, Manifest
 from ironkv.system import clock
@@ -78,6 +79,21 @@ def _log_result(group: Group) -> None:
     )
     if later := persistence.journal.last_index - applied:
         log.info("the journal has %d more entries, which are applied once a leader has committed them", later)
+
+
+def _find_too_old(entries: Iterable[Entry]) -> tuple[Entry, TooOld] | None:
+    """Return the first batch of a log and the reason, if that batch is too old for this version.
+
+    Raises Fault if the batch is unreadable, or needs a newer version.
+    """
+    first = next((entry for entry in entries if entry.kind is EntryKind.BATCH), None)
+    if first is None:
+        return None
+    try:
+        check_first_batch(entry_codec.decode(first.data)[1])
+    except TooOld as refusal:
+        return first, refusal
+    return None
 
 
 class Recovery:
@@ -140,8 +156,9 @@ class Recovery:
         After a crash, even committed entries may be among them. A node that refused one only when it is
         applied would have voted and logged a level by then, and the old version could no longer start.
         """
-        unapplied = self._journal.replay(self._machine.applied + 1)
-        if refused := EarlyEntries(self._machine.keyspace.tables).first_refused(unapplied):
+        if self._machine.keyspace.feature_level >= OLDEST:
+            return
+        if refused := _find_too_old(self._journal.replay(self._machine.applied + 1)):
             raise self._persistence.cannot_apply(*refused)
 
     def _trim_too_old(self, newest: Manifest) -> None:
@@ -153,7 +170,7 @@ class Recovery:
         if self._journal.first_index > 1:
             return
         with suppress(Fault):  # the state does not need these entries, so their damage is no reason to stop
-            if refused := EarlyEntries(Tables()).first_refused(islice(self._journal.replay(), newest.index)):
+            if refused := _find_too_old(islice(self._journal.replay(), newest.index)):
                 self._persistence.writer.trim_to(refused[0].index)
 
     def _snapshot_share(self, newest: Manifest | None) -> float:

@@ -10,8 +10,6 @@ of its skips ahead of all Raft messages, on each new connection and after each c
 
 By K1, only a form that a majority has or can receive gets a leader. By K2, no other form is served under that
 leader. By K3, the record stays true for the entries and snapshots that a node receives.
-
-A node of version 0.5.0 sends no record, and is not checked.
 """
 
 from __future__ import annotations

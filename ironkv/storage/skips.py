@@ -25,7 +25,7 @@ SKIPPED: Final = b"skipped "
 
 _NAME: Final = re.compile(r"(\d{1,20})-(\d{1,20})-([0-9a-f]{8})-(\d{1,10})", re.ASCII)
 _COMPARED: Final = b" compared"
-"""End of the line of a skip in `SkipRecord.compared`. Version 0.5.0 ignores this word."""
+"""End of the line of a skip in `SkipRecord.compared`."""
 _NOTHING: Final = [b"EXEC", 0, [0]]
 """An empty transaction, which takes the place of an item. The other items keep their numbers, by which
 receipts refer to them, and nodes of every version can apply the entry."""

@@ -9,8 +9,10 @@ import pytest
 
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
+from ironkv.state.commands.scripting.effects import EFFECTS, FEATURE_LEVEL
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.feature_level import LEVEL
 from ironkv.storage.directory import DataDirectory
 from ironkv.storage.journal import Journal
 from tests.storage.snapshots.test_snapshots import Disk
@@ -38,6 +40,8 @@ class Builder:
         items: list[entry_codec.Item] = [
             command.encode().split() if isinstance(command, str) else command for command in commands
         ]
+        if self.index == 1:  # as a leader does
+            items.insert(0, [EFFECTS, [[FEATURE_LEVEL, LEVEL]]])
         data = entry_codec.encode(STAMP_MS + self.index, items)
         entry = Entry(self.index, term, EntryKind.BATCH, data)
         self.journal.write(Persist(WriteId(1, term, self.index), term, "n1", self.index - 1, (entry,)))

@@ -21,6 +21,7 @@ INFO = {
     "total_system_memory": str(8 * GIB), "ironkv_snapshot_bytes": str(GIB),
     "host_clock_usec": "1000000000", "host_clock_source": "tsc", "host_clock_may_stop": "0",
     "host_cores": "4", "host_open_files": "20000", "host_disk_reserve": str(64 << 20),
+    "ironkv_disk_bytes_spare": str(40 * GIB),
     "host_cluster_secret": "1a2b", "host_http_token": "none", "raft_feature_level": "2",
     "raft_cluster_id": "3c",
     "host_memory_swapped": "0", "host_overcommit_memory": "1", "host_thp": "always",
@@ -115,7 +116,7 @@ def test_healthy_cluster_has_no_findings() -> None:
         ),
         ({"host_http_token": "77aa"}, Level.WARNING, "secrets", "http.token is not the same"),
         (
-            {"host_disk_free": str(100 << 20), "host_disk_reserve": str(1 << 20)},
+            {"host_disk_free": str(100 << 20), "ironkv_disk_bytes_spare": str(99 << 20)},
             Level.WARNING,
             "disk space",
             "100",

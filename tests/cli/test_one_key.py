@@ -26,6 +26,7 @@ from tests.cli.test_verify import damage
 from tests.profiles import scaled
 from tests.rows.data import ALL_KEYS, NOW_MS, SMALL, Data, writes
 from tests.rows.requests import Requests
+from tests.versions import new_machine
 
 RAISE_LEVEL: list[Any] = [b"EFFECTS", [[b"FEATURE-LEVEL", LEVEL]]]
 
@@ -77,8 +78,8 @@ def test_random_log_gives_the_same_keys(seed: int, monkeypatch: pytest.MonkeyPat
     source = random_writes(rng, seed)
     batches: list[list[Any]] = [[RAISE_LEVEL], [*writes(SMALL, 1)]]
     batches += [[random_item(rng, source) for _ in range(8)] for _ in range(40)]
-    whole = StateMachine()
-    singles = {name.encode(): StateMachine() for name in rng.sample(ALL_KEYS, 20)}
+    whole = new_machine()
+    singles = {name.encode(): new_machine() for name in rng.sample(ALL_KEYS, 20)}
     for index, items in enumerate(batches, 1):
         entry = Entry(index, 1, BATCH, entry_codec.encode(NOW_MS + 300 * index, items))
         whole.apply(entry)

@@ -214,8 +214,7 @@ class ActiveUsers(WebPart):
 
     def take_turn(self, client: redis.Redis) -> None:
         count = 5
-        # Version 0.5.0 copies the bitmap for each bit, so imports begin after the upgrade.
-        if self._recorder.is_strict and self._chance.randrange(20) == 0:
+        if self._chance.randrange(20) == 0:
             count = 2_000
         pipeline = client.pipeline()
         for _ in range(count):

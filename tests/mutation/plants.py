@@ -3033,20 +3033,6 @@ PLANTS: Final = (
         ("tests/upgrade/test_refusals.py",),
     ),
     Plant(
-        "an early XREADGROUP is counted in the present way",
-        "state/types/streams.py",
-        "if is_early:",
-        "if False:",
-        ("tests/upgrade/test_refusals.py",),
-    ),
-    Plant(
-        "a shard below the oldest feature level is heard",
-        "modules/shards/node/directory.py",
-        "envelope.body.level < OLDEST:",
-        "False:",
-        ("tests/modules/shards/node/test_monitor.py",),
-    ),
-    Plant(
         "a new leader logs writes before the feature level",
         "replication/feature_level.py",
         "self._group.keyspace.feature_level < feature_level.OLDEST:",

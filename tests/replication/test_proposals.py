@@ -26,6 +26,7 @@ from ironkv.state.machine import entry_codec as codec
 from ironkv.state.machine.items import Deferred, KnownReply
 from ironkv.state.machine.state_machine import StateMachine
 from tests.node.exceptions import never_fails
+from tests.versions import new_machine
 
 REFUSED = NotAvailable("TRYAGAIN")
 OVERWRITTEN = NotAvailable("NOTLEADER")
@@ -80,7 +81,7 @@ class Log(RuleBasedStateMachine):
         super().__init__()
         # Small batches, so that several are proposed at once.
         proposals_module.ENTRY_COMMANDS = 4  # type: ignore[misc]
-        self.machine = StateMachine()
+        self.machine = new_machine()
         self.proposals = Proposals(self.machine, GroupEvents(), lambda: NOT_READ, never_fails)
         self.askers = [Asker(n) for n in range(3)]
         self.log: list[Entry] = []
@@ -257,7 +258,7 @@ TestLog.settings = settings(max_examples=150, stateful_step_count=40)
 
 
 def proposals() -> tuple[Proposals, StateMachine, list[Entry]]:
-    machine = StateMachine()
+    machine = new_machine()
     log: list[Entry] = []
     proposals = Proposals(machine, GroupEvents(), lambda: NOT_READ, never_fails)
     return proposals, machine, log
@@ -343,7 +344,7 @@ def test_replica_reaches_the_same_state_from_the_entry_alone() -> None:
     some.write(one, [[b"APPEND", b"a", b"x"]], FREE, 1)
     some.propose(5, LogOf(some.in_flight._machine, log, appender(log)))
     some.in_flight.apply(log[0], overwritten)
-    replica = StateMachine()
+    replica = new_machine()
     replica.apply(log[0])
     values = [[m.keyspace.database(n).string(b"a") for n in (0, 1)] for m in (machine, replica)]
     assert values == [[b"3", b"1x"]] * 2

@@ -17,12 +17,12 @@ from ironkv.replication.persistence import Persistence
 from ironkv.replication.proposals import Proposals
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.machine import entry_codec
-from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.snapshots.policy import SnapshotPolicy
 from ironkv.storage.snapshots.store import Manifest
 from tests.node.exceptions import never_fails
 from tests.node.virtual import Maker
 from tests.replication.test_proposals import NOT_READ, LogOf
+from tests.versions import new_machine
 
 
 def test_a_write_in_flight_at_step_down_is_answered(make_cluster: Maker) -> None:
@@ -50,7 +50,7 @@ def test_writes_refused_at_step_down_are_counted(make_cluster: Maker) -> None:
 
 
 def test_write_that_a_full_log_refused_is_proposed_once() -> None:
-    machine = StateMachine()
+    machine = new_machine()
     proposals = Proposals(machine, GroupEvents(), lambda: NOT_READ, never_fails)
     told: list[Any] = []
 

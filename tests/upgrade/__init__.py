@@ -1,16 +1,17 @@
 """Upgrades from the previous minor version, with the real code of that version.
 
-    test_data_directories   the present code reads directories of the previous and the oldest version
-    test_refusals           it refuses data that is older, or that it would replay with another result
+    test_data_directories   the present code reads directories, a backup and an archive of that version
+    test_refusals           it refuses older data that it would replay with another result
+    test_remedy             such data loads once the previous version has taken a snapshot of it
     test_acl_names          both versions agree about each ACL rule that a leader logs
     test_rolling_upgrade    the nodes of a running cluster are upgraded one by one (nightly)
-    test_remedy             data of version 0.3.0 loads once it has passed through 0.4.0 (nightly)
     record                  writes those directories; it runs with the previous version's package
 
 After a release, name it below, adapt the imports of `record`, and run `python -m tests.upgrade`. Never record
 the directories again to make a test pass: users have such directories, too.
 """
 
+import tarfile
 from pathlib import Path
 from typing import Final
 
@@ -18,18 +19,26 @@ import pytest
 
 from bench import history
 
-PREVIOUS_VERSION: Final = "0.5.0"
-PREVIOUS_COMMIT: Final = "6f965c6c8e7e96839279b77a9acfaded9958b89f"
+PREVIOUS_VERSION: Final = "0.6.0"
+PREVIOUS_COMMIT: Final = "373679dc2c1c2aa57b694f669b71f578689d00d5"
 PREVIOUS_LEVEL: Final = 5
 """Highest feature level of the previous version."""
 RECORDING: Final = Path(__file__).with_name(f"written-by-{PREVIOUS_VERSION}.tar.xz")
 """Data directories, each with the file `NAME.digests` beside it: the digest after each entry, one a line."""
-OLDEST_COMMIT: Final = "d9c51fb9ec7a210aecf97f7fa6fb5d61969d1fc0"
-"""Version 0.4.0, the oldest one that is supported."""
-OLDEST_RECORDING: Final = Path(__file__).with_name("written-by-0.4.0.tar.xz")
-UNSUPPORTED_COMMIT: Final = "210437b29aadadab2c1866e61140d6fa184edac9"
-"""Version 0.3.0, whose data is refused until it has passed through version 0.4.0."""
-UNSUPPORTED_RECORDING: Final = Path(__file__).with_name("written-by-0.3.0.tar.xz")
+TOO_OLD_RECORDING: Final = Path(__file__).with_name("written-by-0.4.0.tar.xz")
+"""Directories of three nodes of version 0.4.0, whose log has `HSET hash a 1` before its first feature level.
+
+That version logged the level a moment after the first election. For this recording, the moment was extended
+until the write had arrived. An XADD follows at level 4. Node 3 was killed.
+"""
+
+
+def unpack_recording(recording: Path, directory: Path) -> Path:
+    """Extract a recording into a directory, and return that directory."""
+    with tarfile.open(recording) as archive:
+        archive.extraction_filter = lambda member, _: member  # newer Pythons warn without a filter
+        archive.extractall(directory)
+    return directory
 
 
 def environment_of(commit: str, parent: Path) -> dict[str, str]:

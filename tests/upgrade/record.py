@@ -15,8 +15,10 @@ import sys
 import time
 from pathlib import Path
 
-from ironkv.admin.client.connection import Client, ErrorReply
+from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.modules.archive.store.bucket import Bucket
+from ironkv.modules.archive.store.objects import Archive
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
 
@@ -215,8 +217,28 @@ def record_young_cluster(directory: Path) -> None:
             keep(node, directory / f"young-{node.id}")
 
 
+def record_archive(directory: Path) -> None:
+    """Let a node upload a snapshot and the entries after it to a directory."""
+    url = (directory / "archive").as_uri()
+    (directory / "archive").mkdir()
+
+    def has_uploaded(index: int) -> bool:
+        end = Archive(Bucket(url)).catalog().end
+        return end is not None and end.entry >= index
+
+    with Cluster(1, settings={"archive": {"url": url}}) as cluster:
+        wait_for(lambda: has_uploaded(0), "the first snapshot is uploaded")
+        with cluster.connect_to_leader() as client:
+            run(client, TABLES + VALUES + "SET last 1")
+            index = int(info(client.call("INFO", "raft"))["raft_commit_index"])
+        wait_for(lambda: has_uploaded(index), "the last write is uploaded")
+        cluster.stop()
+        keep(cluster.nodes[0], directory / "archived")
+
+
 if __name__ == "__main__":
     Path(sys.argv[1]).mkdir()
     record_young_cluster(Path(sys.argv[1]))
     record_cluster(Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3])
     record_shards(Path(sys.argv[1]))
+    record_archive(Path(sys.argv[1]))

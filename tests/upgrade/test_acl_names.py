@@ -1,4 +1,4 @@
-"""Earlier versions and this one agree about each name in an ACL rule that a leader may log."""
+"""The previous version and this one agree about each name in an ACL rule that a leader may log."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ from pathlib import Path
 import pytest
 
 from ironkv.state.commands.acl.rules import applied, level_of
-from ironkv.state.tables.feature_level import OLDEST
 from ironkv.state.tables.users import User
 from ironkv.testing import surroundings
-from tests.upgrade import OLDEST_COMMIT, PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
+from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
 
 ACCEPTED = """
 import contextlib, json, sys
@@ -37,20 +36,15 @@ print(json.dumps(accepted))
 
 
 @pytest.mark.system
-@pytest.mark.parametrize(
-    ("commit", "level"),
-    [(OLDEST_COMMIT, OLDEST), (PREVIOUS_COMMIT, PREVIOUS_LEVEL)],
-    ids=["oldest", "previous"],
-)
-def test_a_rule_that_an_earlier_version_refuses_is_not_logged_at_its_level(
-    tmp_path: Path, commit: str, level: int
-) -> None:
+def test_a_rule_that_the_previous_version_refuses_is_not_logged(tmp_path: Path) -> None:
+    level = PREVIOUS_LEVEL
+
     def accepted(environment: Mapping[str, str], rules: Iterable[str] = ()) -> set[str]:
         command = [sys.executable, "-c", ACCEPTED, str(level), *rules]
         return {*json.loads(subprocess.check_output(command, cwd=tmp_path, env=environment))}
 
     present = surroundings()
-    by_earlier = accepted({**present, **environment_of(commit, tmp_path)}, accepted(present))
+    by_earlier = accepted({**present, **environment_of(PREVIOUS_COMMIT, tmp_path)}, accepted(present))
     logged = {rule for rule in accepted(present, by_earlier) if level_of([rule.encode()]) <= level}
     assert logged == by_earlier, "a new row needs `level=`, and a removed one belongs in ABSENT"
 

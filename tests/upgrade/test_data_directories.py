@@ -6,11 +6,11 @@ In a rolling upgrade, old and new nodes apply the same entries. So the digest mu
 from __future__ import annotations
 
 import shutil
-import tarfile
 from pathlib import Path
 
 import pytest
 
+from ironkv.cli.__main__ import main
 from ironkv.cli.offline import verify
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.message_pack import unpack
@@ -19,27 +19,16 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace, encode_globals
 from ironkv.state.tables import feature_level
 from tests.node.virtual import Maker
-from tests.upgrade import OLDEST_RECORDING, PREVIOUS_LEVEL, RECORDING
+from tests.upgrade import PREVIOUS_LEVEL, RECORDING, unpack_recording
 
 MEMBERS = ("node1", "node2", "node3")
 """Directories of one cluster. The last node was killed, and the others were stopped."""
 SHARDS = ("shard1", "shard2")
-LEVELS = {OLDEST_RECORDING: feature_level.OLDEST, RECORDING: PREVIOUS_LEVEL}
-"""Feature level of each recording."""
-
-
-@pytest.fixture(scope="module", params=LEVELS, ids=["oldest", "previous"])
-def recording(request: pytest.FixtureRequest) -> Path:
-    return request.param
 
 
 @pytest.fixture(scope="module")
-def recorded(recording: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    path = tmp_path_factory.mktemp("recorded")
-    with tarfile.open(recording) as archive:
-        archive.extraction_filter = lambda member, _: member  # newer Pythons warn without a filter
-        archive.extractall(path)
-    return path
+def recorded(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return unpack_recording(RECORDING, tmp_path_factory.mktemp("recorded"))
 
 
 def digests_of(recorded: Path, name: str) -> list[str]:
@@ -82,12 +71,12 @@ def test_recording_has_all_tables_of_the_earlier_version(recorded: Path) -> None
     }  # fmt: skip
 
 
-def test_cluster_starts_from_the_directories(recording: Path, recorded: Path, make_cluster: Maker) -> None:
+def test_cluster_starts_from_the_directories(recorded: Path, make_cluster: Maker) -> None:
     cluster = make_cluster()
     for name in MEMBERS:
         shutil.copytree(recorded / name, cluster.path / name)
     for name, node in cluster.boot().nodes.items():
-        assert node.keyspace.feature_level == LEVELS[recording]
+        assert node.keyspace.feature_level == PREVIOUS_LEVEL
         assert digest_of_keyspace(node.keyspace).hex() == digests_of(recorded, name)[-1]
     client = cluster.elect().client()
     cluster.advance(2_000)
@@ -115,3 +104,13 @@ def test_backup_gives_a_digest_of_the_earlier_version(recorded: Path) -> None:
         backup_file.load(reader, keyspace, lambda *_: None)
     digests = digests_of(recorded, "node1")
     assert digest_of_keyspace(keyspace).hex() == digests[reader.header.manifest.index - 1]
+
+
+@pytest.mark.system
+def test_archive_is_restored_with_a_digest_of_the_earlier_version(recorded: Path, tmp_path: Path) -> None:
+    url = (recorded / "archive").as_uri()
+    assert main(["archive", "verify", url]) == 0
+    assert main(["restore", url, "--cluster", "new", "--into", f"node1={tmp_path / 'node1'}"]) == 0
+    with OfflineNode(tmp_path / "node1") as node:
+        assert digest_of_keyspace(node.state().keyspace).hex() in digests_of(recorded, "archived")
+        assert node.state().keyspace.database(0).find(b"last", False) in (b"1", 1)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import tarfile
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -20,83 +19,51 @@ from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import OLDEST
 from ironkv.storage.journal import Journal
 from tests.node.virtual import Cluster, Maker
-from tests.upgrade import UNSUPPORTED_RECORDING
+from tests.upgrade import TOO_OLD_RECORDING, unpack_recording
 
-REMEDY = r"Run version 0\.4\.0 on all nodes until INFO shows raft_feature_level:4, then take a snapshot"
+REMEDY = r"Run version 0\.6\.0 on all nodes, take a snapshot on each node \(SAVE\)"
 RAISE = [b"EFFECTS", [[b"FEATURE-LEVEL", OLDEST]]]
-GROUP = b"XGROUP CREATE s g 0 MKSTREAM".split()
-READ = b"XREADGROUP GROUP g c COUNT 1 STREAMS s >".split()
-SORT = b"SORT list STORE sorted".split()
-RAISE_TO_3 = [b"EFFECTS", [[b"FEATURE-LEVEL", OLDEST - 1]]]
+RAISE_TOO_LITTLE = [b"EFFECTS", [[b"FEATURE-LEVEL", OLDEST - 1]]]
+WRITE = [b"SET", b"k", b"v"]
 
 
 def entry(*items: Any) -> Entry:
     return Entry(index=1, term=1, kind=BATCH, data=pack([1, 1_000, items]))
 
 
+def test_writes_behind_the_first_feature_level_are_applied() -> None:
+    machine = StateMachine()
+    machine.apply(entry(RAISE, WRITE))
+    assert machine.keyspace.database(0).find(b"k") == b"v"
+
+
 @pytest.mark.parametrize(
     "items",
-    [
-        [[b"SET", b"k", b"v"], b"XADD s * f v".split(), RAISE],
-        [GROUP, b"ACL SETUSER ann on >secret ~* +@all -@admin -keys +config|get".split()],
-        [GROUP, READ, b"XCLAIM s g c 0 1-1 RETRYCOUNT 3".split(), b"XAUTOCLAIM s g c 0 0".split()],
-        [GROUP, RAISE, SORT],
-    ],
+    [[WRITE, RAISE], [[b"EFFECTS", [0, WRITE]], RAISE], [[b"EXEC", 2, [WRITE]]], [RAISE_TOO_LITTLE, WRITE]],
+    ids=["write", "script", "transaction", "low level"],
 )
-def test_early_writes_whose_result_has_not_changed_are_applied(items: list[Any]) -> None:
-    machine = StateMachine()
-    machine.apply(entry(*items))
-    assert (machine.applied, machine.failures, len(machine.keyspace.database(0)) > 0) == (1, 0, True)
-
-
-@pytest.mark.parametrize(
-    "write",
-    [
-        SORT,
-        [b"EFFECTS", [0, SORT]],
-        [b"EXEC", 2, [SORT]],
-        [b"RESTORE", b"document", b"0", b"\x07"],
-        b"XCLAIM s g c 0 1-1 RETRYCOUNT 9223372036854775807".split(),
-        b"ACL SETUSER ann -@bloom".split(),
-        b"ACL SETUSER ann (+changefeed)".split(),
-        b"xtrim s MAXLEN ~ 1 delref".split(),
-        b"ACL SETUSER ann +json.get".split(),
-        [b"ACL", b"SETUSER", b"ann", b"~" + b"k" * 100_000],
-        RAISE_TO_3,
-    ],
-    ids=range(11),
-)
-def test_an_early_entry_that_may_have_had_another_result_changes_nothing(write: Any) -> None:
+def test_a_first_batch_without_a_supported_level_changes_nothing(items: list[Any]) -> None:
     machine = StateMachine()
     before = digest_of_keyspace(machine.keyspace)
     with pytest.raises(Fault, match=REMEDY):
-        machine.apply(entry(GROUP, write, RAISE))
+        machine.apply(entry(*items))
     assert (machine.applied, digest_of_keyspace(machine.keyspace)) == (0, before)
 
 
-@pytest.mark.parametrize(("before", "counted"), [([], 2), ([RAISE], 3)], ids=["early", "later"])
-def test_an_early_read_of_a_group_is_counted_as_by_version_0_4_0(before: list[Any], counted: int) -> None:
-    added = [[b"XADD", b"s", b"%d-0" % number, b"f", b"v"] for number in (1, 2, 3)]
-    machine = StateMachine()
-    machine.apply(entry(*before, GROUP, *added, READ, b"XTRIM s MAXLEN 1".split(), READ))
-    stream: Any = machine.keyspace.database(0).find(b"s")
-    assert stream.groups[b"g"].entries_read == counted
-
-
-def crash_as_version_0_3(cluster: Cluster) -> None:
-    """Crash all nodes, and let their first batch raise the level to 3."""
+def crash_with_an_early_write(cluster: Cluster) -> None:
+    """Crash all nodes, and put a write in front of the feature level in their first batch."""
     for name in cluster.names:
         cluster.crash(name)
         with closing(Journal(cluster.path / name / "journal", write_ahead=True)) as journal:
             first = next(each for each in journal.replay() if each.kind is BATCH)
-            journal.replace(Entry(first.index, first.term, BATCH, entry(RAISE_TO_3).data))
+            journal.replace(Entry(first.index, first.term, BATCH, entry(WRITE, RAISE).data))
 
 
 def test_an_uncommitted_entry_is_refused_before_the_node_takes_part_in_raft(make_cluster: Maker) -> None:
     cluster = make_cluster()
     leader = cluster.boot().elect()
     assert leader.journal.commit < leader.group.machine.applied == 2  # entry 2 raises the level
-    crash_as_version_0_3(cluster)
+    crash_with_an_early_write(cluster)
     with pytest.raises(Fault, match=REMEDY):
         cluster.boot(leader.id)
 
@@ -108,7 +75,7 @@ def test_an_empty_member_gets_a_snapshot_instead_of_entries_that_are_too_old(mak
     for node in cluster.nodes.values():
         node.client().ask("BGSAVE")
     cluster.advance(500)
-    crash_as_version_0_3(cluster)
+    crash_with_an_early_write(cluster)
     shutil.rmtree(cluster.path / "node3")
     cluster.boot().advance(3_000)
     assert cluster.nodes["node3"].keyspace.database(0).find(b"a") in (b"1", 1)
@@ -143,10 +110,8 @@ def test_a_new_leader_has_the_level_in_its_batch_before_its_features_act(make_cl
 
 @pytest.mark.system
 @pytest.mark.parametrize("name", ["node1", "node3"], ids=["stopped", "killed"])
-def test_a_directory_of_version_0_3_is_refused(tmp_path: Path, make_cluster: Maker, name: str) -> None:
-    with tarfile.open(UNSUPPORTED_RECORDING) as archive:
-        archive.extraction_filter = lambda member, _: member  # newer Pythons warn without a filter
-        archive.extractall(tmp_path / "recorded")
+def test_a_directory_of_version_0_4_0_is_refused(tmp_path: Path, make_cluster: Maker, name: str) -> None:
+    unpack_recording(TOO_OLD_RECORDING, tmp_path / "recorded")
     cluster = make_cluster()
     shutil.copytree(tmp_path / "recorded" / name, cluster.path / name)
     with pytest.raises(Fault, match=REMEDY) as refusal:
@@ -154,4 +119,4 @@ def test_a_directory_of_version_0_3_is_refused(tmp_path: Path, make_cluster: Mak
     assert "ironkv skip" not in str(refusal.value)
     assert "start it empty" not in str(refusal.value)
     with OfflineNode(tmp_path / "recorded" / name) as node, pytest.raises(Fault, match=REMEDY):
-        node.state()
+        node.state(2)

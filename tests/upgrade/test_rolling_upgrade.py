@@ -12,7 +12,7 @@ from ironkv.state.tables import feature_level
 from ironkv.testing import TIMEOUT, Cluster, Node, ShardedCluster, surroundings, wait_for
 from ironkv.version import full_version
 from tests.cluster.conftest import CALM
-from tests.upgrade import OLDEST_COMMIT, PREVIOUS_COMMIT, PREVIOUS_LEVEL, PREVIOUS_VERSION, environment_of
+from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, PREVIOUS_VERSION, environment_of
 from tests.write_load import WriteLoad
 
 pytestmark = pytest.mark.nightly
@@ -94,23 +94,6 @@ def test_rolling_upgrade_loses_no_write_and_causes_no_error(tmp_path: Path) -> N
         for node in cluster.nodes:
             with node.connect() as client:
                 assert [complaint for load in loads for complaint in load.check(client)] == []
-
-
-def test_both_versions_apply_the_drop_of_documents_as_its_leader_meant_it(tmp_path: Path) -> None:
-    """A leader of version 0.4.0 also deletes the keys that have failed to index, and a later one does not."""
-    oldest = environment_of(OLDEST_COMMIT, tmp_path)
-    with Cluster(parent=tmp_path, settings=SETTINGS, environment=oldest) as cluster:
-        new, old, _ = cluster.nodes
-        upgrade(cluster, new)
-        for leader, left in ((old, []), (new, [b"d:bad"])):
-            make_leader(cluster, leader)
-            cluster.write("FT.CREATE", "i", "PREFIX", "1", "d:", "SCHEMA", "n", "NUMERIC")
-            cluster.write("HSET", "d:good", "n", "1")
-            cluster.write("HSET", "d:bad", "n", "unknown")
-            cluster.write("FT.DROPINDEX", "i", "DD")
-            wait_for(lambda: has_one_digest(cluster), "all nodes have the same digest")
-            with leader.connect() as client:
-                assert client.call("KEYS", "d:*") == left
 
 
 def test_rolling_upgrade_of_shards_loses_no_write_and_causes_no_error(tmp_path: Path) -> None:

@@ -16,8 +16,6 @@ from ironkv.admin.client.connection import Argument, Client, ErrorReply, Protoco
 STALLED_S: Final = 600.0
 """Seconds without any visible progress after which the wait ends."""
 POLL_S: Final = 1.0
-RETRY_S: Final = 0.1
-"""Seconds between two attempts at a node of version 0.5.0 or older, which refuses during a snapshot."""
 
 
 class SnapshotWait:
@@ -27,8 +25,7 @@ class SnapshotWait:
         self._node = node
         self._report = report
         self._steps = ""
-        self._polled_s = time.monotonic()
-        self._progressed_s = self._polled_s
+        self._progressed_s = time.monotonic()
         self._may_ask = True
 
     def call(self, client: Client, *command: Argument) -> Reply:
@@ -37,26 +34,18 @@ class SnapshotWait:
         The client's own rule for a silent node applies, too, if it has one (`Client.wait_while`).
         """
         with client.polling(self._poll, POLL_S):
-            while True:
-                try:
-                    return client.call(*command)
-                except ErrorReply as error:
-                    if "in progress" not in str(error):
-                        raise
-                time.sleep(RETRY_S)
-                if time.monotonic() - self._polled_s >= POLL_S:
-                    self._poll()
+            return client.call(*command)
 
     def _poll(self) -> None:
         """Read the progress. Raises TimeoutError if there has been none for too long."""
         fields = self._read_info() if self._may_ask else {}
-        self._polled_s = time.monotonic()
+        now_s = time.monotonic()
         steps = fields.get("ironkv_snapshot_steps", self._steps)
         if steps != self._steps:
             self._steps = steps
-            self._progressed_s = self._polled_s
+            self._progressed_s = now_s
             self._report(float(fields["current_fork_perc"]) / 100)
-        if self._polled_s - self._progressed_s > STALLED_S:
+        if now_s - self._progressed_s > STALLED_S:
             advice = "see the node's log" if self._may_ask else "the user needs +info to see any"
             raise TimeoutError(f"the snapshot has shown no progress for {STALLED_S:g} s: {advice}")
 

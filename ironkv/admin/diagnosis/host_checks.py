@@ -185,8 +185,6 @@ def _room(node: NodeStatus) -> Iterator[Finding]:
     if free < 0 or node.lacks_disk_space:
         return
     spare = node.number("ironkv_disk_bytes_spare")
-    if spare < 0:  # a node of version 0.5.0
-        spare = max(0, free - _reserve(node))
     if spare < 0.1 * whole:
         yield warning(
             "disk space",

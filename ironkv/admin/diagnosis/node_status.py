@@ -71,7 +71,7 @@ class NodeStatus:
     def held_memory(self) -> int:
         """Resident bytes without the pages of files, which the kernel takes back when it needs them.
 
-        Older nodes, and those on other systems than Linux, report only the whole resident size.
+        Nodes on other systems than Linux report only the whole resident size.
         """
         anonymous = self.number("host_memory_anonymous")
         return anonymous if anonymous >= 0 else self.number("used_memory_rss")

@@ -74,8 +74,8 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
             int(each["uptime"]),
             float(each["leaderless"]),
             float(each["silent_seconds"]),
-            int(each.get("abandoning", 0)),  # version 0.4.0 does not report these
-            int(each.get("abandoned_ago", 0)),
+            int(each["abandoning"]),
+            int(each["abandoned_ago"]),
             each.get("log_failing") == "1",
             "" if is_explained else each.get("failure", ""),
         )

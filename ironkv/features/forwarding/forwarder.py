@@ -214,7 +214,7 @@ class Forwarder:
         """Return whether a client's requests must wait, because the client's password may have been revoked.
 
         For example, this node was cut off while the password was changed, and has accepted the old one. The
-        leader sees only the name of the user, and a leader of version 0.4.0 believes every such name.
+        leader sees only the name of the user, and not the password with which the client has logged in.
         """
         return provisional_login(client, self._confirmations) is not None
 

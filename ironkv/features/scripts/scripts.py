@@ -167,13 +167,6 @@ class Scripts(Feature):
 
     # -- commands
 
-    @serves("IRONKV|REFUSED-SCRIPTS")
-    def refused_scripts(self, client: Client, args: Args) -> Reply:
-        """Return a map from the SHA-1 of each script that version 0.5.0 refuses to its report."""
-        reports: dict[Reply, Reply] = {}
-        reports.update(self.keyspace.tables.refused_scripts.refused.items())
-        return reports
-
     @serves("SCRIPT|KILL", "FUNCTION|KILL")
     def kill(self, client: Client, args: Args) -> Reply:
         """End the script call in the thread, also one that has written: its writes are only on a draft."""

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from ironkv.errors import NO_PROXY, UNKNOWN, CommandError, OutcomeUnknown, ReplyError, SyntaxFault
+from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import NOAUTH
 from ironkv.features.health.proxies import ProxyReports
 from ironkv.features.sessions.sessions import SessionManager
@@ -57,12 +57,10 @@ class SessionCommands(Feature):
 
         IRONKV LEADER [session [report [label]]]: naming the session counts as activity, so an idle proxy
         keeps its session. The report describes the proxy for operators (`features.health.proxies`). The label
-        names the map that the proxy has, and may be empty (`map_report`). A proxy without it cannot route.
+        names the map that the proxy has, and may be empty (`map_report`).
         """
         if len(args) > 5:
             raise SyntaxFault
-        if self.keyspace.slot_ownership is not None and len(args) < 5:
-            return NO_PROXY
         if len(args) >= 3:
             self._sessions.keep_alive(args[2])
         if len(args) >= 4:

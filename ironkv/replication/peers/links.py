@@ -38,7 +38,7 @@ from ironkv.replication.peers.secret import (
     nonce,
     proof,
 )
-from ironkv.state.tables.feature_level import OLDEST, TooOld
+from ironkv.state.tables.feature_level import OLDEST_PEER
 from ironkv.system import clock
 from ironkv.system.failures import REFUSED, FailureLog, reason_of
 from ironkv.system.open_files import (
@@ -121,7 +121,7 @@ class Links:
         secret: bytes = b"",
         previous_secret: bytes = b"",
         allow_insecure: bool = False,
-        feature_level: int = OLDEST,
+        feature_level: int = OLDEST_PEER,
     ) -> None:
         """Prepare the links.
 
@@ -660,8 +660,6 @@ class PeerLink(asyncio.Protocol):
                     self.links.events.on_membership_request(self.peer, frame)
                 elif isinstance(frame, wire.MembershipReply):
                     self.links.events.on_membership_reply(self.peer, frame)
-                elif isinstance(frame, wire.ScriptCrash):
-                    pass  # only version 0.5.0 acts on it
                 else:
                     if not self.has_carried:
                         self.has_carried = True
@@ -685,8 +683,10 @@ class PeerLink(asyncio.Protocol):
                 f"it speaks peer protocol {hello.version}, this node {wire.VERSION}: these versions cannot "
                 "run in one cluster. Stop all nodes for this upgrade, see docs/guides/upgrade.md"
             )
-        if hello.feature_level < OLDEST:
-            raise wire.WireError(str(TooOld(f"it supports only feature level {hello.feature_level}")))
+        if hello.feature_level < OLDEST_PEER:
+            raise wire.WireError(
+                f"it supports only feature level {hello.feature_level}: upgrade it to version 0.6.0 first"
+            )
         if self._is_of_shard(hello):
             self._check_shard()
         else:

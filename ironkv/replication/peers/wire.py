@@ -18,7 +18,6 @@
             [8, number, error]                     reply to it; "" after success
             [9, message, …]                        forwarded requests and replies (replication.messages)
             [10, last, bytes, number, offset]      part of one such message, in order; `last` a boolean
-            [11, sha, report]                      a script ended the sender's process (only from 0.5.0)
             [12, origin, before, [shard, channel, message], …]
                                                    published by the sender's clients; `shard` a boolean. The
                                                    process `origin` has published `before` earlier messages
@@ -30,7 +29,6 @@ The sender of a frame is the node that said hello on that connection, so no node
 
 from __future__ import annotations
 
-import re
 import struct
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
@@ -53,7 +51,7 @@ from ironkv.message_pack import (
 )
 from ironkv.raft import messages as raft
 from ironkv.raft.messages import Message
-from ironkv.state.tables.feature_level import OLDEST
+from ironkv.state.tables.feature_level import OLDEST_PEER
 
 VERSION: Final = 9
 """Protocol version.
@@ -112,7 +110,6 @@ class _RaftFrame(Struct, array_like=True, forbid_unknown_fields=True):
 _decode: Final = unpacker_of(_RaftFrame)
 _RAFT: Final = b"\x95\x01"
 """First bytes of a frame with Raft messages: a list of five, and its kind."""
-_SHA: Final = re.compile(rb"[0-9a-f]{40}")
 
 
 class WireError(IronKVError):
@@ -129,7 +126,7 @@ class Hello(NamedTuple):
     node: str
     incarnation: int
     nonce: bytes = b""
-    feature_level: int = OLDEST
+    feature_level: int = OLDEST_PEER
 
 
 class Proof(NamedTuple):
@@ -192,15 +189,6 @@ class Fragment(NamedTuple):
     """(Sender's number of the message, offset of `data` in it)."""
 
 
-class ScriptCrash(NamedTuple):
-    """Script that ended the sender's process. Only version 0.5.0 sends this."""
-
-    sha: bytes
-    """SHA-1 of the script's text, in hexadecimal."""
-    report: bytes
-    """Description with node and time; unique for each crash."""
-
-
 class ShardMessage(NamedTuple):
     """Message from a node of another shard, not yet checked."""
 
@@ -214,7 +202,7 @@ class BusyHeartbeat(NamedTuple):
 
 
 def hello(
-    cluster: str, node: str, incarnation: int = 0, nonce: bytes = b"", feature_level: int = OLDEST
+    cluster: str, node: str, incarnation: int = 0, nonce: bytes = b"", feature_level: int = OLDEST_PEER
 ) -> bytes:
     return _frame((0, VERSION, cluster, node, incarnation, nonce, feature_level))
 
@@ -294,7 +282,6 @@ def parse(
     | MembershipReply
     | Forwarded
     | Fragment
-    | ScriptCrash
     | ShardMessage
 ):
     """Decode one frame's body. Raises WireError if it is malformed."""
@@ -338,11 +325,6 @@ def parse(
                 raise WireError("a malformed fragment")
             last, data, number, offset = rest
             return Fragment(last, data, (number, offset))
-        if kind == 11:
-            sha, report = rest
-            if type(sha) is not bytes or not _SHA.fullmatch(sha) or type(report) is not bytes:
-                raise WireError("a malformed report of a script crash")
-            return ScriptCrash(sha, report)
         if kind == 13:
             (data,) = rest
             if type(data) is not bytes:

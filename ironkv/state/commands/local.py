@@ -294,7 +294,6 @@ declare("SCRIPT|KILL", 2, "noscript allow_busy @scripting +audited +on_every_sha
 declare("SCRIPT|DEBUG", 3, "noscript @scripting +changes_connection")
 declare("FUNCTION|STATS", 2, "noscript allow_busy @scripting")
 declare("FUNCTION|KILL", 2, "noscript allow_busy @scripting +audited +on_every_shard")
-declare("IRONKV|REFUSED-SCRIPTS", 2, "admin noscript @scripting")
 
 # -- users
 

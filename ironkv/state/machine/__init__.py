@@ -3,7 +3,6 @@
 Reading order
     items, entry_codec   what an entry consists of, and its bytes
     state_machine        applies one entry
-    early_entries        refuses what a log has before its first feature level, if the result would differ
     applier              applies the items of an entry; drafts use the same function
     hooks                how a module refuses writes, or adds its own
     receipts             the part of an entry that keeps replies for a session

@@ -19,22 +19,35 @@ from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.raft.messages import BATCH, CONFIG, Entry
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.registry import WRITE_HANDLERS
-from ironkv.state.commands.scripting.effects import CHECK
+from ironkv.state.commands.scripting.effects import CHECK, EFFECTS, FEATURE_LEVEL
 from ironkv.state.commands.table import Handler
 from ironkv.state.keyspace.keyspace import SWEEP_SLOTS, Keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.applier import Applier
-from ironkv.state.machine.early_entries import EarlyEntries
 from ironkv.state.machine.hooks import Recorder
 from ironkv.state.machine.items import Effects, Item
 from ironkv.state.machine.receipts import Receipt, keep
 from ironkv.state.tables import encoding_limits
-from ironkv.state.tables.feature_level import OLDEST
+from ironkv.state.tables.feature_level import OLDEST, TooOld, check_supported
 from ironkv.state.tables.registry import Tables
 
 PURGE_MAX: Final = 1_000
 """Maximum expired keys freed per entry: enough to keep up, too few to block the event loop."""
 _RECORDERS: Final[list[type[Recorder]]] = provided(lambda module: module.recorders)
+
+
+def check_first_batch(items: Sequence[object]) -> None:
+    """Raise Fault unless the first batch of a log begins by setting a supported feature level.
+
+    A leader logs the level before anything else. Version 0.4.0 could log writes ahead of the level, and some
+    of them had another result at that point: for example, RESTORE of a JSON document failed. Replaying such a
+    write would give this node another state than the nodes that have applied it before.
+    """
+    match items:
+        case [[name, [[effect, int(level)]]], *_] if name == EFFECTS and effect == FEATURE_LEVEL:
+            check_supported(level)
+        case _:
+            raise TooOld("the log has writes that precede its first feature level")
 
 
 class StateMachine:
@@ -89,7 +102,7 @@ class StateMachine:
         if entry.kind is BATCH:
             stamp_ms, items, receipts = entry_codec.decode_all(entry.data)
             if self.keyspace.feature_level < OLDEST:
-                EarlyEntries(self.keyspace.tables).check(items)
+                check_first_batch(items)
             self.keyspace.for_others = True
             self.run(entry.index, stamp_ms, items, receipts)
             self.keyspace.for_others = False

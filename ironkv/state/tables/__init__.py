@@ -6,7 +6,7 @@ Reading order
     views                      what the core reads from the tables of modules
 
 The tables
-    scripts, refused_scripts   the script cache, and the scripts that version 0.5.0 refuses
+    scripts, refused_scripts   the script cache, and an obsolete table that old snapshots may hold
     users, libraries           ACL users and function libraries; `size_limits` bounds these and the scripts
     encoding_limits            the sizes at which a value changes its encoding
     feature_level              which commands and results all members can apply

@@ -6,6 +6,7 @@ cluster has reached that level.
 
 A version supports the levels from `OLDEST` to `LEVEL`. The level in use is state (`Keyspace.feature_level`).
 The leader raises it by a log entry, once all members support a higher one (`replication.feature_level`).
+docs/decisions/0058-oldest-supported-version.md explains which old data still loads.
 """
 
 from __future__ import annotations
@@ -16,9 +17,11 @@ from ironkv.errors import Fault
 from ironkv.state.tables.table import Table, TableFields
 
 INITIAL: Final = 1
-"""Level of a state that does not contain one. Every log begins there (`state.machine.early_entries`)."""
+"""Level of a state that does not contain one. Every log begins there, and raises it with its first item."""
 OLDEST: Final = 4
-"""The lowest level whose behaviour this version has: the highest level of version 0.4.0."""
+"""The lowest level at which this version applies writes. Logs of version 0.6.0 may have this level."""
+OLDEST_PEER: Final = 5
+"""The level that every other node must support: the highest level of the previous version, 0.6.0."""
 BLOOM_FILTERS: Final = 5
 """Level that has added Bloom filters and their writes."""
 RECORDED_SWITCH: Final = 5
@@ -32,13 +35,12 @@ LEVEL = 5
 
 
 class TooOld(Fault):
-    """Data or a node is below `OLDEST`. The message has the remedy."""
+    """Error: the data needs a behaviour that this version no longer has. The message has the remedy."""
 
     def __init__(self, finding: str) -> None:
         super().__init__(
-            f"{finding}, and this version of IronKV needs level {OLDEST}. Run version 0.4.0 on all nodes "
-            f"until INFO shows raft_feature_level:{OLDEST}, then take a snapshot on each node (SAVE) and a "
-            "new backup"
+            f"{finding}, which this version of IronKV no longer supports. Run version 0.6.0 on all nodes, "
+            "take a snapshot on each node (SAVE) and a new backup, and then upgrade again"
         )
 
 

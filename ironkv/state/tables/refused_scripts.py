@@ -1,4 +1,4 @@
-"""Refused scripts: the scripts that version 0.5.0 does not run, because they have ended a node.
+"""Refused scripts: an obsolete table, which is only kept so that old data has the same digest.
 
 `state.commands.scripting.refused_scripts` has the commands that refuse and allow a script.
 """

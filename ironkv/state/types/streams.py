@@ -127,20 +127,13 @@ class Stream:
 
     # -- progress of a group (streamEstimateDistanceFromFirstEverEntry and related functions)
 
-    def pass_on(self, group: ConsumerGroup, id_: Id, *, is_early: bool = False) -> None:
+    def pass_on(self, group: ConsumerGroup, id_: Id) -> None:
         """Record that a group has received its next entry, `id_`.
 
         The group's count of entries read simply goes up, unless entries before `id_` may have been deleted
         unread. Then the count is derived from the stream's counters, or becomes UNKNOWN.
-
-        `is_early`: version 0.4.0 has logged the read before the first feature level, and has counted it as
-        Redis 7 does (docs/decisions/0058).
         """
-        first = self.entries.first()
-        if is_early:
-            is_next = not (self.max_deleted >= first and self._has_gaps_from(id_))
-        else:
-            is_next = group.last_id >= first and not self._has_gaps_from(group.last_id)
+        is_next = group.last_id >= self.entries.first() and not self._has_gaps_from(group.last_id)
         if group.entries_read != UNKNOWN and is_next:
             group.entries_read = signed(group.entries_read + 1)
         elif self.added:

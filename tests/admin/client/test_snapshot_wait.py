@@ -32,8 +32,6 @@ class SlowNode:
 
     def _snapshot(self, maximum: int) -> bytes:
         self.now_s += 100
-        if self.now_s < HOUR_S / 2:
-            return b"-ERR Background save already in progress\r\n"
         if self.now_s < HOUR_S:
             raise TimeoutError
         return b"+OK\r\n"
@@ -41,7 +39,7 @@ class SlowNode:
     def save(self) -> Reply:
         node: Any = SimpleNamespace(connect=lambda: Client("", 0, connected=mock.Mock(recv=self._info)))
         client = Client("", 0, connected=mock.Mock(recv=self._snapshot))
-        virtual = SimpleNamespace(monotonic=lambda: self.now_s, sleep=lambda seconds: None)
+        virtual = SimpleNamespace(monotonic=lambda: self.now_s)
         with (
             mock.patch.object(snapshot_wait, "time", virtual),
             mock.patch("ironkv.admin.client.connection.time", virtual),

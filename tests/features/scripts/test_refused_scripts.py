@@ -1,4 +1,4 @@
-"""The table of scripts that version 0.5.0 has refused is applied and stored, and refuses nothing."""
+"""The obsolete table of refused scripts is applied and stored, and refuses nothing."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SHA = hashlib.sha1(b"return(1)").hexdigest().encode()
 def test_refused_script_runs(cluster: Cluster) -> None:
     client = cluster.leader().client()
     assert client.ask(f"IRONKV REFUSE-SCRIPT {SHA.decode()} why") == [b"OK"]
-    assert client.ask("IRONKV REFUSED-SCRIPTS", "EVAL return(1) 0") == [[SHA, b"why"], 1]
+    assert client.ask("EVAL return(1) 0") == [1]
 
 
 def test_snapshots_keep_refused_and_allowed_scripts() -> None:

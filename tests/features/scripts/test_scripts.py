@@ -20,8 +20,8 @@ from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.machine import entry_codec
-from ironkv.state.machine.state_machine import StateMachine
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
+from tests.versions import new_machine
 
 LONG = "for i = 1, 60 do string.match(string.rep(':', 500), '.*:') end "
 """Prefix that makes a script run in a thread. Each such match polls, which advances the clock by 2 ms."""
@@ -267,7 +267,7 @@ def test_a_log_with_scripts_or_unknown_commands_is_refused() -> None:
     ):
         entry = Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [item]))
         with pytest.raises(Fault, match=r"upgrade this node|instead of its effects"):
-            StateMachine().apply(entry)
+            new_machine().apply(entry)
 
 
 # -- order

@@ -360,7 +360,7 @@ def test_node_that_was_replaced_during_an_outage_continues(make: Maker, tmp_path
 
 @pytest.mark.parametrize("has_mark", [True, False])
 def test_original_without_evidence_resumes(shop: Shop, has_mark: bool) -> None:
-    """Version 0.4.0 has left only a mark."""
+    """The node has lost its evidence, and has at most the mark of the archive."""
     shop.cluster.advance(6000)
     if not has_mark:
         shop.call("IRONKV", "FORGET-ARCHIVE", shop.url)

@@ -13,8 +13,8 @@ from ironkv.modules.migration.client.sentinels import SentinelView
 from ironkv.modules.migration.commands.follow import EffectKind
 from ironkv.modules.migration.node import importer, read_gate
 from ironkv.modules.migration.node.source import Received, SourceLink
-from ironkv.state.tables.feature_level import OLDEST
 from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.versions import NEW, OLD
 
 FOLLOW = "IRONKV FOLLOW a 1 SENTINELS orders 5 s1:1,s2:1,s3:1"
 A5 = SentinelView("a", 1, 5)
@@ -151,10 +151,10 @@ def test_reads_are_refused_while_the_migration_waits_for_an_upgrade(
 ) -> None:
     monkeypatch.setattr(SourceLink, "run", lambda link: None)
     cluster = make_cluster()
-    cluster.levels["node3"] = OLDEST
+    cluster.levels = {"node1": NEW, "node2": NEW, "node3": OLD}
     cluster.boot().elect("node1")
     with monkeypatch.context() as old_leader:
-        old_leader.setattr(importer, "feature_level", SimpleNamespace(LEVEL=OLDEST))
+        old_leader.setattr(importer, "feature_level", SimpleNamespace(LEVEL=OLD))
         follow(cluster)
     cluster.elect("node2")
     assert reads(cluster.advance(11_000)) == LOST

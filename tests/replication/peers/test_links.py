@@ -652,11 +652,11 @@ def test_a_node_below_the_oldest_feature_level_is_refused(caplog: pytest.LogCapt
     async def test() -> None:
         async with before_b() as a:
             reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
-            writer.write(wire.hello("c", "b", 1, feature_level=3) + _vote(9))
-            await until(lambda: "only feature level 3" in caplog.text, "the node is refused")
+            writer.write(wire.hello("c", "b", 1, feature_level=4) + _vote(9))
+            await until(lambda: "only feature level 4" in caplog.text, "the node is refused")
             await reader.read()
             writer.close()
-            assert "Run version 0.4.0" in caplog.text
+            assert "upgrade it to version 0.6.0" in caplog.text
             assert not a.mail
 
     run(test)

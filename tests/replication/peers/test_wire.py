@@ -325,13 +325,3 @@ def test_entries_must_be_consecutive(indices: tuple[int, ...]) -> None:
     frame = wire.raft_messages(wire.plain([Append("a", "b", 1, 4, 1, 4, 1, entries, False)]), 0.0, 0.0)
     with pytest.raises(WireError, match="out of order"):
         wire.parse(frame[wire.HEAD.size :], "a", "b")
-
-
-def test_crash_reports_of_older_peers_are_decoded() -> None:
-    sha = b"5ca1ab1e" * 5
-    (body,) = cut(wire._frame((11, sha, b"why")))
-    assert wire.parse(body, "a", "b") == wire.ScriptCrash(sha, b"why")
-    for malformed in ((11, sha), (11, b"short", b"why"), (11, sha.upper(), b"why"), (11, sha, "why")):
-        (body,) = cut(wire._frame(malformed))
-        with pytest.raises(WireError):
-            wire.parse(body, "a", "b")

@@ -26,7 +26,7 @@ TABLES_OF_HANDLERS = [
 ]
 """The remaining tables. Each maps names to functions of its own module, and no other module reads it."""
 
-NO_COMMANDS = {"state/commands/strings/bitfields.py", "state/machine/early_entries.py"}
+NO_COMMANDS = {"state/commands/strings/bitfields.py"}
 """Files whose words are no facts about present commands: BITFIELD's operations, and level 1's writes."""
 
 

@@ -23,6 +23,7 @@ from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import Deferred, KnownReply
 from ironkv.state.machine.state_machine import PURGE_MAX, StateMachine
 from tests.state.keyspace.observing import observe
+from tests.versions import new_machine
 
 
 def words(text: str) -> list[bytes]:
@@ -48,7 +49,7 @@ def state(machine: StateMachine) -> Any:
 
 
 def test_replies_keep_their_order_and_markers_select_databases() -> None:
-    machine = StateMachine()
+    machine = new_machine()
     replies = run(machine, 1, "SET a 1", "INCR a", 3, "INCR a", 0, "APPEND a x", 3, "DEL a b")
     assert replies == [OK, 2, 1, 2, 1]
     assert machine.keyspace.database(0).string(b"a") == b"2x"
@@ -56,7 +57,7 @@ def test_replies_keep_their_order_and_markers_select_databases() -> None:
 
 
 def test_deferred_replies_see_exactly_the_writes_before_them() -> None:
-    machine = StateMachine()
+    machine = new_machine()
     seen = []
 
     def answer() -> str:
@@ -72,13 +73,13 @@ def test_deferred_replies_see_exactly_the_writes_before_them() -> None:
 
 
 def test_deferred_reply_in_the_log_is_refused() -> None:
-    machine = StateMachine()
+    machine = new_machine()
     with pytest.raises(Fault, match="a NoneType where a command belongs"):
         machine.apply(Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [None])))  # type: ignore[list-item]
 
 
 def test_error_does_not_stop_later_commands_of_the_entry() -> None:
-    machine = StateMachine()
+    machine = new_machine()
     replies = run(machine, 1, "SET a x", "INCR a", "SET b 1")
     assert isinstance(replies[1], CommandError)
     assert machine.keyspace.database(0).string(b"b") == b"1"
@@ -89,7 +90,7 @@ def test_error_does_not_stop_later_commands_of_the_entry() -> None:
 def test_entry_that_does_not_follow_the_last_one_is_refused(
     indices: tuple[int, ...], kind: EntryKind
 ) -> None:
-    machine = StateMachine()
+    machine = new_machine()
     data = {
         EntryKind.NOOP: b"",
         EntryKind.BATCH: entry_codec.encode(1, [[b"INCR", b"a"]]),
@@ -110,8 +111,8 @@ def test_failed_handler_leaves_the_same_state_on_all_replicas(
         raise ZeroDivisionError
 
     monkeypatch.setitem(WRITE_HANDLERS, b"INCR", half_done)
-    one = StateMachine()
-    other = StateMachine()
+    one = new_machine()
+    other = new_machine()
     with caplog.at_level(logging.CRITICAL, "ironkv.state.machine.state_machine"):
         first = [run(m, 5, "SET a 1", "INCR b", "APPEND a x") for m in (one, other)]
     assert [str(replies[1]) for replies in first] == ["ERR internal error, see the node's log"] * 2
@@ -128,11 +129,11 @@ def test_errors_that_other_replicas_may_not_have_stop_the_node(
 
     monkeypatch.setitem(WRITE_HANDLERS, b"INCR", fails)
     with pytest.raises(Fault, match="could not be applied"):
-        run(StateMachine(), 1, "INCR a")
+        run(new_machine(), 1, "INCR a")
 
 
 def test_state_time_never_goes_back() -> None:
-    machine = StateMachine()
+    machine = new_machine()
     run(machine, 1000, "SET a 1 PXAT 2000")
     run(machine, 500, "SET b 1 PX 100")
     assert machine.keyspace.stamp_ms == 1000
@@ -142,14 +143,14 @@ def test_state_time_never_goes_back() -> None:
 
 
 def test_key_that_expires_at_the_entry_timestamp_is_absent() -> None:
-    machine = StateMachine()
+    machine = new_machine()
     run(machine, 1000, "SET a 1 PX 50")
     assert run(machine, 1049, "APPEND a x") == [2]
     assert run(machine, 1050, "APPEND a x", "DEL a") == [1, 1]
 
 
 def test_each_entry_purges_a_limited_number_of_expired_keys() -> None:
-    machine = StateMachine()
+    machine = new_machine()
     count = 2 * PURGE_MAX + 10
     run(machine, 1, *[f"SET k{n} v PX 10" for n in range(count)])
     held = []
@@ -184,8 +185,8 @@ some_items = st.lists(
 @given(st.lists(st.tuples(st.integers(0, 3000), some_items), max_size=12))
 def test_leader_and_replica_reach_the_same_state(log: list[tuple[int, list[str | int]]]) -> None:
     """The leader applies the clients' commands, and the replica applies the encoded entry."""
-    leader = StateMachine()
-    replica = StateMachine()
+    leader = new_machine()
+    replica = new_machine()
     stamp = 0
     for index, (later, items) in enumerate(log, 1):
         stamp += later
@@ -195,7 +196,7 @@ def test_leader_and_replica_reach_the_same_state(log: list[tuple[int, list[str |
 
 
 def test_swapdb_affects_later_commands_of_the_entry() -> None:
-    machine = StateMachine()
+    machine = new_machine()
     run(machine, 1, "SET a zero", 1, "SET a one", "SWAPDB 0 1", "APPEND a !", 0, "APPEND a ?")
     assert machine.keyspace.database(0).string(b"a") == b"one?"
     assert machine.keyspace.database(1).string(b"a") == b"zero!"
@@ -211,7 +212,7 @@ def test_error_reply_keeps_no_other_objects_in_memory() -> None:
     class Program(list[Any]):
         pass
 
-    machine = StateMachine()
+    machine = new_machine()
     machine.keyspace.database(0).set(b"list", [b"x"])  # type: ignore[arg-type]
     program = Program([words("SET a x"), words("INCR a"), words("APPEND list x")])
     gone = weakref.ref(program)
@@ -311,8 +312,8 @@ def test_bulk_and_single_execution_have_equal_results(seed: int) -> None:
     The follower has no deferred replies, so it applies equal writes as bulks.
     """
     rng = random.Random(seed)
-    leader = StateMachine()
-    follower = StateMachine()
+    leader = new_machine()
+    follower = new_machine()
     if seed % 2:
         observe(leader.keyspace, lambda database, event, key: None)
     for stamp_ms in range(1, 15):
@@ -364,7 +365,7 @@ def encodings(machine: StateMachine) -> list[bytes]:
 
 
 def test_listener_is_notified_of_calls_in_bulk_execution() -> None:
-    machine = StateMachine()
+    machine = new_machine()
     listened = []
     observe(machine.keyspace, lambda _, event, key: listened.append((event, key)))
     assert run(machine, 1, *["SADD s a"] * 5, *["RPOP l"] * 5) == [1, 0, 0, 0, 0, *[None] * 5]

@@ -18,11 +18,11 @@ from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine import entry_codec
-from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.io_thread import Done
 from ironkv.storage.snapshots.hasher import StateHasher
 from ironkv.storage.snapshots.store import Chunk, Damaged, Manifest, SnapshotStore, open_record
 from ironkv.storage.snapshots.writer import SnapshotWriter
+from tests.versions import new_machine
 
 MAP = 64 << 20
 
@@ -68,7 +68,7 @@ class Disk:
         self.path = path
         self.snapshots = SnapshotStore(path, MAP)
         self.world = World()
-        self.machine = StateMachine()
+        self.machine = new_machine()
         self.hashed: list[tuple[int, bytes]] = []
         self.snapshotting = SnapshotWriter(self.world, self.machine, self.snapshots, self.world.ended.append)
         self.hasher = StateHasher(

@@ -59,7 +59,7 @@ class EvidenceKeeper:
         self._is_saved = False
 
     def _spread(self) -> None:
-        """Write the evidence to the disk, and send it to the peers. Version 0.4.0 ignores the message."""
+        """Write the evidence to the disk, and send it to the peers."""
         self._save()
         if self._by_name:
             message = [messages.ARCHIVE_EVIDENCE, msgspec.json.encode(self._by_name)]

@@ -157,7 +157,7 @@ def is_current(client: Client) -> bool:
 
     That a node leads is not enough. After a restart, a new leader has not applied the end of its log until a
     follower has caught up, and a leader that is cut off may have a successor. IRONKV ENTRIES runs a ReadIndex
-    round, also in version 0.4.0, whose backup precedes an upgrade. Raises ErrorReply, ProtocolFault, OSError.
+    round. Raises ErrorReply, ProtocolFault, OSError.
     """
     match client.call("IRONKV", "ENTRIES", 0):  # no log has an entry 0, so none is sent
         case [bytes(), int(is_confirmed), *_]:

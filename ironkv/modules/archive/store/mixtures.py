@@ -1,7 +1,7 @@
 """Mixtures: a folder that holds objects of diverged copies of one cluster, and its *sides*.
 
-Version 0.4.0 let a copy of the disks write into the original's folder. Today that takes two uploaders which
-continue the same point at the same moment. Each side is the part of the folder that belongs to one log:
+A mixture arises if the uploaders of a cluster and of a copy of its disks continue the same point at the
+same moment. Each side is the part of the folder that belongs to one log:
 
     snapshot 1 ── 2-100 ── 101-200 ── 201-300     the original; entry 300 was written at 12:05
     snapshot 5000 ── 5001-5100                    the copy; entry 5000 was written at 12:03

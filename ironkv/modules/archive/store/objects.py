@@ -238,7 +238,7 @@ class Archive:
         return f"{CLAIM}{self.cluster_id}-{self._token}"
 
     def _create_description(self, data: bytes) -> None:
-        """Write archive.json, with a condition if the store knows that. Version 0.4.0 writes no claim."""
+        """Write archive.json, with a condition if the store knows that."""
         try:
             self.bucket.create(DESCRIPTION, data)
         except BucketError:

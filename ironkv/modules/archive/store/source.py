@@ -164,13 +164,6 @@ def _first_to_answer(
             greeting.add_done_callback(_hang_up)
 
 
-def _lacks_option(error: Exception) -> bool:
-    """Return whether an error is the reply of version 0.4.0 to the option EVIDENCE or SKIPS."""
-    return isinstance(error, ErrorReply) and any(
-        text in str(error) for text in ("syntax error", "not an integer")
-    )
-
-
 class Source:
     """Connection to one node, for one thread. Its methods raise NodeError."""
 
@@ -199,7 +192,7 @@ class Source:
         self.cluster_id = ""
         """Id that the nodes must have; empty until the first reply."""
         self.map_id = ""
-        """Id of the map of their sharded cluster; empty without shards, and from nodes of 0.3."""
+        """Id of the map of their sharded cluster; empty without shards."""
         self.connections = 0
         self._client: Client | None = None
 
@@ -281,19 +274,11 @@ class Source:
                     return msgspec.json.decode(packed, type=Evidence)
             return None
         except (OSError, ErrorReply, ProtocolFault, msgspec.MsgspecError) as error:
-            if _lacks_option(error):
-                return None
             raise self._failed(error) from None
 
-    def note(self, archive: str, evidence: Evidence) -> bool:
-        """Replace the nodes' evidence for an archive. Return False if the node's version keeps none."""
-        try:
-            self._connected().call("IRONKV", "ARCHIVED", archive, "EVIDENCE", msgspec.json.encode(evidence))
-        except (OSError, ErrorReply, ProtocolFault) as error:
-            if _lacks_option(error):
-                return False
-            raise self._failed(error) from None
-        return True
+    def note(self, archive: str, evidence: Evidence) -> None:
+        """Replace the nodes' evidence for an archive."""
+        self.call("IRONKV", "ARCHIVED", archive, "EVIDENCE", msgspec.json.encode(evidence))
 
     def skips(self, archive: str) -> list[Skip]:
         """Return what `ironkv skip` has removed from the node's log."""
@@ -303,8 +288,6 @@ class Source:
                     return skips_in(names)
             raise ProtocolFault("not a reply to IRONKV ARCHIVED")
         except (OSError, ErrorReply, ProtocolFault) as error:
-            if _lacks_option(error):
-                return []
             raise self._failed(error) from None
 
     def tell(self, archive: str, what: str, reason: str) -> None:

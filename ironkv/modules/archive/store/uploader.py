@@ -327,7 +327,7 @@ class Uploader:
         if (is_same := self._compare(point)) is not None:
             return is_same
         evidence = self.source.evidence(self._name)
-        if evidence is None:  # the nodes of version 0.4.0 have left only a mark
+        if evidence is None:  # the node has lost its file of evidence, but may still have the mark
             is_proven = self.source.ask_about(self._name)[0] == point.entry
         elif evidence.lacks is not None:
             return False
@@ -381,8 +381,7 @@ class Uploader:
         if not source.read(UNLIMITED).is_current:
             raise NodeError(f"{source.address} does not reach a leader")
         branch = secrets.token_hex(8)
-        if not source.note(self._name, Evidence(branch)):
-            raise NodeError(f"{url} cannot be continued: {reason}. Upgrade the nodes to begin a new history")
+        source.note(self._name, Evidence(branch))
         log.error(
             "%s cannot be continued: %s. Beginning the history %s. A restore now needs --history",
             url, reason, branch,

@@ -177,10 +177,7 @@ def begin(cluster: ClusterClient, named: MigrationSource) -> None:
 def _switched_shards(cluster: ClusterClient) -> list[str]:
     """Return the shards that an interrupted switch has reached. Raises Refused after a complete one."""
     with _targets(cluster) as found:
-        try:
-            attempts = {each.name: switch_log.settle(each.leader) for each in found}
-        except switch_log.NoRecord:  # an upgrade may be under way
-            return []
+        attempts = {each.name: switch_log.settle(each.leader) for each in found}
     switch_log.check_no_switch([*attempts.values()])
     return [name for name, attempt in attempts.items() if attempt.standing is Standing.SWITCHED]
 
@@ -657,9 +654,8 @@ def abort(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource]
         # A switch that is under way would otherwise go on, and hand the clients a cluster without their keys.
         owner = secrets.token_hex(8)
         stack.enter_context(locked_nodes(found[0].leader, owner))
-        with contextlib.suppress(switch_log.NoRecord):  # an abort must also work during an upgrade
-            if _has_switched(found):
-                raise Refused("there is no migration to abort: the switch has happened")
+        if _has_switched(found):
+            raise Refused("there is no migration to abort: the switch has happened")
         sources = _lock_reachable(_sources(found), source_of, owner, stack)
         fenced = any(has_fence for _, has_fence in sources)
         following = [each for each in found if each.status()["migration_state"] != "none"]

@@ -242,7 +242,7 @@ def check_tag(source: Client, tag: int) -> None:
     if is_fenced(source):
         if _tag_in(_min_replicas(source)) == tag:
             return
-        doubt = "another cluster has fenced the source, or version 0.4.0"
+        doubt = "another cluster has fenced the source"
     elif SourceFence(source).may_limit:
         return
     else:

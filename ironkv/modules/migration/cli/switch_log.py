@@ -23,10 +23,6 @@ ERRORS: Final = (OSError, ErrorReply, ProtocolFault, Refused)
 _END: Final = ("IRONKV", "FOLLOW", "NO", "ONE")
 
 
-class NoRecord(Refused):
-    """Error: the cluster has a feature level that does not record a switch."""
-
-
 class Attempt(NamedTuple):
     """The only attempt that may commit at a shard, and the shard's standing when it began."""
 
@@ -36,7 +32,7 @@ class Attempt(NamedTuple):
 
 
 def settle(leader: ClusterClient) -> Attempt:
-    """Cancel all earlier attempts, and learn whether one has committed. Raises NoRecord, OSError."""
+    """Cancel all earlier attempts, and learn whether one has committed. Raises ErrorReply, OSError."""
     return _next_attempt(leader, "CANCEL")
 
 
@@ -60,13 +56,7 @@ def check_no_switch(attempts: Sequence[Attempt]) -> None:
 
 
 def _next_attempt(leader: ClusterClient, step: str) -> Attempt:
-    try:
-        reply = leader.call(*_END, step)
-    except ErrorReply as error:
-        if "syntax error" in str(error) or "feature level" in str(error):  # version 0.4.0 says the first
-            raise NoRecord("the cluster cannot record a switch yet: upgrade all members first") from None
-        raise
-    match reply:
+    match leader.call(*_END, step):
         case [int(number), bytes(standing)]:
             return Attempt(leader, number, Standing(standing))
     raise ProtocolFault(f"unexpected reply to {step}")

@@ -174,7 +174,7 @@ def _parse_ending(words: list[str], args: Args) -> Following:
 
 
 def _level(args: Args) -> int:
-    """Return the feature level that a request needs. Version 0.4.0 knows no `SwitchStep`."""
+    """Return the feature level that a request needs."""
     match [word.upper() for word in args[2:5]]:
         case [b"NO", b"ONE", word] if decode_text(word) in SwitchStep.__members__:
             return RECORDED_SWITCH

@@ -82,4 +82,4 @@ class Standing(bytes, Enum):
     """The keys are a copy, by replication or by a scan."""
     SWITCHED = b"switched"
     IN_USE = b"in-use"
-    """The keys are the cluster's own, without a record: for example, version 0.4.0 has made the switch."""
+    """The keys are the cluster's own, and the cluster has no record of a switch."""

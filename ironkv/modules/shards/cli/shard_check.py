@@ -53,7 +53,7 @@ class CheckReport:
     requests: list[CountedRequests]
     """The refused ones come first, and among these the most frequent."""
     not_counting: list[str]
-    """Nodes that lack `cluster.sharded`, or run a version before 0.4."""
+    """Nodes that lack `cluster.sharded`."""
     absent: list[str]
 
     @property

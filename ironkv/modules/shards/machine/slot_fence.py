@@ -1,9 +1,8 @@
 """Slot fence: refuses a write for a slot that the shard does not serve, when the write is applied.
 
 The gate in `modules.shards.node` keeps such writes out of the log. But the gate judges a write when it
-arrives, and only the write's place in the log is exact. For example, a new leader of version 0.4.0 admits
-writes before it has applied a freeze that its predecessor has logged. A write behind the freeze could miss
-the last part of the move. It would be acknowledged, and then lost with the source's keys.
+arrives, and only the write's place in the log is exact. A write that followed the freeze of its slot could
+miss the last part of the move. It would be acknowledged, and then lost with the source's keys.
 
 The effects of scripts are not checked here. A script is checked while it runs on its draft, which shows the
 state just before the script's entry.

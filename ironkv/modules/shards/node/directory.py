@@ -34,7 +34,6 @@ from ironkv.modules.shards.state.shard_map import Shard, ShardMember
 from ironkv.replication.peers.wire import WireError
 from ironkv.replication.presence import Presence
 from ironkv.server.extension_point import ExtensionPoint
-from ironkv.state.tables.feature_level import OLDEST, TooOld
 
 HEARTBEAT_MS: Final = 1_000.0
 FANOUT: Final = 15
@@ -101,7 +100,7 @@ class Directory:
 
         `check_sender` is called with the id and the host that the message gives for its sender, and raises if
         they do not match the connection. Raises WireError if the message is malformed or from another
-        cluster, or is the heartbeat of a shard below the oldest feature level.
+        cluster.
         """
         try:
             envelope = decode_envelope(data)
@@ -111,10 +110,6 @@ class Directory:
             check_sender(envelope.node.id, envelope.node.cluster_host)
         if envelope.cluster != self._own.sharding.map.id:
             raise WireError(f"it is of shard {envelope.shard!r} of another cluster")
-        if type(envelope.body) is Heartbeat and envelope.body.level < OLDEST:
-            # Its nodes pass the hello if they run version 0.4.0. But a shard that has been heard gets users,
-            # libraries and histories in forms that only level 4 can log.
-            raise WireError(str(TooOld(f"its shard has level {envelope.body.level}")))
         self._group.scheduler.contain(self._dispatch, envelope)
 
     def _dispatch(self, envelope: Envelope) -> None:

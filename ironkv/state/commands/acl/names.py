@@ -24,13 +24,14 @@ _ABSENT: Final = b"""
     ft._aliasdelifx ft.add ft.aggregate ft.aliaslist ft.config ft.config|get ft.config|help ft.config|set
     ft.cursor ft.cursor|del ft.cursor|read ft.debug ft.del ft.dictadd ft.dictdel ft.dictdump ft.drop
     ft.explain ft.explaincli ft.get ft.hybrid ft.mget ft.profile ft.spellcheck ft.sugadd ft.sugdel
-    ft.sugget ft.suglen ft.synadd ft.syndump ft.synupdate bf.load
+    ft.sugget ft.suglen ft.synadd ft.syndump ft.synupdate bf.load ironkv|refused-scripts
 """
 ABSENT: Final = frozenset(_ABSENT.split())
 """Commands and categories of Redis 8.8 and Valkey 9.1 that the command table may lack.
 
 Rules that were written for these servers name them, mostly to deny them. Such a rule is kept, and takes
-effect if IronKV gets the command.
+effect if IronKV gets the command. Commands that IronKV has removed are listed, too, because old rules may
+name them.
 """
 ABSENT_MODULES: Final = (
     b"_ft.",

@@ -1,7 +1,7 @@
-"""Refused scripts: the two writes with which version 0.5.0 has refused a script, and allowed it again.
+"""Two obsolete writes, which change the table of refused scripts.
 
-Old logs hold them, and a leader of that version still logs them. So they are applied as before, which keeps
-all replicas equal. This version runs every script, whatever the table says.
+Every script runs, whatever the table says. But version 0.6.0 accepts these writes, so its logs and snapshots
+may hold them, and the table is part of the digest. They can go once that version is no longer supported.
 """
 
 from __future__ import annotations

@@ -25,7 +25,6 @@ from ironkv.state.commands.streams.stream_ids import (
 )
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.tables.feature_level import OLDEST
 from ironkv.state.types.stream_blocks import ID_MAX, Id
 from ironkv.state.types.stream_groups import Consumer, ConsumerGroup
 from ironkv.state.types.streams import Stream
@@ -309,17 +308,16 @@ def deliver(db: Database, request: ReadRequest, starts: list[Id], now_ms: int) -
     where = " in XREADGROUP with GROUP option"
     served = [group_at(db, key, name, where) for key in request.keys]
     found = Keyed()
-    is_early = db.keyspace.feature_level < OLDEST
     for key, start, (stream, group) in zip(request.keys, starts, served, strict=True):
         consumer = consumer_of(db, key, group, request.consumer, now_ms)
         if start != NEW:
             found.append([key, _history(stream, group, consumer, start, request.maximum, now_ms)])
         elif request.claim_ms is not None:
-            entries = _claim_and_deliver(stream, group, consumer, request, request.claim_ms, now_ms, is_early)
+            entries = _claim_and_deliver(stream, group, consumer, request, request.claim_ms, now_ms)
             if entries:
                 found.append([key, entries])
         elif stream.entries.last() > group.last_id:
-            found.append([key, _deliver_new(stream, group, consumer, request, now_ms, is_early)])
+            found.append([key, _deliver_new(stream, group, consumer, request, now_ms)])
     return found or None
 
 
@@ -340,7 +338,6 @@ def _claim_and_deliver(
     request: ReadRequest,
     idle_ms: int,
     now_ms: int,
-    is_early: bool,
 ) -> list[Reply]:
     """Return idle pending entries, the longest idle first, and then new ones.
 
@@ -356,7 +353,7 @@ def _claim_and_deliver(
         consumer.active_ms = now_ms
     if request.maximum is not None:
         request = request._replace(maximum=request.maximum - len(claimed))
-    new = _deliver_new(stream, group, consumer, request, now_ms, is_early)
+    new = _deliver_new(stream, group, consumer, request, now_ms)
     return claimed + [[*entry, 0, 0] for entry in new]
 
 
@@ -376,11 +373,10 @@ def _deliver_new(
     consumer: Consumer,
     request: ReadRequest,
     now_ms: int,
-    is_early: bool,
 ) -> list[Reply]:
     entries = list(islice(stream.entries.between(group.last_id + 1, ID_MAX), request.maximum))
     for id_, _ in entries:
-        stream.pass_on(group, id_, is_early=is_early)
+        stream.pass_on(group, id_)
         if request.noack:
             continue
         pending = group.pending.get(id_)

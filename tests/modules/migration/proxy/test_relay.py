@@ -14,10 +14,9 @@ from ironkv.modules.migration.proxy.route import Destination, Route
 from ironkv.modules.migration.state.switch import RelayState
 from ironkv.proxy.client_socket import INPUT_MAX
 from ironkv.proxy.link import HOLD_MAX
-from ironkv.state.tables.feature_level import OLDEST
 from ironkv.system import clock
 from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow, has_switched
-from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.node.virtual import Cluster, VirtualNode
 
 SWITCH = "IRONKV FOLLOW NO ONE"
 AT_SOURCE = [b"source"]
@@ -122,16 +121,6 @@ def test_requests_are_held_during_a_slow_switch(
         tool.vanish()
     cluster.advance(200 if does_tool_die else 3_200)
     assert client.take() == AT_SOURCE
-
-
-def test_the_steps_of_the_switch_need_upgraded_members(make_cluster: Maker) -> None:
-    cluster = make_cluster()
-    cluster.levels["node3"] = OLDEST
-    client = cluster.boot().elect("node1").client()
-    for step in ("CANCEL", "prepare", "COMMIT 0", "RELEASE 0"):
-        client.send(f"{SWITCH} {step}")
-        cluster.advance(1_200)
-        assert "needs feature level 5" in client.take()[0]
 
 
 def test_a_release_ends_the_service_from_the_cluster(

@@ -51,7 +51,6 @@ def test_requests_are_redirected_as_in_redis_cluster(first: Shard, second: Shard
         ("SORT_RO b GET {a}*", "ERR GET option of SORT denied in Cluster mode"),
         ("EVAL redis.call('select',1) 0", "ERR SELECT is not allowed in cluster mode"),
         ("EVAL_RO redis.call('get','a') 0", "ERR Script attempted to access a non local key"),
-        ("IRONKV LEADER", "ERR this cluster has shards, which the proxy does not support"),
     ],
 )
 def test_what_could_leave_the_shard_is_refused(first: Shard, command: str, error: str) -> None:

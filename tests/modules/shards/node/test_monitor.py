@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
 from ironkv.admin.client.connection import info
 from ironkv.modules.shards.node.messages import Heartbeat, PartAck
 from ironkv.node.http.key_survey import KeySurvey
-from ironkv.state.tables.feature_level import OLDEST
-from tests.modules.shards.node.test_obstacles import parts_of
 from tests.modules.shards.node.virtual import Shard, Shards
 
 
@@ -45,18 +42,6 @@ def test_first_shard_names_a_removed_shard_while_it_runs(shards: Shards, first: 
     shards.passes = lambda envelope, to: False
     shards.advance(5_500)
     assert fields(first)["shard_strays"] == ""
-
-
-def test_shard_below_the_oldest_feature_level_is_not_heard(
-    shards: Shards, first: Shard, second: Shard, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    directory = parts_of(first).directory
-    assert directory.fresh("shard2")
-    sender = parts_of(second).directory
-    heartbeat = replace(sender.heartbeat(), level=OLDEST - 1)
-    monkeypatch.setattr(sender, "heartbeat", lambda: heartbeat)
-    shards.advance(4_000)
-    assert directory.is_silent("shard2")
 
 
 def test_survey_shows_neither_arriving_nor_departed_keys(shards: Shards, first: Shard, second: Shard) -> None:
