@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import stat
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -73,3 +74,16 @@ class Destination:
     def report(self) -> contextlib.AbstractContextManager[object]:
         """Return a context for printing the result, which goes to stderr if stdout carries the data."""
         return contextlib.redirect_stdout(sys.stderr if self._path is None else sys.stdout)
+
+
+def disk_usage(path: Path) -> int:
+    """Return the bytes that a file or a whole directory takes on the disk, as `du` counts them.
+
+    A missing path takes none.
+    """
+    try:
+        found = path.lstat()
+        inner = [*path.iterdir()] if stat.S_ISDIR(found.st_mode) else []
+    except (FileNotFoundError, PermissionError):  # for example, only root may read lost+found
+        return 0
+    return 512 * found.st_blocks + sum(map(disk_usage, inner))

@@ -159,6 +159,11 @@ def shown(data: bytes, maximum: int = 0) -> str:
     return data.decode() if plain else quoted(data)
 
 
+def note(text: str) -> None:
+    """Print on standard error a remark about something that is normal, but may surprise."""
+    print(f"note: {text}", file=sys.stderr)
+
+
 def warn(text: str) -> None:
     """Print a warning on standard error, where it does not mix with the data."""
     print(f"warning: {text}", file=sys.stderr)

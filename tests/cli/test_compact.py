@@ -17,11 +17,13 @@ import pytest
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import compact
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.output import size
 from ironkv.errors import Fault
 from ironkv.message_pack import pack
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage import archive_marks
 from ironkv.storage.directory import DataDirectory
+from ironkv.storage.journal import Journal
 from tests.cli.conftest import Builder, fill
 from tests.profiles import chosen
 from tests.small_disk import small_disk
@@ -284,3 +286,26 @@ def test_copy_is_checked_without_a_second_state_in_memory(builder: Builder) -> N
             assert 0 < tracemalloc.get_traced_memory()[1] < 8_000_000
         finally:
             tracemalloc.stop()
+
+
+@pytest.mark.system
+def test_sizes_agree_with_du_and_growth_is_explained(
+    builder: Builder, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def du() -> int:
+        return int(subprocess.check_output(["du", "-s", "-B1", path]).split()[0])
+
+    builder.journal.close()
+    builder.journal = Journal(builder.path / "journal", write_ahead=True)
+    builder.write("SET a 1")
+    builder.write("SET b 2")
+    path = builder.stop()
+    assert main(["dump", str(path), "--format", "json"]) == 0
+    before = du()
+    assert json.loads(capsys.readouterr().out)["journal"]["bytes of the whole directory"] == before
+    assert main(["compact", str(path)]) == 0
+    after = du()
+    text = " ".join(capsys.readouterr().out.split())
+    assert f"{size(before)} before, {size(after)} after" in text
+    assert f"has grown by {size(after - before)}, because the new snapshot" in text
+    assert "the write-ahead log takes" in text

@@ -28,6 +28,7 @@ import lmdb
 from ironkv import exit_status
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.files import disk_usage
 from ironkv.cli.offline.create import NOT_DATA, must_be_empty, verify_parts, write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, counted, line, size
@@ -37,7 +38,7 @@ from ironkv.storage.archive_marks import needed_entries, read_marks
 from ironkv.storage.directory import ARRIVING, MOVED, locked, release
 from ironkv.storage.disk_space import is_full
 from ironkv.storage.flush import flush, sync_directory, sync_own_name
-from ironkv.storage.journal import Journal
+from ironkv.storage.journal import WAL_FILE, Journal
 
 TEMPORARY: Final = "compact.new"
 DATA: Final = "data.mdb"
@@ -80,7 +81,7 @@ def run(options: argparse.Namespace) -> int:
         _check_target(path, into)
     result = path if options.dry_run or into is None else into
     with OfflineNode(path) as node, output.progress(options.quiet) as report:
-        before = sum(_sizes(path).values())
+        before = disk_usage(path)
         free = _free(node)
         backlog = _backlog(node)
         kept = node.last - node.committed + backlog
@@ -89,8 +90,9 @@ def run(options: argparse.Namespace) -> int:
             digest = compact_into(node, into, report)
         elif not options.dry_run and node.committed:
             digest = compact(node, report)
-        after = sum(_sizes(result).values())
         compacted = node.committed
+    after = disk_usage(result)
+    wal = disk_usage(result / "journal" / WAL_FILE)
     rest = counted(kept, "entry", "entries")
     if options.json:
         facts = {
@@ -98,6 +100,7 @@ def run(options: argparse.Namespace) -> int:
             "compacted_up_to": compacted,
             "entries_kept": kept,
             "digest": digest,
+            "wal_bytes": wal,
         }
         as_json({**facts, "bytes_before": before, "free_before": free, "bytes_after": after})
     elif not compacted:
@@ -108,6 +111,13 @@ def run(options: argparse.Namespace) -> int:
     else:
         line(f"{path}: {size(before)} before, {size(after)} after")
         line(f"compacted up to entry {compacted:,}, kept {rest}; state {digest}")
+        if after > before:
+            line(
+                f"the directory has grown by {size(after - before)}, because the new snapshot takes more "
+                "space than the entries that it replaces. That is normal if the log was short"
+            )
+    if wal and compacted and not options.json:
+        line(f"the write-ahead log takes {size(wal)} of the directory, and does not shrink")
     if backlog and not options.json:
         line(f"an archive still needs {backlog:,} of these entries: compact again once it has them")
     if into is not None and not options.json:
@@ -138,11 +148,6 @@ def _is_unfinished_copy(old: Path, new: Path) -> bool:
         return False
     own = {arriving.name, "LOCK", "snapshots", "snapshots.new", "journal.new", *NOT_DATA, *os.listdir(old)}
     return own.issuperset(os.listdir(new)) and identity.read_bytes().startswith(arriving.read_bytes())
-
-
-def _sizes(path: Path) -> dict[str, int]:
-    files = [path / part / DATA for part in ("journal", "snapshots")]
-    return {str(file): file.stat().st_size for file in files if file.exists()}
 
 
 def _free(node: OfflineNode) -> int:

@@ -21,7 +21,7 @@ from ironkv import exit_status
 from ironkv.cli.failure import Refused
 from ironkv.cli.files import must_exist
 from ironkv.cli.offline.one_key import NeedsAllKeys, apply_to_key
-from ironkv.cli.output import Report, warn
+from ironkv.cli.output import Report, note, warn
 from ironkv.errors import Fault
 from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
@@ -188,7 +188,10 @@ class OfflineNode:
         # A single server commits its whole log when it starts.
         if unconfirmed > 0 and (self.first.voters or shown.membership[1].voters):
             entries = "entry is" if unconfirmed == 1 else f"{unconfirmed:,} entries are"
-            warn(f"the last {entries} unconfirmed, and may never take effect. --certain omits such entries")
+            note(
+                f"the last {entries} unconfirmed, which is normal after a crash. An entry whose client got "
+                "OK will take effect, but the cluster may discard any other. --certain omits such entries"
+            )
         if self.is_recovering:
             warn(f"{self.path} is recovering, and may lack entries that the other nodes have")
         if (self.path / REFETCH_FILE).exists():

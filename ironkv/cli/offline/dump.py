@@ -17,6 +17,7 @@ from typing import Any, Final
 from ironkv.admin.client.connection import encode
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.files import disk_usage
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import CannotApply, OfflineNode
 from ironkv.cli.offline.key_listing import Key
@@ -33,6 +34,7 @@ from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.registry import TABLES
+from ironkv.storage.journal import WAL_FILE
 
 NO_LIMIT = 1 << 62
 BIGGEST = 10
@@ -403,8 +405,10 @@ def overview(node: OfflineNode, machine: StateMachine) -> dict[str, Any]:
             "states available": f"{node.reach[0]} to {node.reach[1]}",
             "bytes": int(view["bytes_used"]),
             "bytes free": int(view["bytes_free"]),
+            "bytes of the write-ahead log": disk_usage(journal.path / WAL_FILE),
             "bytes of snapshots": node.snapshots.view()["bytes_used"] if node.snapshots else 0,
             "bytes free in snapshots": node.snapshots.view()["bytes_free"] if node.snapshots else 0,
+            "bytes of the whole directory": disk_usage(node.path),
         },
         "snapshots": [
             {
