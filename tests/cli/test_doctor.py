@@ -40,6 +40,10 @@ CONFIG = {
 IDS = ("node1", "node2", "node3")
 
 
+def disk_with(free: int, *, spare: int) -> dict[str, str]:
+    return {"host_disk_free": str(free), "ironkv_disk_bytes_spare": str(spare)}
+
+
 def cluster(**of_node2: str) -> list[NodeStatus]:
     """Return three healthy nodes, of which the second has these facts instead."""
     members = [{"id": name, "online": 1} for name in IDS]
@@ -116,7 +120,7 @@ def test_healthy_cluster_has_no_findings() -> None:
         ),
         ({"host_http_token": "77aa"}, Level.WARNING, "secrets", "http.token is not the same"),
         (
-            {"host_disk_free": str(100 << 20), "ironkv_disk_bytes_spare": str(99 << 20)},
+            disk_with(100 << 20, spare=99 << 20),
             Level.WARNING,
             "disk space",
             "100",
@@ -146,9 +150,9 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"host_journal_p50_usec": "15"}, Level.WARNING, "disk speed", "a drive that lies"),
         ({"host_journal_p99_usec": "90000"}, Level.WARNING, "disk speed", "90 ms"),
         ({"host_journal_p99_usec": "400000"}, Level.TROUBLE, "disk speed", "election timeout"),
-        ({"host_disk_free": str(100 << 20)}, Level.WARNING, "disk space", "rejects commands"),
-        ({"host_disk_free": str(GIB)}, Level.WARNING, "disk space", "spare 960.0 MiB"),
-        ({"host_disk_free": str(5 * GIB)}, Level.WARNING, "disk space", "5.00 GiB left"),
+        (disk_with(100 << 20, spare=36 << 20), Level.WARNING, "disk space", "rejects commands"),
+        (disk_with(GIB, spare=960 << 20), Level.WARNING, "disk space", "spare 960.0 MiB"),
+        (disk_with(5 * GIB, spare=4 * GIB), Level.WARNING, "disk space", "5.00 GiB left"),
         ({"connected_clients": "10000"}, Level.TROUBLE, "clients", "rejects more"),
         ({"raft_leader": ""}, Level.TROUBLE, "leader", "not followed by node2"),
         ({"paused_all_milliseconds": "9000"}, Level.TROUBLE, "clients", "for another 9 s"),

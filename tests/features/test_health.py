@@ -11,7 +11,10 @@ from ironkv.features.health.exchange import GatheredFacts
 from ironkv.node.http.findings import HealthVerdict, verdict_of
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
-REPORT = "id={:016x},name={},version=1,clients=2,maxclients=9,uptime=60,leaderless={},stopping=0"
+REPORT = (
+    "id={:016x},name={},version=1,clients=2,maxclients=9,uptime=60,leaderless={},stopping=0,"
+    "abandoning=0,abandoned_ago=0"
+)
 
 
 def verdict(cluster: Cluster, node: VirtualNode) -> HealthVerdict:

@@ -203,7 +203,8 @@ def test_log_shows_the_steps_but_gives_them_to_no_other_server(
     shown = ironkv("dump", pair.one.path, "--log").out + ironkv("dump", pair.two.path, "--log").out
     for step in ('"freeze" "move=1"', '"last part" "move=1"', '"finish"', '"sweep"', f'"two={A}"', '"(map)"'):
         assert step in shown
-    assert "MULTI" not in shown
+    # Only the feature level in entry 1 is shown as a transaction.
+    assert {line.split()[0] for line in shown.splitlines() if "MULTI" in line} <= {"1"}
     assert main(["dump", str(pair.one.path), "--log", "--format", "resp"]) == 0
     assert b"SHARD" not in capsysbinary.readouterr().out
 
