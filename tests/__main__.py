@@ -30,6 +30,12 @@ PYTEST = (sys.executable, "-m", "pytest", "-rfE")
 IN_PARALLEL = ("-n", str(os.cpu_count() or 1))
 """One worker for each core. The suite computes, so more workers would only starve its real nodes."""
 EACH_CHANGE = (*IN_PARALLEL, "--tiers=logic,lint,smoke", "-m", "not nightly and not slow")
+"""What every change must pass. CI runs it in two parts: `SHORT_RUN`, and then `EXTENDED`."""
+SHORT_RUN = (*EACH_CHANGE[:-1], f"{EACH_CHANGE[-1]} and not extended")
+EXTENDED = (*EACH_CHANGE[:-1], f"{EACH_CHANGE[-1]} and extended")
+LEFT_OUT = """\
+This short run leaves out the slower tests and most tests of the optional modules: --extended runs those.
+./tools/test --all runs both parts, and adds the slowest tests and the system tests with real processes."""
 WHOLE_SUITE = (*IN_PARALLEL, "--tiers=logic,lint,smoke,system", "-m", "not nightly")
 LIVE_REDIS = {"IRONKV_LIVE_REDIS": "1"}
 """Environment in which the tests of commands ask a real Redis instead of its recorded answers."""
@@ -179,7 +185,10 @@ def main(words: list[str]) -> int:
     began = time.monotonic()
     match words:
         case []:
-            statuses = [runner.run([*PYTEST, *EACH_CHANGE])]
+            statuses = [runner.run([*PYTEST, *SHORT_RUN])]
+            print(LEFT_OUT)
+        case ["--extended"]:
+            statuses = [runner.run([*PYTEST, *EXTENDED])]
         case ["--all"]:
             statuses = [runner.run([*PYTEST, *WHOLE_SUITE], LIVE_REDIS)]
         case ["--coverage", *rest]:
@@ -214,7 +223,7 @@ def main(words: list[str]) -> int:
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     seconds = time.monotonic() - began
     worked = used.ru_utime + used.ru_stime
-    print(f"{seconds:.0f} s in all; the processors worked for {worked:.0f} s", flush=True)
+    print(f"{seconds:.0f} s in all, and {worked:.0f} s of CPU time", flush=True)
     return next((status for status in statuses if status), 0)
 
 

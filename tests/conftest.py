@@ -43,6 +43,13 @@ SEEDS_PART = 4
 """These profiles run the first of so many parts of a test's parameter `seed`, if that is a range."""
 SWEEP_PART = 4
 """Of a test with the mark `sweep`, one of so many cases runs by default. `tools/test --all` runs them all."""
+MODULE_SAMPLES = {
+    "archive/test_restore_points.py", "archive/test_uploader.py", "bloom/test_in_a_cluster.py",
+    "feeds/test_records.py", "json/test_commands.py", "migration/test_follow.py",
+    "search/node/test_definitions.py", "search/state/test_query_language.py",
+    "shards/cli/test_shards.py", "shards/node/test_joining.py",
+}  # fmt: skip
+"""Files below `tests/modules` that the short run includes. All others count as `extended`."""
 CHEAP = {"collect_garbage"}
 """Fixtures that each worker may start for itself."""
 
@@ -69,6 +76,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             machine.settings = settings(machine.settings, max_examples=fewer)
         deselect(config, items, has_later_seed)
     mark_rest_of_sweeps(items)
+    mark_tests_of_modules(items)
     for item in items:
         if not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(tiers.time_limit_s(item, PROFILE)))
@@ -102,6 +110,14 @@ def mark_rest_of_sweeps(items: list[pytest.Item]) -> None:
             counts[function] += 1
             if column != row % SWEEP_PART:
                 item.add_marker(pytest.mark.slow)
+
+
+def mark_tests_of_modules(items: list[pytest.Item]) -> None:
+    """Give the mark `extended` to the tests of the optional modules, except for `MODULE_SAMPLES`."""
+    for item in items:
+        file = item.nodeid.partition("::")[0]
+        if file.startswith("tests/modules/") and file.removeprefix("tests/modules/") not in MODULE_SAMPLES:
+            item.add_marker(pytest.mark.extended)
 
 
 @pytest.fixture(scope="module", autouse=True)

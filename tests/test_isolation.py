@@ -50,6 +50,7 @@ def dotted_names(tree: ast.AST) -> Iterator[str]:
             yield ast.unparse(node)
 
 
+@pytest.mark.extended
 def test_nodes_read_no_other_clock() -> None:
     found = {
         name
@@ -85,6 +86,7 @@ def variables(tree: ast.Module) -> Iterator[tuple[str, ast.expr]]:
             yield ast.unparse(node.target), node.value
 
 
+@pytest.mark.extended
 def test_state_of_modules_is_known() -> None:
     found = {
         f"{name}.{target}"

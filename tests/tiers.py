@@ -9,8 +9,12 @@ A test's tier says what the test depends on (docs/internals/testing.md):
     speed    measured time
 
 A file's `pytestmark` gives the tier of its tests, and a mark on a single test takes precedence. Further
-marks say when a test runs: `slow` only with `tools/test --all`, and `nightly` only at night. A `sweep` takes
-the same code through many costly cases. A quarter of them runs by default, and the others count as `slow`.
+marks say when a test runs:
+
+    extended   in CI, but not in the short run of `tools/test`. Most tests of the modules count as extended
+    slow       only with `tools/test --all`
+    sweep      many costly cases of the same code. A quarter of them runs, and the others count as slow
+    nightly    only at night
 """
 
 from __future__ import annotations

@@ -36,6 +36,7 @@ def found() -> list[dict[str, Any]]:
     return objects(EVERYTHING | REDIRECT | {"shards": 3})
 
 
+@pytest.mark.extended
 def test_manifests_match_the_kubernetes_schemas(found: list[dict[str, Any]]) -> None:
     kubernetes_validate = pytest.importorskip("kubernetes_validate")
     for each in found:

@@ -61,6 +61,7 @@ def test_counts_cover_only_the_recent_past(make_cluster: Maker, monkeypatch: pyt
     assert (fields(node)["recent_rejected_connections"], fields(node)["recent_starts"]) == (0, 0)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_orderly", [True, False])
 def test_only_starts_after_a_crash_are_reported(make_cluster: Maker, is_orderly: bool) -> None:
     cluster = make_cluster(3).boot()

@@ -82,6 +82,7 @@ def patches_in(source: str, classes: set[str]) -> Iterator[str]:
                     yield f"{node.lineno}: {ast.unparse(node)}"
 
 
+@pytest.mark.extended
 def test_no_feature_assigns_an_attribute_of_a_part() -> None:
     classes = part_classes()
     found = [

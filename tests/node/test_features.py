@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ironkv.node.node import ALL_GATES
 from ironkv.server.states import Gate
 
@@ -10,6 +12,7 @@ def gates_below(base: type) -> set[type]:
     return {found for each in base.__subclasses__() for found in (each, *gates_below(each))}
 
 
+@pytest.mark.extended
 def test_each_gate_has_a_position() -> None:
     """A gate without one works alone, and fails only when its client meets a second gate."""
     assert {gate for gate in gates_below(Gate) if gate.__module__.startswith("ironkv.")} == set(ALL_GATES)

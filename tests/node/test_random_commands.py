@@ -51,6 +51,7 @@ TELLING = [
 """Settings that report each command: slow log, latency monitor and keyspace events."""
 
 
+@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_random_commands_do_not_stop_a_node(

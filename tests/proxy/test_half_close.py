@@ -172,6 +172,7 @@ def test_no_text_makes_the_proxy_repeat_a_write(
     assert app.ask("GET n") == [b"%d" % (3 * len(TEXTS))]
 
 
+@pytest.mark.extended
 def test_no_text_makes_a_follower_repeat_a_write(make_cluster: Maker) -> None:
     cluster = make_cluster(3, on_follower_write="forward").boot()
     cluster.elect("node1")

@@ -164,6 +164,7 @@ def test_strangers_at_stale_addresses_do_not_replace_the_cluster(
     assert tracker.cluster == cluster.leader().links.cluster_id
 
 
+@pytest.mark.extended
 def test_clients_need_no_dns_after_all_nodes_have_restarted(cluster: Cluster, proxy: VirtualProxy) -> None:
     proxy.has_stale_addresses = True
     for name in cluster.names:
@@ -195,6 +196,7 @@ def test_a_rate_limit_is_no_lost_leader(cluster: Cluster) -> None:
     assert blocked.take() == []
 
 
+@pytest.mark.extended
 def test_a_leader_with_slow_handshakes_is_found_again(cluster: Cluster, proxy: VirtualProxy) -> None:
     proxy.overload("node2")
     cluster.advance(2500)

@@ -10,6 +10,7 @@ from tests.node.virtual import Cluster
 from tests.proxy.virtual import Application, VirtualProxy
 
 
+@pytest.mark.extended
 def test_replies_wait_at_the_node(proxy: VirtualProxy, app: Application) -> None:
     app.ask("SETRANGE k 100000 x")
     app.end.pause_reading()

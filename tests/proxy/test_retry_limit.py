@@ -176,6 +176,7 @@ def test_half_closed_client_gets_its_writes_but_no_second_read(marks: Marks, app
     assert (len(marks.hit_terms), app.is_closed) == (1, True)
 
 
+@pytest.mark.extended
 def test_read_is_repeated_while_the_proxy_drains(
     cluster: Cluster, proxy: VirtualProxy, marks: Marks, app: Application
 ) -> None:

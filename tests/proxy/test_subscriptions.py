@@ -227,6 +227,7 @@ def test_node_never_overstates_the_age_of_a_message(cluster: Cluster) -> None:
         assert max(age_ms for _, _, age_ms in progress) <= 17
 
 
+@pytest.mark.extended
 def test_messages_in_flight_precede_the_end_of_their_subscription(
     proxy: VirtualProxy, app: Application
 ) -> None:
@@ -326,6 +327,7 @@ def test_leader_dies_during_a_subscription(proxy: VirtualProxy, app: Application
     assert texts(app) == [1, 2, b"x"]
 
 
+@pytest.mark.extended
 def test_links_follow_the_leader_and_leave_an_isolated_node(proxy: VirtualProxy, app: Application) -> None:
     cluster = proxy.cluster
     app.ask("SUBSCRIBE a")
@@ -436,6 +438,7 @@ def test_a_client_can_subscribe_although_all_nodes_are_slow(proxy: VirtualProxy,
     assert app.take() == [[b"subscribe", b"a", 1]]
 
 
+@pytest.mark.extended
 def test_a_subscriber_is_closed_if_no_link_ever_answers(proxy: VirtualProxy, app: Application) -> None:
     proxy.muted.update(proxy.cluster.names)  # the polls keep their connections
     app.send("SUBSCRIBE a")

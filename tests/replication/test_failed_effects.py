@@ -107,6 +107,7 @@ def wrong_leader(cluster: Cluster) -> None:
     assert run(cluster.nodes["node1"].client(), "return redis.call('RENAME', 'flipped', 'key7')") == b"OK"
 
 
+@pytest.mark.extended
 def test_leader_with_a_wrong_state_does_not_stop_the_majority(make_cluster: Maker) -> None:
     cluster = founded(make_cluster)
     fetching = refetches(cluster)

@@ -150,6 +150,7 @@ def test_old_snapshot_does_not_keep_an_empty_node_at_its_quota(
     assert client.ask("SET a 1") == [b"OK"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("limit", ["_quota", "_map_size"])
 def test_overwriting_one_key_never_reaches_a_small_limit(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, limit: str
@@ -251,6 +252,7 @@ def test_follower_takes_snapshots_again_after_the_log_has_overtaken_a_transfer(
     assert follower.persistence.snapshots.newest is not None
 
 
+@pytest.mark.extended
 def test_received_snapshot_does_not_remove_the_one_that_is_being_backed_up(lagging: Cluster) -> None:
     follower = lagging.nodes["node3"].persistence
     follower.backup()

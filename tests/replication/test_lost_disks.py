@@ -22,6 +22,7 @@ def _lose_disk(cluster: Cluster, name: str) -> None:
     shutil.rmtree(cluster.path / f"{name}.members", ignore_errors=True)
 
 
+@pytest.mark.extended
 def test_vote_of_an_empty_node_does_not_decide_a_joint_configuration(make_cluster: Maker) -> None:
     """Node2 must not become leader by the vote of node1, which has lost its disk.
 

@@ -168,6 +168,7 @@ def test_backup_that_meets_damage_fails_and_starts_the_repair(make_cluster: Make
     assert_repaired(node)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("damaged", ["snapshot", "entry", "term"])
 def test_leader_that_meets_damage_still_brings_a_follower_up_to_date(
     make_cluster: Maker, damaged: str
@@ -191,6 +192,7 @@ def test_leader_that_meets_damage_still_brings_a_follower_up_to_date(
     assert_repaired(leader)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("offset", [0, TERM_AT, -1])
 @pytest.mark.parametrize("back", [0, 5])
 def test_damaged_entry_is_trimmed(make_cluster: Maker, back: int, offset: int) -> None:

@@ -74,6 +74,7 @@ def replace(cluster: Cluster, name: str) -> None:
     cluster.boot(name).advance(3_000)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("odd", ["node1", "node2", "node3"])
 @pytest.mark.parametrize("has_snapshot", [False, True])
 def test_a_node_that_was_left_out_serves_only_once_it_is_replaced(
@@ -94,6 +95,7 @@ def test_a_node_that_was_left_out_serves_only_once_it_is_replaced(
     assert read_skips(cluster.path / odd) == [skip]
 
 
+@pytest.mark.extended
 def test_a_node_that_gets_the_entry_from_a_leader_does_not_differ(make_cluster: Maker) -> None:
     cluster = make_cluster()
     skip_on(cluster, stopped_after_a_write(cluster, lagging="node3"), "node1", "node2")
@@ -127,6 +129,7 @@ def test_peers_that_send_no_record_are_followed(make_cluster: Maker, monkeypatch
     assert served(cluster.boot()) == {name: {b"first"} for name in cluster.names}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(10))
 def test_only_one_form_is_served_whichever_nodes_skip_and_restart(make_cluster: Maker, seed: int) -> None:
     chance = random.Random(seed)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ironkv.admin.client.connection import info, maps
 from ironkv.raft.configuration import Configuration
 from tests.node.virtual import Cluster, Maker, VirtualNode
@@ -47,6 +49,7 @@ def test_standby_stays_a_learner_until_an_operator_promotes_it(make_cluster: Mak
     assert b"standby" not in cluster.leader().core.configuration.encode()
 
 
+@pytest.mark.extended
 def test_slow_and_broken_link_delays_no_commit_and_shows_as_lag(make_cluster: Maker) -> None:
     cluster = with_standby(make_cluster)
     post = cluster.post

@@ -62,6 +62,7 @@ def enlarging_request(row: Command, data: Data) -> str | None:
     return None
 
 
+@pytest.mark.extended
 def test_a_write_that_is_not_charged_enlarges_no_key(data: Data) -> None:
     writes = [row for row in filter(direct.runs_alone, every()) if row.route is WRITE]
     free = [row for row in writes if not cost_of_request(row, [row.wire_name, b"key"]).memory]

@@ -43,6 +43,7 @@ def test_hooks_handle_any_request(small: Data, route: Route) -> None:
             direct.call_hooks(row, small, [*requests.drawn(count), *requests.shortest()])
 
 
+@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize("part", range(PARTS))
 def test_node_serves_any_request(small: Data, served: Served, part: int) -> None:

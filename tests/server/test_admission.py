@@ -116,6 +116,7 @@ def test_write_that_redis_never_refuses_works_until_the_margin_ends(
     assert "OOM" not in str(ask(client, write))
 
 
+@pytest.mark.extended
 def test_writes_wait_for_an_eviction(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
     client = leader.client()
     ask(client, "CONFIG SET maxmemory-policy allkeys-lru")
@@ -278,6 +279,7 @@ def test_temporary_keys_count_once(leader: VirtualNode, gauge: Gauge, steps: lis
     assert (ask(client, ["EVAL", f"for i = 1, {count} do {calls} end return 1", "0"]) == [1]) is fits
 
 
+@pytest.mark.extended
 def test_write_in_flight_does_not_pay_for_the_next_one(leader: VirtualNode, gauge: Gauge) -> None:
     """The earlier write may be refused, or go to another database."""
     client = leader.client()
@@ -379,6 +381,7 @@ def test_pop_is_refused_if_the_machine_cannot_hold_its_reply(
     assert are_equal(cluster)
 
 
+@pytest.mark.extended
 def test_removing_a_range_builds_no_reply(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
     client = leader.client()
     ask(client, "ZADD z 1 a 2 b 3 c 4 d")

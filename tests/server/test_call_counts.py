@@ -64,6 +64,7 @@ def send(cluster: Cluster, clients: list[Client], request: str) -> None:
         client.take()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("what", CALLS)
 def test_calls_per_request_do_not_grow(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, what: str

@@ -88,6 +88,7 @@ WAYS = {
 """The node that gets a request, and the requests in front of it."""
 
 
+@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize("requests", REQUESTS)
 @pytest.mark.parametrize("way", chosen([*WAYS], in_ci=["leader, waiting", "follower"]))
@@ -238,6 +239,7 @@ def test_obstacle_is_shown_until_a_minute_after_its_last_failure(
     assert b"ironkv_obstacles:\r\n" in leader.client().call(b"INFO", b"stats")
 
 
+@pytest.mark.extended
 def test_client_does_not_wait_for_ever_if_its_delayed_request_cannot_be_forwarded(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

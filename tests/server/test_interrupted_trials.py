@@ -192,6 +192,7 @@ def check_each_line(request: Tried, elements: int) -> None:
     assert later_replies(shared, args) == expected_replies, args
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("elements", [0, pytest.param(LARGE, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("part", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, PARTS))])
 def test_write_that_is_ended_at_any_line_changes_nothing(part: int, elements: int) -> None:

@@ -125,6 +125,7 @@ def requests() -> dict[str, list[Args]]:
     return found
 
 
+@pytest.mark.extended
 def test_each_read_has_a_request() -> None:
     lacking = [name for name, each in requests().items() if not each]
     assert lacking == ["OBJECT|IDLETIME"], "add to `TAILS`; IDLETIME needs another eviction policy"

@@ -335,6 +335,7 @@ def test_a_command_of_this_node_that_changes_nothing_is_ended(
     assert ask_with_signal_in(function, leader.client(), request_, "PING") == ["ended", b"PONG"]
 
 
+@pytest.mark.extended
 def test_a_command_of_this_node_that_has_an_effect_is_never_ended(leader: VirtualNode) -> None:
     replies = ask_with_signal_in("_regex", leader.client(), "PSUBSCRIBE interrupted*pattern")
     assert replies == [[b"psubscribe", b"interrupted*pattern", 1]]

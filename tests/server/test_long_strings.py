@@ -69,6 +69,7 @@ def requests_on_strings(data: Data, strings: list[bytes]) -> Iterator[Args]:
                         yield [key if word == replaced else word for word in args]
 
 
+@pytest.mark.extended
 def test_no_row_can_tell_an_edited_string_from_bytes() -> None:
     data = Data(10)
     differing = {
@@ -85,6 +86,7 @@ def is_hashed(value: bytes) -> bool:
     return ctypes.c_ssize_t.from_address(address).value != -1
 
 
+@pytest.mark.extended
 def test_no_row_hashes_a_long_string_or_makes_it_an_element() -> None:
     """S2. A string that only keys refer to cannot be hashed later as a member, a field or a name either."""
     assert DENSE_SIZE < LONG_BYTES
@@ -156,6 +158,7 @@ def test_edit_is_in_the_next_snapshot_but_not_in_a_running_one() -> None:
     assert b"later" in images(Capture(local.keyspace))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("way", ["{}", "MULTI; {}; EXEC", f"MULTI; {SCRIPT}77; {{}}; EXEC"])
 @pytest.mark.parametrize("maxmemory", ["0", "1gb"])
 def test_no_node_copies_a_long_string(make_cluster: Maker, way: str, maxmemory: str) -> None:

@@ -65,6 +65,7 @@ def leader(make_cluster: Maker) -> VirtualNode:
     return make_cluster(1).boot().elect()
 
 
+@pytest.mark.extended
 @pytest.mark.lint
 def test_only_known_modules_pass_by_admission() -> None:
     assert {*submitters()} == SUBMITTERS.keys(), "submit new effects through Admission.submit"

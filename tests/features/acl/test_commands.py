@@ -33,6 +33,7 @@ REQUESTS = [
 ]  # fmt: skip
 
 
+@pytest.mark.extended
 def test_rules_have_the_same_effect_as_in_redis(node: VirtualNode, oracle: Oracle) -> None:
     for seed in range(60):
         rng = random.Random(seed)

@@ -148,6 +148,7 @@ WAYS = pytest.mark.parametrize("way", ["node1", "node2", "proxy"], ids=["leader"
 USERS = pytest.mark.parametrize("user", ["stranger", *RIGHTS])
 
 
+@pytest.mark.extended
 @WAYS
 @USERS
 def test_commands_that_need_a_permission_are_refused(victims: Victims, way: str, user: str) -> None:
@@ -168,6 +169,7 @@ def test_commands_that_need_a_permission_are_refused(victims: Victims, way: str,
     victims.check(user)
 
 
+@pytest.mark.extended
 @pytest.mark.sweep
 @WAYS
 @USERS

@@ -255,6 +255,7 @@ def test_deleted_user_does_not_write_as_a_new_user_of_that_name(
     assert admin.ask("GET a") == [b"old"]
 
 
+@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize(
     "change", ["ACL DELUSER ada", "ACL SETUSER ada -set", "ACL SETUSER ada resetpass >new"]

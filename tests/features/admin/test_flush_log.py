@@ -10,6 +10,7 @@ from ironkv.features.admin import flush_log
 from tests.node.virtual import Maker
 
 
+@pytest.mark.extended
 def test_flushes_that_remove_keys_are_logged_at_a_limited_rate(
     make_cluster: Maker, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -61,6 +61,7 @@ def _read(client: Client) -> tuple[dict[tuple[int, bytes], Any], list[bytes]]:
     return found, reading.libraries
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("place", [0, 1])
 def test_any_node_sends_every_acknowledged_write(make_cluster: Maker, place: int) -> None:
     cluster = make_cluster().boot()
@@ -148,6 +149,7 @@ def test_a_server_that_wants_to_be_a_replica_is_refused(make_cluster: Maker) -> 
         assert "cannot be a replica" in reply
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("options", [(), ("REPLCONF rdb-filter-only functions",)])
 def test_a_client_without_capa_eof_gets_the_length_first(
     make_cluster: Maker, options: tuple[str, ...]
@@ -181,6 +183,7 @@ def test_options_of_replconf(make_cluster: Maker) -> None:
     ]
 
 
+@pytest.mark.extended
 def test_a_node_without_a_leader_sends_an_error(make_cluster: Maker) -> None:
     cluster = make_cluster().boot()
     cluster.elect()
@@ -228,6 +231,7 @@ def test_a_client_that_leaves_ends_its_transfer(make_cluster: Maker) -> None:
     assert b"$EOF" not in client.transport.sent
 
 
+@pytest.mark.extended
 def test_two_clients_at_once(make_cluster: Maker) -> None:
     cluster = make_cluster(1).boot()
     expected = _filled(cluster)

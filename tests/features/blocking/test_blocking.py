@@ -437,6 +437,7 @@ def served(client: Client) -> list[bytes]:
     return [reply[1] for reply in client.replies if isinstance(reply, list)]
 
 
+@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(12))
 def test_no_element_is_lost_or_given_twice(make_cluster: Maker, seed: int) -> None:
@@ -522,6 +523,7 @@ def test_attempt_for_a_draft_is_cancelled_when_its_client_leaves(
     assert leader.proposals.idle
 
 
+@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize(
     "write",

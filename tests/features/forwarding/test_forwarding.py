@@ -467,6 +467,7 @@ def test_transactions_may_contain_commands_about_the_node(cluster: Cluster) -> N
     assert client.ask("MULTI", "INCR k", "CLIENT ID", "ECHO x", "EXEC")[4][2] == b"x"
 
 
+@pytest.mark.extended
 def test_acl_deluser_of_the_own_user_replies_before_disconnecting(cluster: Cluster) -> None:
     _admin(cluster)
     for node in cluster.nodes.values():

@@ -183,6 +183,7 @@ def test_gates_that_remember_see_each_request_in_its_order(cluster: Cluster) -> 
     assert [each for each in replies if _is_invalidation(each)] == [[b"invalidate", [b"cached"]]]
 
 
+@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize(
     "odd",
@@ -417,6 +418,7 @@ def _break_link(cluster: Cluster) -> None:
         cluster.nodes[name].peer_events.on_connect(peer)
 
 
+@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize(
     ("fault", "has_small_limits"),

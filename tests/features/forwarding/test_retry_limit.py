@@ -51,6 +51,7 @@ def _release_writes(cluster: Cluster) -> None:
     cluster.advance(100)
 
 
+@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize(
     ("requests", "replies"),
@@ -114,6 +115,7 @@ def test_write_that_happens_at_the_second_lost_leader_gets_its_reply(cluster: Cl
     assert client.take() == [1]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("request_", [f"SET k {MARK}", f"BLPOP {MARK} 0"])
 def test_deposed_leader_counts_itself(cluster: Cluster, marks: Marks, request_: str) -> None:
     marks.fault = "stall"
@@ -129,6 +131,7 @@ def test_deposed_leader_counts_itself(cluster: Cluster, marks: Marks, request_: 
     assert (client.take(), len(marks.hit_terms)) == ([REFUSED], 2), "the next request has its own count"
 
 
+@pytest.mark.extended
 def test_transfers_do_not_count(cluster: Cluster, marks: Marks) -> None:
     _hold_writes(cluster)
     client = cluster.nodes[SENDER].client().send("INCR k")
@@ -140,6 +143,7 @@ def test_transfers_do_not_count(cluster: Cluster, marks: Marks) -> None:
     assert client.take() == [1]
 
 
+@pytest.mark.extended
 def test_broken_links_do_not_count(cluster: Cluster, marks: Marks) -> None:
     _hold_writes(cluster)
     client = cluster.nodes[SENDER].client().send("INCR k")
@@ -153,6 +157,7 @@ def test_broken_links_do_not_count(cluster: Cluster, marks: Marks) -> None:
     assert client.take() == [1]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("node", [SENDER, "node1"])
 def test_waiting_does_not_count(cluster: Cluster, marks: Marks, node: str) -> None:
     clients: list[Client] = [
@@ -193,6 +198,7 @@ def test_requests_of_a_broken_connection_are_dropped(cluster: Cluster, marks: Ma
     assert len(marks.hit_terms) == 1
 
 
+@pytest.mark.extended
 def test_deposed_leader_does_not_forward_for_another_node(cluster: Cluster, marks: Marks) -> None:
     """The XREAD has no record, so its run is not interrupted when node1 loses the lead."""
     client = cluster.nodes[SENDER].client()

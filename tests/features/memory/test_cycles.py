@@ -107,6 +107,7 @@ def test_a_wait_that_has_timed_out_is_forgotten(make_cluster: Maker) -> None:
     assert not leader.features.waits.waits
 
 
+@pytest.mark.extended
 def test_a_wait_that_has_its_reply_leaves_no_timer(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:

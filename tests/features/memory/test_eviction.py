@@ -110,6 +110,7 @@ def test_a_full_leader_does_not_count_its_keys_for_each_refused_write(
     assert client.ask("FLUSHALL", "SET k v") == [b"OK", b"OK"]
 
 
+@pytest.mark.extended
 def test_leader_makes_room_and_all_replicas_stay_equal(
     cluster: Cluster, leader: VirtualNode, gauge: Gauge
 ) -> None:
@@ -311,6 +312,7 @@ def test_nothing_is_evicted_while_a_script_or_a_source_changes_the_keys(
     assert keys_of(leader) <= KEYS
 
 
+@pytest.mark.extended
 def test_keys_in_use_stay(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
     # By default the colder half of a sample goes. Nearly half of these keys are recent: too close.
     limit(cluster, "allkeys-lru", "maxmemory-samples", "20")
@@ -345,6 +347,7 @@ def test_only_volatile_keys_are_evicted_then_writes_are_refused(
     assert client.ask("SET a 1") == [b"OK"], "there are volatile keys again"
 
 
+@pytest.mark.extended
 def test_script_is_not_refused_once_there_are_keys_to_evict_again(
     cluster: Cluster, leader: VirtualNode, gauge: Gauge
 ) -> None:
@@ -398,6 +401,7 @@ def test_eviction_leaves_the_run_of_commands_beside_it_whole(
     assert "cmdstat_set:calls=5," in str(client.ask("INFO commandstats"))
 
 
+@pytest.mark.extended
 def test_cache_and_queue_share_a_cluster(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
     limit(cluster, "noeviction", "limits.maxmemory_policy_by_db", "3 allkeys-lru")
     queue = leader.client()
@@ -447,6 +451,7 @@ def test_key_in_flight_is_not_evicted(cluster: Cluster, leader: VirtualNode, gau
     assert named_among(leader.proposals.unresolved(), keys) == set()
 
 
+@pytest.mark.extended
 def test_scripts_and_transactions_run_during_eviction(
     cluster: Cluster, leader: VirtualNode, gauge: Gauge
 ) -> None:

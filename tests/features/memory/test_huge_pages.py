@@ -83,6 +83,7 @@ def test_an_administrator_can_forbid_huge_pages(monkeypatch: pytest.MonkeyPatch,
         assert is_allowed() is allowed
 
 
+@pytest.mark.extended
 def test_moved_memory_keeps_its_contents() -> None:
     memory = mmap.mmap(-1, 4 * HUGE, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
     data = bytes(range(256)) * (4 * HUGE // 256)

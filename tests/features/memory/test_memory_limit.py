@@ -92,6 +92,7 @@ def test_replicas_follow_the_leaders_out_of_memory_errors(make: Maker) -> None:
     assert len({slot_codec.digest_of_keyspace(node.keyspace) for node in nodes}) == 1
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("size", "is_copied"), [(100, True), (400, True), (2_000, False)])
 def test_an_unsent_reply_is_a_buffer_unless_it_consists_of_the_stored_elements(
     leader: VirtualNode, size: int, is_copied: bool
@@ -105,6 +106,7 @@ def test_an_unsent_reply_is_a_buffer_unless_it_consists_of_the_stored_elements(
     assert buffers.client_bytes(leader.server.clients) == pytest.approx(expected, abs=0.2 * total)
 
 
+@pytest.mark.extended
 def test_the_unsent_reply_to_a_client_of_a_follower_is_a_buffer(make_cluster: Maker) -> None:
     cluster = make_cluster(on_follower_write="forward").boot()
     leader = cluster.elect("node1")

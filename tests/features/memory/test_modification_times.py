@@ -9,6 +9,7 @@ from ironkv.state.slots import slot_of
 from tests.node.conftest import Maker
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("policy", ["allkeys-lrm", "volatile-lrm"])
 def test_only_writes_renew_a_key(make_cluster: Maker, policy: str) -> None:
     cluster = make_cluster(size=1).boot()

@@ -175,6 +175,7 @@ def test_a_pipeline_of_publish(client: Client, odd: str) -> None:
     assert raw(client, *["PUBLISH a m"] * 5) == (b":2\r\n" + one) * 5
 
 
+@pytest.mark.extended
 def test_each_subscriber_gets_all_messages_of_a_turn_in_one_write(client: Client) -> None:
     others = [subscriber(client, "SUBSCRIBE a") for _ in range(1000)]
     before = [other.transport.writes for other in others]
@@ -214,6 +215,7 @@ def test_messages_are_delivered_without_a_leader(cluster: Cluster) -> None:
     assert two.take() == [[b"message", b"a", b"alone"]]
 
 
+@pytest.mark.extended
 def test_a_restart_does_not_repeat_messages(cluster: Cluster) -> None:
     """Messages are not in the log, and its replay does not send them again (trap of stores built on Raft)."""
     client = cluster.leader().client()

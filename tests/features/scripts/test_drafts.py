@@ -128,6 +128,7 @@ def test_deleted_hashes_are_not_listed_any_more(cluster: Cluster, leader: Virtua
     assert not leader.keyspace.database(0).field_deadlines.by_name
 
 
+@pytest.mark.extended
 @settings(
     max_examples=150,
     suppress_health_check=[

@@ -247,6 +247,7 @@ def test_empty_arguments_count_towards_the_limit_of_effects(monkeypatch: pytest.
         context.check_size()
 
 
+@pytest.mark.extended
 def test_a_command_above_the_limit_of_effects_is_not_encoded(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -499,6 +500,7 @@ def test_a_forced_transfer_ends_a_long_script(cluster: Cluster, leader: VirtualN
     assert cluster.leader().client().ask("EXISTS a") == [0]
 
 
+@pytest.mark.extended
 def test_deposed_leader_discards_its_long_script(cluster: Cluster, leader: VirtualNode) -> None:
     leader.script_ms = 3000
     client = leader.client()
@@ -892,6 +894,7 @@ def test_waiting_readonly_scripts_run_before_newer_ones(cluster: Cluster, leader
     assert answered_before[0] <= 1
 
 
+@pytest.mark.extended
 def test_pipelines_of_readonly_scripts_take_turns(cluster: Cluster, leader: VirtualNode) -> None:
     first, second, last = (leader.client() for _ in range(3))
     time_scripts(leader)

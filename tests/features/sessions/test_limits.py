@@ -250,6 +250,7 @@ def test_user_who_has_opened_most_sessions_loses_first(
     }
 
 
+@pytest.mark.extended
 def test_two_users_cannot_keep_out_a_third(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sessions, "SESSIONS_MAX", 4)
     monkeypatch.setattr(sessions, "ASSURED_SHARE", 0.25)

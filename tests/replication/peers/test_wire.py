@@ -216,6 +216,7 @@ mails = st.tuples(
 )
 
 
+@pytest.mark.extended
 @settings(max_examples=400)
 @given(plain | mails | st.tuples(st.integers(0, 3), plain, plain, plain) | st.tuples(st.just(2), plain))
 @example((1, float("nan"), 0, []))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from ironkv.errors import CommandError
 from ironkv.state.commands.acl.permissions import permissions_of
 from ironkv.state.commands.table import find
@@ -41,6 +43,7 @@ def test_snapshots_keep_users() -> None:
     assert User.from_plain(DEFAULT_USER.plain()) == DEFAULT_USER
 
 
+@pytest.mark.extended
 def test_fast_permission_check_allows_no_more_than_the_full_one() -> None:
     """Users and requests are random. The fast check must also allow some of the requests."""
     rng = random.Random(7)

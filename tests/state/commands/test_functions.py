@@ -44,6 +44,7 @@ def both(oracle: Oracle) -> Local:
     return Local()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("proto", [2, 3])
 def test_libraries_load_as_in_redis(oracle: Oracle, proto: int) -> None:
     differing = []

@@ -129,6 +129,7 @@ def test_writes_all_over_a_long_list_leave_it_packed(write: str) -> None:
     assert value.footprint(0) < 1.2 * before
 
 
+@pytest.mark.extended
 def test_removing_most_elements_does_not_unpack_the_others_at_once() -> None:
     value = List.of([b"done" if number % 5 else b"open" for number in range(200_000)])
     tracemalloc.start()

@@ -62,6 +62,7 @@ def tables(source: str) -> Iterator[int]:
             yield node.lineno
 
 
+@pytest.mark.extended
 def test_only_three_tables_of_names_remain() -> None:
     files = {path.relative_to(PACKAGE).as_posix(): path for path in sorted(PACKAGE.rglob("*.py"))}
     found = [

@@ -33,6 +33,7 @@ def calls(name: str) -> list[list[bytes]]:
     return found
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", ["language", "redis_calls", "libraries"])
 @pytest.mark.parametrize("proto", [2, 3])
 def test_a_script_replies_as_in_redis(oracle: Oracle, name: str, proto: int) -> None:

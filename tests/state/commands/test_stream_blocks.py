@@ -250,6 +250,7 @@ def _block(ms: int) -> Block:
     return block
 
 
+@pytest.mark.extended
 def test_commands_do_not_iterate_over_a_million_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     entries = _million()
     assert len(entries) == 1_000_000

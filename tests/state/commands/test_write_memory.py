@@ -141,6 +141,7 @@ def measured_bytes(db: Database, args: Args) -> int:
     return meter.memory
 
 
+@pytest.mark.extended
 def test_charges_bound_the_memory_that_a_write_keeps(db: Database) -> None:
     """`maxmemory` relies on the sum of what admission charges and what the meter counts."""
     for args in samples(db):

@@ -68,6 +68,7 @@ def write(db: Database, args: Args, context: Context) -> bool:
     return True
 
 
+@pytest.mark.extended
 @settings(
     max_examples=EXAMPLES,
     deadline=None,
@@ -131,6 +132,7 @@ def effects_suffice(before: list[Args], scripted: list[Args]) -> None:
     assert contents(keyspace) == shown
 
 
+@pytest.mark.extended
 @settings(
     max_examples=2 * EXAMPLES,
     deadline=None,

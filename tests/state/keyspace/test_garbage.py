@@ -68,6 +68,7 @@ def test_a_value_of_each_type_is_freed_in_slices(name: bytes) -> None:
     assert local.keyspace.counters.swept == 1
 
 
+@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize(
     "commands",
@@ -136,6 +137,7 @@ def test_values_beyond_the_allowance_are_freed_at_once() -> None:
     assert local.keyspace.garbage.pending_values == 2
 
 
+@pytest.mark.extended
 def test_a_flush_leaves_a_crowded_slot_and_the_deadlines_to_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ironkv.state.keyspace.keyspace.SWEEP_WORTH", 0)
     machine = StateMachine()

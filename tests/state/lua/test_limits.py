@@ -84,6 +84,7 @@ def test_the_conversion_of_a_large_reply_is_polled(name: bytes) -> None:
     assert caller.polls >= 1_000
 
 
+@pytest.mark.extended
 def test_a_run_without_memory_is_an_error() -> None:
     for script in ("local s = 'x' while true do s = s .. s end", "return ('x'):rep(2e9)"):
         with pytest.raises(CommandError, match="not enough memory"):
@@ -268,6 +269,7 @@ def test_hook_runs_more_often_after_a_large_reply(source: str) -> None:
     assert time.thread_time() - began < PROCESSOR_S
 
 
+@pytest.mark.extended
 def test_garbage_is_collected_during_a_run() -> None:
     script = "local x = ARGV[1] for i = 1, 70 do local s = x .. i end return #x"
     assert run(interpreter, script, b"x" * 10**7, caller=Echo(60)) == 10**7
@@ -365,6 +367,7 @@ def test_a_hostile_script_does_not_end_its_process(name: str) -> None:
     assert float(done.stdout.split()[0]) < PROCESSOR_S, done.stdout
 
 
+@pytest.mark.extended
 def test_a_run_may_end_while_its_function_is_looked_up() -> None:
     """The hook counts instructions across runs, so one of many first calls meets it in the lookup."""
     source = b"""for i = 1, 1000 do

@@ -28,6 +28,7 @@ def test_reply_is_limited_before_it_is_built(script: str) -> None:
         callers.run(interpreter, script)
 
 
+@pytest.mark.extended
 def test_each_reply_has_the_whole_limit() -> None:
     for _ in range(2):
         assert len(callers.run(interpreter, REPEATED % (20, "s", "t"))) == 20

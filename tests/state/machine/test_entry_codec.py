@@ -26,6 +26,7 @@ def test_equal_batches_have_equal_bytes(program: list[entry_codec.Item]) -> None
     assert entry_codec.encode(7, program) == entry_codec.encode(7, [*program])
 
 
+@pytest.mark.extended
 def test_large_values_and_many_items_are_restored() -> None:
     program: list[entry_codec.Item] = [[b"SET", b"a", bytes(64 << 20)]]
     assert entry_codec.decode(entry_codec.encode(1, program)) == (1, program)
@@ -33,6 +34,7 @@ def test_large_values_and_many_items_are_restored() -> None:
     assert entry_codec.decode(entry_codec.encode(1, program)) == (1, program)
 
 
+@pytest.mark.extended
 def test_large_batch_releases_its_memory() -> None:
     entry_codec.encode(1, [[b"SET", b"a", b"x"]])
     before = process_memory.bytes(share=inf)
