@@ -16,8 +16,11 @@ WITHOUT_COMMANDS = {
     "Read from it",
     "Standbys of shards",
     "Renew certificates and rotate secrets",
+    "A connection fails",
+    "Host names and DNS",
+    "Flushed data stays on the disk",
 }
-"""Sections that only introduce others, or whose tests take their commands from those to which they refer."""
+"""Sections that only explain or introduce, or whose tests take their commands from other sections."""
 
 
 @pytest.mark.parametrize("page", ["repair.md", "members.md", "security.md"])

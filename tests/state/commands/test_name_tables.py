@@ -27,7 +27,7 @@ TABLES_OF_HANDLERS = [
 """The remaining tables. Each maps names to functions of its own module, and no other module reads it."""
 
 NO_COMMANDS = {"state/commands/strings/bitfields.py"}
-"""Files whose words are no facts about present commands: BITFIELD's operations, and level 1's writes."""
+"""Files whose words are no facts about commands, such as the operations of BITFIELD."""
 
 
 def names_in(node: ast.AST | None) -> list[str]:
