@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import takewhile
 from typing import Final
 
 from ironkv.resp.replies import NULL_ARRAY, Members, Reply
@@ -55,17 +54,21 @@ NAMES: Final = frozenset(name for names in _RULES for name in names.split())
 
 def are_missing(db: Database, keys: Sequence[bytes]) -> bool:
     """Return whether the database holds none of these keys, not even as an expired one."""
-    values = db.values
-    return not any(key in values[slot_of(key)] for key in keys)
+    for key in keys:  # noqa: SIM110  (most writes of an existing key pass here, and `any` is slower)
+        if key in db.values[slot_of(key)]:
+            return False
+    return True
 
 
 def _check(command: Command, reply_to: ReplyRule, db: Database, requests: Sequence[Args]) -> list[Reply]:
     """Return the replies to the leading requests whose keys are missing. This is a `NoopCheck`."""
-
-    def finds_nothing(args: Args) -> bool:
-        return are_missing(db, args[1:2] if command.name in _MOVES else command.key_args(args))
-
-    return [reply_to(args, db.keyspace.now_ms) for args in takewhile(finds_nothing, requests)]
+    is_move = command.name in _MOVES
+    replies = []
+    for args in requests:
+        if not are_missing(db, args[1:2] if command.has_one_key or is_move else command.key_args(args)):
+            break
+        replies.append(reply_to(args, db.keyspace.now_ms))
+    return replies
 
 
 for _names, _rule in _RULES.items():

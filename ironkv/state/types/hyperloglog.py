@@ -339,14 +339,13 @@ class HyperLogLog:
         """Add an element, and return whether a register changed. Raises CorruptHyperLogLog."""
         return self.raise_to(*register_of(element))
 
-    def add_all(self, elements: Sequence[bytes]) -> bool:
-        """Add elements, and return whether a register changed. Raises CorruptHyperLogLog."""
-        is_empty = isinstance(self._registers, Sparse) and self._registers.encoded() == EMPTY[HEADER:]
-        if is_empty and elements and self._fill(elements):
-            return True
-        return sum(map(self.add, elements)) > 0
+    def fill(self, elements: Sequence[bytes]) -> None:
+        """Add the first elements to a HyperLogLog that was made from `EMPTY`."""
+        if elements and not self._fill_at_once(elements):
+            for element in elements:
+                self.add(element)
 
-    def _fill(self, elements: Sequence[bytes]) -> bool:
+    def _fill_at_once(self, elements: Sequence[bytes]) -> bool:
         """Set all registers of an empty HyperLogLog at once. Return False, and change nothing, if in doubt.
 
         Finding each element's run takes five times as long as its hash. But the bytes must be those that

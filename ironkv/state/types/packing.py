@@ -133,7 +133,7 @@ class PackedValue(bytes):
 
     def items(self) -> list[Any]:
         """Return the concatenated pieces of the structure."""
-        if self.is_flat:
+        if _FORMS[self[1]].from_flat is not None:
             return flat.words_of(self[_FLAT_START:])
         items: list[Any]
         number, items = unpack_trusted(self)

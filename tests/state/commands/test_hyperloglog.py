@@ -54,7 +54,7 @@ def _one_by_one(elements: list[bytes], sparse_max: int) -> bytes:
 
 def _at_once(elements: list[bytes], sparse_max: int) -> bytes:
     log = hyperloglog.HyperLogLog(hyperloglog.EMPTY, sparse_max)
-    assert log.add_all(elements)
+    log.fill(elements)
     return log.encoded()
 
 

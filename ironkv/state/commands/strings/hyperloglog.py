@@ -31,8 +31,9 @@ def pfadd(db: Database, args: Args, now_ms: int) -> Reply:
     """
     old = _find(db, args[1])
     log = HyperLogLog(old or hyperloglog.EMPTY, encoding_limits.active.hyperloglog_bytes)
-    updated = log.add_all(args[2:]) or old is None
-    if not updated:
+    if old is None:
+        log.fill(args[2:])
+    elif not sum(map(log.add, args[2:])):
         return 0
     db.update(args[1], log.encoded())
     db.notify(b"pfadd", args[1])
