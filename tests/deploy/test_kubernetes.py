@@ -188,6 +188,7 @@ def test_memory_limit_of_the_pod_sets_maxmemory(monkeypatch: pytest.MonkeyPatch,
     (container,) = one(found, "StatefulSet")["spec"]["template"]["spec"]["containers"]
     assert container["resources"]["limits"] == {"memory": "8Gi"}
     monkeypatch.setattr(cgroups, "memory_limit", lambda: 8 << 30)  # as the kubelet sets it for 8Gi
+    monkeypatch.setattr(cgroups, "machine_bytes", lambda: 64 << 30)
     toml = tmp_path / "pod.toml"
     toml.write_text(one(found, "ConfigMap")["data"]["ironkv-0.toml"])
     settings = sources.load(["--config", str(toml)], {**image_environment(), "IRONKV_NODE_ID": "ironkv-0"})
