@@ -110,6 +110,8 @@ class MemoryRoom(NamedTuple):
     """Up to the point at which `Admission.no_room` must be checked again."""
     evictable: int
     """Further bytes of `data` if all keys were evicted; 0 without an eviction policy."""
+    is_ample: bool = False
+    """Whether `maxmemory` and the machine's limit are both so far away that a rough measure is enough."""
 
 
 class MemoryGauge(Protocol):
@@ -281,11 +283,8 @@ class Admission:
 
     @property
     def limits_data(self) -> bool:
-        """Whether a write may reach `maxmemory` before it has used up the machine's room for writes.
-
-        If not, a meter need not add up the values that a write stores. The size of the process is enough.
-        """
-        return self._group.settings.limits.maxmemory > 0 and self._room.data < self._room.machine
+        """Whether a meter must add up the values that a write stores. If not, the process size is enough."""
+        return self._group.settings.limits.maxmemory > 0 and not self._room.is_ample
 
     @property
     def table_bytes(self) -> int:

@@ -30,6 +30,8 @@ FAR_SHARE: Final = 2 / 3
 The resident size is an upper bound, and takes microseconds to read. Measuring the memory in use can block a
 large node for 80 ms.
 """
+AMPLE_MIN: Final = 256 << 20
+"""Fewest bytes that the machine must leave to writes for `MemoryRoom.is_ample`."""
 UNNOTICED_MIN: Final = 4 << 20
 """Bytes of writes after which a leader near its limit checks the memory again."""
 IMPORTING: Final = 0.05
@@ -87,7 +89,10 @@ class RoomForWrites:
             self._limit = self._base = limit
             self._memory_full = False
             evictable = max(0, resident - process_memory.unused - memory.empty) if evicts else 0
-            return MemoryRoom(limit + margin - resident, machine, table, limit - resident, evictable)
+            data = limit + margin - resident
+            # A meter stops a write that makes the process grow by `machine` bytes, which is before `data`.
+            is_ample = AMPLE_MIN <= machine <= data
+            return MemoryRoom(data, machine, table, limit - resident, evictable, is_ample)
         if self._measurement != memory.measurements:
             self._unmeasured = 0
         self._unmeasured += admitted

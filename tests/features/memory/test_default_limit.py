@@ -119,3 +119,12 @@ def test_far_below_the_limit_no_write_is_measured(
     cluster.advance(1_100)
     assert client.ask("SUNIONSTORE copy s") == [1]
     assert next(counted) > 1
+
+
+def test_writes_are_measured_while_the_machine_is_short_of_memory(
+    make_cluster: Maker, process: Process, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(FreeMemory, "for_writes", lambda free: 10 * MB)
+    client = make_cluster(1).boot().elect().client()
+    client.ask("SETRANGE large 1000000 x")
+    assert "OOM" in client.ask("MULTI", *(f"COPY large {number}" for number in range(20)), "EXEC")[-1]
