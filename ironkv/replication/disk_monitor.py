@@ -51,6 +51,8 @@ class DiskMonitor:
         """Whether the journal has outgrown its share of the disk, the quota or its map."""
         self._paced_bytes = 0
         """Bytes that may be logged before a snapshot, and again during it; 0 if too few for pacing."""
+        self.may_pace = False
+        """Whether the allowance may be used up before the next check. If not, nobody needs to compute it."""
         self._due_ms = 0.0
         """Time at which an idle node checks again."""
         self._index = 0
@@ -162,9 +164,9 @@ class DiskMonitor:
         unsaved_max = self.space.unsaved_max(usage)
         self._paced_bytes = int(PACED_SHARE * unsaved_max) if unsaved_max >= 3 * GROWTH_MIN else 0
         growth_max = usage.growth_max
-        if (
-            self._paced_bytes
-        ):  # a snapshot must be due before the allowance ends, or writes would wait in vain
+        self.may_pace = 0 < FIRST_SHARE * self._paced_bytes <= 2 * (usage.unsaved + CHECK_BYTES)
+        if self._paced_bytes:
+            # A snapshot must be due before the allowance ends, or writes would wait in vain.
             growth_max = min(growth_max, self._paced_bytes * 4 // 5)
         self._policy.fit(growth_max=growth_max, tail_max=usage.journal_room // 4)
         lacking = self.space.shortage(usage, refusing=self.lacking is not None)

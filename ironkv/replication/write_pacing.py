@@ -71,7 +71,8 @@ class WritePacing:
             if self._first_unreleased in (*proposals.closed, proposals.open_batch)[1:]:
                 return False
             self._first_unreleased = None
-        if self._persistence.allowance() <= 0 or (self._reports and self._of_majority() <= 0):
+        is_used_up = self._persistence.disk.may_pace and self._persistence.allowance() <= 0
+        if is_used_up or (self._reports and self._of_majority() <= 0):
             if self._held_from_ms is None:
                 self._held_from_ms = now_ms
             if now_ms - self._held_from_ms < WAIT_MAX_MS:

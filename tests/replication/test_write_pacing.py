@@ -117,6 +117,8 @@ def test_writes_that_need_an_entry_each_wait_only_once(
     monkeypatch.setattr("ironkv.replication.proposals.ENTRY_COMMANDS", 1)
     leader = make_cluster(1).boot().elect()
     monkeypatch.setattr(leader.persistence, "allowance", lambda: 0)
+    monkeypatch.setattr(disk_monitor, "FIRST_SHARE", 1e-9)  # so that the allowance always counts
+    leader.cluster.advance(1_100)
     clients = [leader.client().send("SUNIONSTORE copy set") for _ in range(5)]
     leader.cluster.advance(500)
     assert [client.take() for client in clients] == [[]] * 5
