@@ -4,6 +4,9 @@ Applications often subscribe to one pattern for each worker or user, such as `wo
 message with thousands of patterns takes a millisecond. So the patterns are grouped by their literal prefix,
 here `worker:17:`, and a channel is compared only with the groups whose prefix it begins with. Patterns such
 as `*:17` have the empty prefix, and are still compared with every channel.
+
+Only the rest of a pattern is compiled, so `worker:17:*` and `worker:18:*` share one regular expression.
+Compiling each of 5,000 such patterns would stall every node for half a second when a client subscribes.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ class _IndexedPattern(NamedTuple, Generic[V]):
     number: int
     """Position in the order of addition."""
     text: bytes
-    matches: Callable[[bytes], object]
+    matches_rest: Callable[[bytes], object]
     value: V
 
 
@@ -50,7 +53,7 @@ class PatternIndex(Generic[V]):
     def add(self, pattern: bytes, value: V) -> None:
         """Compile a pattern, and add it."""
         prefix = literal_prefix(pattern)
-        compiled = _IndexedPattern(next(self._numbers), pattern, matcher(pattern), value)
+        compiled = _IndexedPattern(next(self._numbers), pattern, matcher(_rest(pattern, prefix)), value)
         self._groups.setdefault(prefix, {})[pattern] = compiled
         self._prefixes[pattern] = prefix
 
@@ -65,9 +68,10 @@ class PatternIndex(Generic[V]):
     def matching(self, channel: bytes) -> list[tuple[bytes, V]]:
         """Return (pattern, value) for each pattern that matches a channel, in the order of their addition."""
         found: list[_IndexedPattern[V]] = []
-        for _, group in self._groups.find(channel):
+        for prefix, group in self._groups.find(channel):
+            rest = _rest(channel, prefix)
             # Use a copy: the event loop may change the patterns while a script's thread is here.
-            found += [pattern for pattern in [*group.values()] if pattern.matches(channel)]
+            found += [pattern for pattern in [*group.values()] if pattern.matches_rest(rest)]
         if not found:
             return []
         return [(pattern.text, pattern.value) for pattern in sorted(found)]
@@ -75,3 +79,11 @@ class PatternIndex(Generic[V]):
     def work_ns(self, channel: bytes) -> int:
         """Estimate the nanoseconds that `matching` takes for a channel."""
         return PATTERN_NS * sum(len(group) for _, group in self._groups.find(channel))
+
+
+def _rest(text: bytes, prefix: bytes) -> bytes:
+    """Return a pattern or a channel from the last byte of its literal prefix on.
+
+    That byte stays because `a*` matches `a`, while `*` alone does not match the empty string.
+    """
+    return text[max(0, len(prefix) - 1) :]

@@ -43,11 +43,14 @@ def cluster(make_cluster: Maker) -> Cluster:
 def test_channel_is_compared_only_with_patterns_of_its_prefix(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    compared: set[bytes] = set()
+    compiled: set[bytes] = set()
+    compared: list[bytes] = []
 
     def watched(pattern: bytes) -> Callable[[bytes], object]:
+        compiled.add(pattern)
+
         def matches(channel: bytes) -> object:
-            compared.add(pattern)
+            compared.append(channel)
             return matcher(pattern)(channel)
 
         return matches
@@ -58,7 +61,8 @@ def test_channel_is_compared_only_with_patterns_of_its_prefix(
     replies = cluster.leader().client().ask("SET other 1", "PUBLISH other m", "SET worker:17:state busy")
     assert replies == [b"OK", 0, b"OK"]
     cluster.advance(100)
-    assert compared == {b"__keyspace@0__:worker:17:*"}
+    assert compiled == {b":*"}  # one regular expression serves all of them
+    assert compared == [b":state"]
     assert [message[2:] for message in subscriber.take()] == [[b"__keyspace@0__:worker:17:state", b"set"]]
 
 
