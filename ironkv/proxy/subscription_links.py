@@ -373,9 +373,9 @@ class SubscriptionLinks:
         """Drop the links to nodes that are silent or removed, and close a client that has waited too long.
 
         A silent node may only be slow, and may still deliver everything. So a trusted link is dropped early
-        only if another trusted link is well. Otherwise it gets the whole failover timeout, because dropping
-        it would close the client. A first subscription could begin anew, but would not be faster at the
-        same node.
+        only if another trusted link is well and has all subscriptions. Otherwise it gets the whole failover
+        timeout, because dropping it would close the client. A first subscription could begin anew, but would
+        not be faster at the same node.
         """
         now = self._proxy.now
         tracker = self._shard.tracker
@@ -388,14 +388,15 @@ class SubscriptionLinks:
             self._socket.give_up("no node accepts its subscriptions")
         links = [*self._links.values()]
         silent = [link for link in links if link.silent_s > SILENT_S or link.node not in reachable]
-        has_good_link = any(link not in silent for link in self._trusted())
+        has_good_link = any(link not in silent and link.start is not None for link in self._trusted())
         for link in links:
+            is_amid_parts = link.start is None and bool(link.progress) and link.silent_s <= timeout_s
             if tracker.is_removed(link.node):
                 self._drop(link, "it was removed")
             elif link.is_waiting and link.node in reachable:
                 continue  # a new link would only begin at the end of the queue of handshakes
-            elif link.is_restoring and link.progress and link.silent_s <= timeout_s:
-                continue  # nobody waits for this link, and a new one would have to repeat all parts
+            elif is_amid_parts and (link.is_restoring or not has_good_link):
+                continue  # a new link would have to repeat all parts, and would serve the client no sooner
             elif link in silent:
                 can_spare = has_good_link or (not self._merge.since and link.node not in reachable)
                 if can_spare or not link.is_trusted or link.silent_s > timeout_s:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from typing import Any
 
 import pytest
@@ -370,8 +371,9 @@ def test_many_subscriptions_are_restored(cluster: Cluster, proxy: VirtualProxy, 
     assert subscription_link_count(cluster) == 2
 
 
-def slow_down_subscribing(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
-    """Let each subscription be a part of its own, for which a node needs so many seconds."""
+def slow_down_subscribing(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *seconds: float) -> None:
+    """Let each subscription be a part of its own, for which a node needs each of `seconds` in turn."""
+    delays = itertools.cycle(seconds)
     run_one = ConnectionRestore._run_one
     delayed: list[Args] = []
 
@@ -380,7 +382,7 @@ def slow_down_subscribing(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, sec
             return run_one(self, client, progress, args)
         delayed.append(args)
         client.suspend(progress)
-        self.group.scheduler.call_later(seconds, client.resume)
+        self.group.scheduler.call_later(next(delays), client.resume)
         return False
 
     monkeypatch.setattr(ConnectionRestore, "_run_one", run_slowly)
@@ -419,6 +421,16 @@ def test_a_first_subscription_may_take_longer_than_the_timeout(
     slow_down_subscribing(cluster, monkeypatch, 0.3)
     app.send(" ".join(["SUBSCRIBE", *CHANNELS]))
     cluster.advance(4_000)
+    assert len(app.take()) == len(CHANNELS)
+
+
+def test_slow_links_of_a_first_subscription_do_not_replace_each_other(
+    cluster: Cluster, app: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whenever one link is silent, the other has just confirmed a part, or has just been opened."""
+    slow_down_subscribing(cluster, monkeypatch, 1.2, 1.9, 1.6)
+    app.send(" ".join(["SUBSCRIBE", *CHANNELS]))
+    cluster.advance(22_000)
     assert len(app.take()) == len(CHANNELS)
 
 
