@@ -66,8 +66,6 @@ class TrackingOptions:
         self.flags: list[bytes] = []
         """Options without a value, such as BCAST and OPTIN."""
         self.prefixes: dict[bytes, None] = {}
-        if before is not None:
-            self.prefixes = before.prefixes
         words = iter(args[3:])
         for word in map(bytes.upper, words):
             if word == b"PREFIX":
@@ -76,6 +74,10 @@ class TrackingOptions:
                 self.redirect = int(next(words))
             else:
                 self.flags.append(word)
+        # BCAST without a prefix covers all keys, so the earlier prefixes must not restrict it.
+        if before is not None and self.prefixes:
+            before.prefixes.update(self.prefixes)
+            self.prefixes = before.prefixes
 
     def request(self) -> Args:
         """Return the request that turns tracking on with these options."""

@@ -122,6 +122,16 @@ def test_a_cache_is_emptied_and_tracked_again(proxy: VirtualProxy, app: Applicat
     assert app.take() == [[b"invalidate", [b"k"]]]
 
 
+def test_broadcast_of_all_keys_is_restored_after_one_of_a_prefix(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    app.ask("HELLO 3", "CLIENT TRACKING ON BCAST PREFIX a", "CLIENT TRACKING ON BCAST")
+    proxy.fail_over()
+    app.take()
+    proxy.client().ask("SET other v")
+    assert app.take() == [[b"invalidate", [b"other"]]]
+
+
 def test_invalidations_are_redirected_again(proxy: VirtualProxy, app: Application) -> None:
     receiver = proxy.client()
     id_, _ = receiver.ask("CLIENT ID", "SUBSCRIBE __redis__:invalidate")
