@@ -798,6 +798,9 @@ class Cluster:
             for name, client in zip(self.names, last, strict=True)
             if self.computers[name].process is not None
         }
+        self.world.run_until(self.world.now + 1000)
+        # Only now has each node announced its last message. A node that learns of a loss during the storm
+        # closes its subscribers, also those that have just arrived.
         subscribers.subscribe_everywhere(self, sorted(members.everybody))
         self.world.run_until(self.world.now + 1000)
         for name in sorted(members.everybody):

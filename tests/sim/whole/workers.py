@@ -115,9 +115,11 @@ class Workers:
         for name, computer in self._cluster.computers.items():
             if computer.process is None:
                 continue
-            # A node that does not know of its removal finds no leader even after the storm. Requests that are
-            # not blocked wait there until their deadline, whether or not their client has left.
-            has_leader = computer.process.leading or computer.process.group.leader_to_ask() is not None
+            # No leader serves a removed node, even after the storm. Requests that are not blocked wait there
+            # until their deadline, whether or not their client has left.
+            is_member = computer.core is not None and name in computer.core.configuration.everybody
+            knows_leader = computer.process.leading or computer.process.group.leader_to_ask() is not None
+            has_leader = is_member and knows_leader
             for client in computer.process.server.clients.all:
                 if client.last_command is not None and client.last_command.name.startswith("RAFT"):
                     continue  # a change of members takes no element, and waits until its own deadline
