@@ -92,9 +92,9 @@ GATES: Final = (
     PausedForLevel,  # waits
     AwaitingUsers,  # waits
     PublisherThrottle,  # waits
+    PausedForSuccessor,  # waits; before the queue, which would refuse a command with MISCONF
     TransactionQueue,  # QUEUED
     WritesPaused,  # waits
-    PausedForSuccessor,  # waits
     PausedForTransfer,  # waits
     PausedForOldEntries,  # waits
     TrackedClient,  # records the keys of reads

@@ -39,9 +39,14 @@ STABLE_MS: Final = 10_000.0
 FULL_DISK_MS: Final = 1_500.0
 """The same if the leader's disk is full. By then, a follower has checked its own disk again."""
 DOUBLINGS_MAX: Final = 6
-"""Number of failures after which that time grows no further: it is then about ten minutes."""
+"""Number of failures after which that time grows no further: it is then about five minutes."""
 FORGIVEN_MS: Final = 600_000.0
 """Time as leader after which a node's failures are forgotten."""
+FORGOTTEN_MS: Final = 3_600_000.0
+"""Time without a failure of any node after which all failures are forgotten.
+
+Otherwise one night with many elections would delay the handover of a sick leader even months later.
+"""
 
 
 @dataclass(slots=True)
@@ -66,6 +71,8 @@ class Priority:
         self._gap_ms = 2.0 * group.settings.raft.election_timeout_ms
         self._offers: dict[str, _OfferSeries] = {}
         self._failures: dict[str, int] = {}
+        self._failed_ms = 0.0
+        """Steady time of the last failure of any node."""
         self._reign: tuple[str, int, float] | None = None
         """Last known leader, its term, and the steady time in ms since which it is known."""
         self._tried: str | None = None
@@ -95,6 +102,8 @@ class Priority:
 
     def _run_periodic(self) -> None:
         group = self._group
+        if group.scheduler.steady_ms() - self._failed_ms >= FORGOTTEN_MS:
+            self._failures.clear()
         if group.leading and not group.driver.transferring:  # so any transfer has failed
             self._is_drained = False
             if self._chosen != (self._me, group.driver.core.term):
@@ -132,6 +141,7 @@ class Priority:
 
     def _count_failure(self, node: str) -> None:
         self._failures[node] = min(self._failures.get(node, 0) + 1, DOUBLINGS_MAX)
+        self._failed_ms = self._group.scheduler.steady_ms()
         self._forget_offers(node)
 
     def _forget_offers(self, node: str) -> None:
@@ -219,14 +229,15 @@ class Priority:
     def _wait_for_successor(self) -> None:
         """Hold back new data on a leader with a full disk, so that clients need not see MISCONF.
 
-        The wait ends with the handover, when all voters have declined, or when its time is up.
+        The wait ends with the handover, when all voters have declined, or when its time is up. That time
+        allows for a few late offers, or for a successor whose own wait has been doubled once.
         """
         if not (self._group.leading and self._may_hand_over()):
             return
         self._offers.clear()  # the other disks may have filled up since these offers
         self._undecided = set(self._ask_for_offers())
         if self._undecided:
-            self._group.events.successor_wanted(FULL_DISK_MS + self._gap_ms)
+            self._group.events.successor_wanted(2 * FULL_DISK_MS + self._gap_ms)
 
     def _stop_waiting(self) -> None:
         if self._undecided:

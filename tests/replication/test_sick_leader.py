@@ -6,7 +6,7 @@ import pytest
 
 from ironkv.replication import priority
 from ironkv.storage import disk_space
-from tests.node.virtual import Cluster, Maker
+from tests.node.virtual import Cluster, Maker, VirtualNode
 
 STABLE_MS = 4_000.0
 SOON_MS = STABLE_MS + 3_000
@@ -44,6 +44,22 @@ def stall(cluster: Cluster, names: list[str], ms: float, period_ms: float = 200)
             cluster.nodes[name].resume()
         cluster.advance(0.1 * period_ms)
     return cluster.leader().id
+
+
+def fill_disk(cluster: Cluster, free: dict[str, int]) -> VirtualNode:
+    """Fill the leader's disk, and return the leader once it has noticed that."""
+    leader = cluster.leader()
+    free[leader.id] = 2 << 20
+    while leader.persistence.lacking is None:
+        cluster.advance(50)
+    return leader
+
+
+def pass_leadership_around(cluster: Cluster, rounds: int) -> None:
+    """Let each node lead briefly in each round, which counts as a failure. At the end, node1 leads again."""
+    for name in ["node2", "node3", "node1"] * rounds:
+        assert cluster.leader().client().ask(f"RAFT TRANSFER {name} NOPIN") == [b"OK"]
+        assert cluster.advance(200).leader().id == name
 
 
 def term_of(cluster: Cluster) -> int:
@@ -161,15 +177,36 @@ def test_leader_with_a_full_disk_hands_over_without_an_error(
     assert "for the next snapshot and the reserve: handing over to node" in caplog.text
 
 
+def test_transaction_waits_for_the_successor_too(cluster: Cluster, free: dict[str, int]) -> None:
+    client = fill_disk(cluster, free).client().send("MULTI").send("INCR n").send("EXEC")
+    cluster.advance(3_000)
+    assert client.take() == [b"OK", b"QUEUED", [1]]
+
+
+def test_new_data_waits_for_a_successor_that_has_led_briefly_twice(
+    cluster: Cluster, free: dict[str, int]
+) -> None:
+    pass_leadership_around(cluster, rounds=2)
+    client = fill_disk(cluster, free).client().send("INCR n")
+    cluster.advance(4_000)
+    assert client.take() == [1]
+
+
+def test_failures_of_long_ago_do_not_delay_a_handover(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(priority, "FORGOTTEN_MS", 2_000.0)
+    pass_leadership_around(cluster, rounds=3)
+    cluster.advance(2_500)
+    assert stall(cluster, ["node1"], SOON_MS) != "node1"
+
+
 @pytest.mark.parametrize("later_ms", [0, 400])
 def test_leader_stays_and_refuses_data_if_all_disks_fill_up(
     cluster: Cluster, free: dict[str, int], later_ms: int
 ) -> None:
     term = term_of(cluster)
-    leader = cluster.leader()
-    free["node1"] = 2 << 20
-    while leader.persistence.lacking is None:
-        cluster.advance(50)
+    leader = fill_disk(cluster, free)
     client = leader.client().send("SET a 1")
     cluster.advance(later_ms)
     assert leader.client().ask("DEL a") == [0], "only new data waits"
