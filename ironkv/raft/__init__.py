@@ -24,6 +24,55 @@ Design
     `now` is in milliseconds, from a clock that never jumps and keeps counting while the machine is suspended
     (CLOCK_BOOTTIME). It must not decrease from one call to the next.
 
+Example
+    The core works without the rest of IronKV. Here three cores use real journals, and a list is the network:
+
+    >>> from pathlib import Path
+    >>> from random import Random
+    >>> from tempfile import TemporaryDirectory
+    >>> from ironkv.raft.config import HardState, RaftConfig
+    >>> from ironkv.raft.core import RaftCore
+    >>> from ironkv.raft.messages import EntryKind, Role
+    >>> from ironkv.storage.journal import Journal
+    >>> folder = TemporaryDirectory()
+    >>> journals = {name: Journal(Path(folder.name, name), map_size=1 << 24) for name in "abc"}
+    >>> cores = {
+    ...     name: RaftCore(RaftConfig(name, frozenset("abc")), HardState(), journal, Random(name), now=0)
+    ...     for name, journal in journals.items()
+    ... }
+
+    The caller, called the driver, gives each core its messages and the time, and does what `ready` asks for:
+
+    >>> network = []
+    >>> def drive(start_ms, end_ms):
+    ...     for now in range(start_ms, end_ms, 10):
+    ...         while network:
+    ...             message = network.pop(0)
+    ...             cores[message.to].step(message, now)
+    ...         for name, core in cores.items():
+    ...             core.tick(now)
+    ...             while ready := core.ready(now):
+    ...                 network.extend(ready.messages)
+    ...                 for entry in ready.committed:
+    ...                     if entry.kind is EntryKind.BATCH:
+    ...                         applied[name].append(entry.data)
+    ...                 if ready.persist:
+    ...                     journals[name].write(ready.persist)  # returns after the fsync
+    ...                     core.persisted(ready.persist.mark, now)
+
+    After two seconds the cores have elected a leader. All of them apply what that leader proposes:
+
+    >>> applied = {name: [] for name in cores}
+    >>> drive(0, 2_000)
+    >>> (leader,) = (core for core in cores.values() if core.role is Role.LEADER)
+    >>> entry = leader.propose(b"hello")
+    >>> drive(2_000, 3_000)
+    >>> applied
+    {'a': [b'hello'], 'b': [b'hello'], 'c': [b'hello']}
+    >>> for journal in journals.values():
+    ...     journal.close()
+    >>> folder.cleanup()
+
 The path of a write
     `propose` appends an entry to the leader's log. The next `ready()` sends it to the followers and hands it
     to the leader's own journal at the same time. So each node waits for its own disk only. A follower replies

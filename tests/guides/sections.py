@@ -1,6 +1,6 @@
 """Sections of the guides, whose commands a test runs as an operator would.
 
-    section = Section("repair.md", "Shrink a data directory", cluster.directory)
+    section = Section("offline-tools.md", "Shrink a data directory", cluster.directory)
     section.run("ironkv compact", {"DIR": "data/node1"})
 
 A test names a command by its beginning, and gives its own values for the page's examples. The rest comes from

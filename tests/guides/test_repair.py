@@ -240,11 +240,14 @@ def test_scripts_that_hang(cluster: Cluster) -> None:
 
 @pytest.mark.slow
 def test_inspect_a_data_directory(cluster: Cluster, tmp_path: Path) -> None:
-    section = Section("repair.md", "Inspect a data directory", cluster.directory)
+    section = Section("offline-tools.md", "Inspect a data directory", cluster.directory)
     redis_cli = ANY_REDIS.require().program("cli")
     cluster.kill_all()
     assert 'SET "failed" "4"' in section.run("ironkv dump data/node1 --log")
-    section.run("ironkv verify", {"DIR …": "data/node?"})
+    verify = Section("offline-tools.md", "Verify data directories", cluster.directory)
+    assert "the directories agree" in verify.run("ironkv verify data/node1")
+    recover = Section("offline-tools.md", "Recover a cluster from one node", cluster.directory)
+    assert "Unconfirmed entries become committed" in recover.run("ironkv recover data/node1")
     with Cluster(1, parent=tmp_path) as other:
         pipe = section.command("--format resp", {"redis-cli": f"{redis_cli} -p {other.nodes[0].port}"})
         shell(f"ironkv dump data/node3 {pipe}", cluster.directory)
@@ -253,7 +256,7 @@ def test_inspect_a_data_directory(cluster: Cluster, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_shrink_a_data_directory(cluster: Cluster) -> None:
-    section = Section("repair.md", "Shrink a data directory", cluster.directory)
+    section = Section("offline-tools.md", "Shrink a data directory", cluster.directory)
     cluster["node3"].stop()
     section.run("ironkv compact DIR", {"DIR": "data/node3"})
     cluster.start()
