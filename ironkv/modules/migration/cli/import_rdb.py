@@ -317,7 +317,7 @@ def _report(
         print(json.dumps(document))
         return
     libraries = f" and {done.libraries} function libraries" if done.libraries else ""
-    print(f"{done.written:,} keys{libraries} written in {seconds:.1f} s")
+    print(f"{output.counted(done.written, 'key')}{libraries} written in {seconds:.1f} s")
     _report_indexes(catalog, is_from_server=options.indexes_from is not None)
     what = "keys or libraries" if contents.libraries else "keys"
     if done.there_already:
@@ -329,7 +329,9 @@ def _report(
     if skipped.count:
         print(f"{skipped.count:,} keys were skipped, because IronKV does not have their type")
     if done.different:
-        print(f"{done.different:,} {what} exist with other values: not changed (--replace overwrites them)")
+        print(
+            f"{what} that exist with other values, and were not changed: {done.different:,} (see --replace)"
+        )
     for each in passed_over:
         print(f"skipped: {each}")
 
