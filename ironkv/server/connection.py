@@ -45,6 +45,8 @@ READ_AHEAD: Final = "read ahead"
 """Reason of a pause while bytes that were read ahead wait, because new ones must not overtake them."""
 WINDING_DOWN: Final = "winding down"
 """Reason of a pause while the last pipeline before a planned close arrives."""
+_NO_ADDRESS: Final = "?:0"
+"""Address of a client that has reset its connection before the node accepted it."""
 
 
 class _BrokenTransport(ClosedTransport):
@@ -119,7 +121,8 @@ class Connection(Client, asyncio.Protocol):
         else:
             clients.connected(self)
         if self.closing:
-            clients.statistics.connections_rejected += 1
+            if self.address != _NO_ADDRESS:  # a client that has already left was not turned away
+                clients.statistics.connections_rejected += 1
             if self.is_tls:
                 self.server.group.scheduler.call_later(LINGER_S, self.transport.abort)
             return
@@ -484,4 +487,4 @@ def _host_port(name: object) -> str:
     if isinstance(name, tuple):
         host, port = name[:2]
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    return f"{name}:0" if isinstance(name, str) else "?:0"
+    return f"{name}:0" if isinstance(name, str) else _NO_ADDRESS

@@ -53,7 +53,7 @@ def test_help_imports_almost_nothing() -> None:
         "ironkv.cli", "ironkv.cli.__main__", "ironkv.cli.arguments", "ironkv.cli.parser",
         "ironkv.cli.subcommand", "ironkv.errors", "ironkv.exit_status", "ironkv.modules",
         "ironkv.modules.module", "ironkv.modules.registry", "ironkv.system", "ironkv.system.redaction",
-        "ironkv.version",
+        "ironkv.system.log_output", "ironkv.version",
     }  # fmt: skip
     assert not modules & {"asyncio", "ssl", "subprocess"}
     if sys.version_info < (3, 14):  # from then on, argparse imports it for its colors

@@ -397,6 +397,17 @@ def test_protected_mode(leader: VirtualNode, host: str, served: bool) -> None:
     assert not come().closed
 
 
+def test_a_connection_that_was_reset_before_its_accept_is_not_counted_as_rejected(
+    leader: VirtualNode,
+) -> None:
+    """The proxy resets its idle links, and the doctor would advise raising `maxclients`."""
+    transport = Transport()
+    transport.peer = None  # type: ignore[assignment]
+    Connection(leader.server).connection_made(transport)  # type: ignore[arg-type]
+    assert transport.closed
+    assert leader.server.statistics.connections_rejected == 0
+
+
 def test_blocked_clients_without_permission_get_noperm_on_wakeup(leader: VirtualNode) -> None:
     """The next client in the queue is served instead."""
     bob, eve, reader = (make(leader, name, "~* +@all") for name in ("bob", "eve", "reader"))
