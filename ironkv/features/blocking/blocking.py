@@ -266,6 +266,10 @@ class Blocking(Feature, Observer):
         for other in [*takewhile(lambda each: each is not waiter, queue.waiters)]:
             if other.pending or other.client.in_session or not waiter.wants_as(other):
                 continue
+            # BLPOP high low must not get an element of `low` while `high` has one. `_serve` tries it then.
+            preferred = other.queues[: other.queues.index(queue)]
+            if any(each.available(self.keyspace) for each in preferred):
+                continue
             if not self._drops_out(other):
                 return other
         return None

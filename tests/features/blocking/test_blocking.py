@@ -538,3 +538,12 @@ def test_a_malformed_write_gets_its_error_while_a_client_is_blocked(leader: Virt
     assert client.ask("MULTI", write, "EXEC")[-1][0].args[0].startswith("ERR")
     assert client.ask("RPUSH jobs a") == [1]
     assert blocked.take() == [[b"jobs", b"a"]]
+
+
+def test_waiter_does_not_inherit_an_element_while_a_key_that_it_prefers_has_one(leader: VirtualNode) -> None:
+    """The waiter arrives while the transaction is in flight, so no attempt of it follows the transaction."""
+    writer = leader.client().send("MULTI", "RPUSH high x", "RPUSH low y", "EXEC", "BLPOP low 0")
+    waiter = leader.client().send("BLPOP high low 0")
+    leader.cluster.settle()
+    assert waiter.take() == [[b"high", b"x"]]
+    assert writer.take()[-1] == [b"low", b"y"]
