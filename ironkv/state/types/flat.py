@@ -41,6 +41,8 @@ class FlatTable:
 
     _AFTER_NAME: ClassVar[bytes]
     """Separator that follows a name."""
+    _PARSING_SEARCHES: ClassVar[int]
+    """Number of searches that take about as long as building the dict."""
 
     def __init__(self, data: bytes, length: int) -> None:
         """Wrap a result of `flattened`, which has `length` elements."""
@@ -78,8 +80,8 @@ class FlatTable:
         return self._dict
 
     def expect(self, count: int) -> None:
-        """Build the dict now if `count` further searches would lead to that anyway."""
-        if count > self._searches_left:
+        """Build the dict now if `count` further searches would take longer, or would lead to that anyway."""
+        if count > self._PARSING_SEARCHES or count > self._searches_left:
             self.as_dict()
 
     def _find(self, name: bytes) -> int | None:
@@ -160,6 +162,7 @@ class FlatMembers(FlatTable):
     __slots__ = ()
 
     _AFTER_NAME = NAME
+    _PARSING_SEARCHES = 10
 
     @staticmethod
     def _joined(table: dict[bytes, Any], bytes_max: int) -> bytes | None:
@@ -196,6 +199,7 @@ class FlatPairs(FlatTable):
     __slots__ = ()
 
     _AFTER_NAME = VALUE
+    _PARSING_SEARCHES = 20
 
     @staticmethod
     def _joined(table: dict[bytes, Any], bytes_max: int) -> bytes | None:

@@ -184,6 +184,15 @@ def test_a_flat_value_is_flat_again_after_a_write(write: str) -> None:
     assert stored(machine.keyspace).is_flat
 
 
+@pytest.mark.parametrize(("count", "has_dict"), [(5, False), (15, True)])
+def test_a_command_with_many_members_does_not_search_for_each(count: int, has_dict: bool) -> None:
+    machine = applied(_filled("SADD", "k", 300))
+    machine.keyspace.pack_oldest()
+    applied(_filled("SREM", "k", count), machine=machine)
+    table: Any = stored(machine.keyspace)._positions
+    assert (table._dict is not None) == has_dict
+
+
 def test_few_flat_values_are_unpacked_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(packing, "ELEMENTS_MAX", 1)
     monkeypatch.setattr(keyspace_module, "UNPACKED_FLAT_MAX", 4)
