@@ -3,7 +3,8 @@
 A node dials another one when it first has a message for it, and only sends on that connection. The handshake
 is that of `replication.peers.links`, with `wire.ANY_SHARD` as the name of the cluster. A message may be lost.
 A stale address is safe to dial (`system.resolver`): each message carries the id of the sharded cluster, and a
-node of another cluster closes the connection at the first one.
+node of another cluster closes the connection at the first one. But a node of a third shard may have the same
+id, and would accept the messages for good. So such a connection is closed once DNS names other addresses.
 
 A node may have two connections for each node of the other shards. They never use the file descriptors that
 are reserved for its own shard and its disk (`system.open_files`).
@@ -28,11 +29,14 @@ from ironkv.replication.peers.links import (
 )
 from ironkv.system.failures import reason_of
 from ironkv.system.open_files import OWN_FILES, raise_open_files_limit, unreserved
+from ironkv.system.resolver import ResolvedHost
 
 log = logging.getLogger(__name__)
 
 IDLE_S: Final = 120.0
 """Seconds without a message after which a connection is closed. Its node may have left the cluster."""
+CONFIRM_RETRY_S: Final = 5.0
+"""Seconds after a failed lookup until the stale address of a connection is checked again."""
 
 
 class ShardLinks:
@@ -93,26 +97,39 @@ class ShardLinks:
 
     async def _dial(self, address: Address, link: _ToShard) -> None:
         try:
-            await self._connect(address, link)
+            found = await self._connect(address, link)
         except OSError as error:
             self._note_failure(link.wanted, address, reason_of(error))
             await asyncio.sleep(RETRY_FIRST_S)
         else:
+            check = asyncio.create_task(self._close_if_moved(found, link))
             try:
                 while link.was_used and not link.closed.done():
                     link.was_used = False
                     await asyncio.wait([link.closed], timeout=IDLE_S)
             finally:
+                check.cancel()
                 link.transport.close()
             if link.handshake_failure:
                 self._note_failure(link.wanted, address, link.handshake_failure)
         del self._to[link.wanted, address]
 
+    async def _close_if_moved(self, dialled: ResolvedHost, link: _ToShard) -> None:
+        """Wait until DNS answers for a stale address, and close the link if the name has moved away."""
+        current = None if dialled.is_stale else dialled
+        while current is None:
+            try:
+                current = await self._links.resolver.resolve(dialled.host, accepts_stale=False)
+            except OSError:
+                await asyncio.sleep(CONFIRM_RETRY_S)
+        if set(current.ips).isdisjoint(dialled.ips):
+            link.transport.abort()
+
     def _note_failure(self, node: str, address: Address, reason: str) -> None:
         target = _target(node, address)
         self._links.failures.add(target, f"cannot connect to {target}: {reason}")
 
-    async def _connect(self, address: Address, link: _ToShard) -> None:
+    async def _connect(self, address: Address, link: _ToShard) -> ResolvedHost:
         host, port = address
         resolver = self._links.resolver
         try:
@@ -122,6 +139,7 @@ class ShardLinks:
             )
         finally:
             self._dialling -= 1
+        return found
 
     async def close(self) -> None:
         """Close all connections."""

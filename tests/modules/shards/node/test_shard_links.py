@@ -74,6 +74,44 @@ def test_node_that_was_never_dialled_is_reached_without_dns(monkeypatch: pytest.
 
 
 @pytest.mark.system
+@pytest.mark.parametrize("is_dns_down", [False, True])
+def test_namesake_at_a_stale_address_does_not_keep_the_messages(
+    monkeypatch: pytest.MonkeyPatch, is_dns_down: bool
+) -> None:
+    """Two shards have a node with the same id, and one of these nodes gets the other's IP address."""
+    dns = NameServer(monkeypatch, other=["127.0.0.1"])
+    monkeypatch.setattr(shard_links, "CONFIRM_RETRY_S", 0.05)
+
+    async def test() -> None:
+        own_port, port = free_ports(2)
+        one, namesake, wanted = (End("n", {"n": each}) for each in (own_port, port, port))
+        one.links.shards = namesake.links.shards = wrong = Inbox()
+        wanted.links.shards = right = Inbox()
+        await namesake.links.listen("127.0.0.1", port)
+        await wanted.links.listen("127.0.0.2", port)
+        await one.links.resolver.resolve("other.test", accepts_stale=False)
+        await asyncio.sleep(0.25)
+        dns.records["other.test"] = ["127.0.0.2"]
+        dns.delay_s = 0.05
+        dns.is_down = is_dns_down
+        to_shards = ShardLinks(one.links)
+
+        def has_reached(inbox: Inbox) -> bool:
+            to_shards.send("n", ("other.test", port), b"heartbeat")
+            return bool(inbox.arrived)
+
+        if is_dns_down:
+            await until(lambda: has_reached(wrong) and one.links.failures.recent(), "the lookup fails")
+            dns.is_down = False
+        await until(lambda: has_reached(right), "a message reaches the right node")
+        await to_shards.close()
+        await namesake.links.close()
+        await wanted.links.close()
+
+    asyncio.run(test())
+
+
+@pytest.mark.system
 def test_no_shard_is_dialled_with_a_reserved_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shard_links, "unreserved", lambda: 0)
     assert asyncio.run(exchange()) == []
