@@ -151,6 +151,7 @@ class Blocking(Feature, Observer):
         if max_ms:
             waiter.began_ms = self.group.scheduler.steady_ms()
             waiter.until_ms = waiter.began_ms + max_ms
+        waiter.arrival = next(self._tickets)
         waiter.suspend_client()
         if try_it:
             self._attempt(waiter)
@@ -265,6 +266,8 @@ class Blocking(Feature, Observer):
             return None
         for other in [*takewhile(lambda each: each is not waiter, queue.waiters)]:
             if other.pending or other.client.in_session or not waiter.wants_as(other):
+                continue
+            if other.arrival > waiter.arrival:  # it has joined the queue during the first attempt of `waiter`
                 continue
             # BLPOP high low must not get an element of `low` while `high` has one. `_serve` tries it then.
             preferred = other.queues[: other.queues.index(queue)]

@@ -67,6 +67,8 @@ class Waiter(ReplyReceiver):
         """Queues in which it waits. The list is empty until its first attempt has found nothing."""
         self.ticket = 0
         """Its place in these queues: a waiter that has joined later has a higher number."""
+        self.arrival = 0
+        """Order of the requests. It differs from that of the tickets if one has skipped its first attempt."""
         self.count = 0
         """Maximum number of elements or entries that it takes from a key. XREAD takes none away."""
         self.overdue: Reply | None = None

@@ -547,3 +547,10 @@ def test_waiter_does_not_inherit_an_element_while_a_key_that_it_prefers_has_one(
     leader.cluster.settle()
     assert waiter.take() == [[b"high", b"x"]]
     assert writer.take()[-1] == [b"low", b"y"]
+
+
+def test_waiter_does_not_inherit_the_element_of_a_client_that_came_first(leader: VirtualNode) -> None:
+    first = leader.client().send("RPUSH k a", "BLPOP k 0")
+    second = leader.client().send("BLPOP k 0")  # the key is still missing, so it waits at once
+    leader.cluster.settle()
+    assert (first.take(), second.take()) == ([1, [b"k", b"a"]], [])
