@@ -14,41 +14,64 @@ from functools import partial
 from typing import Final
 
 from ironkv.resp.replies import NULL_ARRAY, Members, Reply
-from ironkv.state.commands.keys.expire import parse_expire, parse_expireat, parse_pexpire, parse_pexpireat
+from ironkv.state.commands.keys.expire import (
+    Parsed,
+    parse_expire,
+    parse_expireat,
+    parse_pexpire,
+    parse_pexpireat,
+)
 from ironkv.state.commands.table import TABLE, Args, Command, noop_when
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
 
-_EXPIRY_PARSERS: Final = {
-    b"EXPIRE": parse_expire,
-    b"PEXPIRE": parse_pexpire,
-    b"EXPIREAT": parse_expireat,
-    b"PEXPIREAT": parse_pexpireat,
-}
-_MOVES: Final = frozenset({"RPOPLPUSH", "LMOVE"})
-"""Commands that do not look at their second key, the destination, if the source is missing."""
+ReplyRule = Callable[[Args, int], Reply]
+"""(request, current time in ms) -> the reply if the keys of the request are missing."""
 
 
-def _expire_reply(args: Args, now_ms: int) -> Reply:
+def _always(reply: Reply) -> ReplyRule:
+    return lambda args, now_ms: reply
+
+
+def _list_pop_reply(args: Args, now_ms: int) -> Reply:
+    return None if len(args) == 2 else NULL_ARRAY
+
+
+def _set_pop_reply(args: Args, now_ms: int) -> Reply:
+    return None if len(args) == 2 else Members()
+
+
+def _expire_reply(parse: Callable[[Args], Parsed], args: Args, now_ms: int) -> Reply:
     """Return 0. Raises CommandError if the deadline overflows, which is an error even without the key."""
-    expiry, _ = _EXPIRY_PARSERS[args[0].upper()](args)
+    expiry, _ = parse(args)
     expiry.at(now_ms)
     return 0
 
 
-ReplyRule = Callable[[Args, int], Reply]
-"""(request, current time in ms) -> the reply if the keys of the request are missing."""
-
 _RULES: Final[dict[str, ReplyRule]] = {
-    "LPOP RPOP": lambda args, now_ms: None if len(args) == 2 else NULL_ARRAY,
-    "SPOP": lambda args, now_ms: None if len(args) == 2 else Members(),
-    "ZPOPMIN ZPOPMAX": lambda args, now_ms: [],
-    "LMPOP ZMPOP": lambda args, now_ms: NULL_ARRAY,
-    "RPOPLPUSH LMOVE GETDEL": lambda args, now_ms: None,
-    "DEL UNLINK PERSIST HDEL SREM ZREM ZREMRANGEBYSCORE": lambda args, now_ms: 0,
-    "EXPIRE PEXPIRE EXPIREAT PEXPIREAT": _expire_reply,
+    "LPOP": _list_pop_reply,
+    "RPOP": _list_pop_reply,
+    "SPOP": _set_pop_reply,
+    "ZPOPMIN": lambda args, now_ms: [],
+    "ZPOPMAX": lambda args, now_ms: [],
+    "LMPOP": _always(NULL_ARRAY),
+    "ZMPOP": _always(NULL_ARRAY),
+    "RPOPLPUSH": _always(None),
+    "LMOVE": _always(None),
+    "GETDEL": _always(None),
+    "DEL": _always(0),
+    "UNLINK": _always(0),
+    "PERSIST": _always(0),
+    "HDEL": _always(0),
+    "SREM": _always(0),
+    "ZREM": _always(0),
+    "ZREMRANGEBYSCORE": _always(0),
+    "EXPIRE": partial(_expire_reply, parse_expire),
+    "PEXPIRE": partial(_expire_reply, parse_pexpire),
+    "EXPIREAT": partial(_expire_reply, parse_expireat),
+    "PEXPIREAT": partial(_expire_reply, parse_pexpireat),
 }
-NAMES: Final = frozenset(name for names in _RULES for name in names.split())
+NAMES: Final = frozenset(_RULES)
 """Names of all commands that this module checks."""
 
 
@@ -62,7 +85,7 @@ def are_missing(db: Database, keys: Sequence[bytes]) -> bool:
 
 def _check(command: Command, reply_to: ReplyRule, db: Database, requests: Sequence[Args]) -> list[Reply]:
     """Return the replies to the leading requests whose keys are missing. This is a `NoopCheck`."""
-    is_move = command.name in _MOVES
+    is_move = command.fills is not None  # without its source, a move does not look at its destination
     replies = []
     for args in requests:
         if not are_missing(db, args[1:2] if command.has_one_key or is_move else command.key_args(args)):
@@ -71,6 +94,5 @@ def _check(command: Command, reply_to: ReplyRule, db: Database, requests: Sequen
     return replies
 
 
-for _names, _rule in _RULES.items():
-    for _name in _names.split():
-        noop_when(_name, minimum=2)(partial(_check, TABLE[_name.encode()], _rule))
+for _name, _rule in _RULES.items():
+    noop_when(_name, minimum=2)(partial(_check, TABLE[_name.encode()], _rule))

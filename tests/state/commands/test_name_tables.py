@@ -22,6 +22,7 @@ NAMES = {command.name for command in every()}
 TABLES_OF_HANDLERS = [
     "modules/migration/commands/source_commands.py",  # forms in which another server sends a write
     "state/commands/bulk.py",  # handlers of runs
+    "state/commands/missing_keys.py",  # replies of writes whose keys are missing
     "state/commands/scripting/redis_call.py",  # LOCAL commands as a script sees them
 ]
 """The remaining tables. Each maps names to functions of its own module, and no other module reads it."""
@@ -63,7 +64,7 @@ def tables(source: str) -> Iterator[int]:
 
 
 @pytest.mark.extended
-def test_only_three_tables_of_names_remain() -> None:
+def test_only_four_tables_of_names_remain() -> None:
     files = {path.relative_to(PACKAGE).as_posix(): path for path in sorted(PACKAGE.rglob("*.py"))}
     found = [
         (name, line)
