@@ -284,6 +284,9 @@ class PubSub(Feature, Observer):
         if client.in_session and client.next_reply_is_kept:
             self.server.writes.submit_for_draft(client, command, args)
             return True
+        if self.throttle.is_backlogged:  # a client that connects for each message never meets the gate
+            client.suspend(self.throttle)
+            return False
         if client.state(ForwardedMessage) is not None:
             client.leave(ForwardedMessage)
             client.suspend("earlier messages")

@@ -36,6 +36,8 @@ class PublisherThrottle(Gate):
         self._credit = CREDIT_BYTES
         self._throttled: dict[Client, None] = {}
         self._is_check_due = False
+        self.is_backlogged = False
+        """Whether the last check has found a backlog. Then even a client's first PUBLISH must wait here."""
         links = clients.group.links
         self.backlogs: list[Callable[[], bool]] = [lambda: links.has_backlog()]
         """Functions that return whether a link for published messages has a backlog. Shards add theirs."""
@@ -57,7 +59,8 @@ class PublisherThrottle(Gate):
 
     def _check(self) -> None:
         """Renew the credit and let the publishers continue, unless a link has a backlog."""
-        if any(has_backlog() for has_backlog in self.backlogs):
+        self.is_backlogged = any(has_backlog() for has_backlog in self.backlogs)
+        if self.is_backlogged:
             self._scheduler.call_later(CHECK_S, self._check)
             return
         self._is_check_due = False

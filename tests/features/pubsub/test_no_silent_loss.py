@@ -73,6 +73,20 @@ def test_publisher_waits_while_a_link_has_a_backlog(cluster: Cluster, requests: 
     assert not publisher.connection.gates
 
 
+def test_first_message_of_a_new_connection_waits_for_a_backlog(cluster: Cluster) -> None:
+    """PHP connects for each message, so the backlog would otherwise grow without a limit."""
+    listener = subscriber(cluster, "node3", "SUBSCRIBE a")
+    leader = cluster.leader()
+    with mock.patch.object(leader.links, "has_backlog", return_value=True):
+        leader.client().ask("PUBLISH other " + "x" * throttle.CREDIT_BYTES)
+        cluster.advance(10)
+        leader.client().ask("PUBLISH a held")
+        cluster.advance(100)
+        assert listener.take() == []
+    cluster.advance(10)
+    assert listener.take() == [[b"message", b"a", b"held"]]
+
+
 def test_leader_sends_heartbeats_while_it_delivers_messages_of_a_peer(cluster: Cluster) -> None:
     leader = cluster.leader()
     subscriber(cluster, leader.id, "SUBSCRIBE a")

@@ -105,8 +105,23 @@ def test_slow_writes_within_one_turn_are_no_stall() -> None:
     link = backlog.LinkBacklog(transport)
     seconds = count()
     with VirtualClock(lambda: 1000.0 * next(seconds)).applied():
-        assert all(link.write(b"frame") for _ in range(100))
+        assert all(link.write(bytes(backlog.BACKLOG_BYTES // 50)) for _ in range(100))
         assert link.holds_up_publishers()
+
+
+def test_publishers_do_not_wait_until_a_follower_has_caught_up() -> None:
+    transport: Any = Transport()
+    window = 8 << 20
+    transport.buffered = window
+    link = backlog.LinkBacklog(transport)
+    link.write(b"small")
+    assert not link.holds_up_publishers()
+    link.write(bytes(backlog.BACKLOG_BYTES))
+    assert link.holds_up_publishers()
+    transport.buffered = window - (1 << 20)
+    assert not link.holds_up_publishers()
+    transport.buffered = window  # Raft has filled its window again
+    assert not link.holds_up_publishers()
 
 
 def test_messages_on_an_older_connection_are_dropped() -> None:
