@@ -341,7 +341,7 @@ class SortedSet:
             score = self._kept(score)
             self._unlink(old, member)
             self._scores[position] = score
-            self._link(score, member)
+            self._link(score, self._names[position])  # `member` is a second copy of that name
         return old
 
     def expect(self, count: int) -> bool:

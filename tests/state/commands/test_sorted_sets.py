@@ -109,6 +109,14 @@ def test_sorted_sets_behave_like_sorted_lists(steps: list[Any], block: int, list
         assert (list(again.by_position()), again.encoding()) == (list(zset.by_position()), zset.encoding())
 
 
+def test_a_new_score_stores_no_second_copy_of_the_member() -> None:
+    zset = SortedSet()
+    first = b"member%d" % len(zset)
+    zset.set(first, 1.0)
+    zset.set(bytes(bytearray(first)), 2.0)
+    assert zset.members(0, 1)[0] is first
+
+
 def _do(zset: SortedSet, model: dict[bytes, float], what: str, *given: Any) -> None:
     order = sorted((score, name) for name, score in model.items())
     match what, given:
