@@ -31,7 +31,7 @@ FILE: Final = "default-maxmemory"
 
 
 class DefaultLimit:
-    """Compares the data with the default when the node begins to serve, and when its role changes."""
+    """Compares the data with the default when the node begins to serve, and when it becomes the leader."""
 
     def __init__(
         self, group: Group, memory: CountedMemory, limit: ReachableLimit, changed: Callable[[], None]
@@ -42,6 +42,7 @@ class DefaultLimit:
         self._limit = limit
         self._changed = changed
         self._file = group.persistence.directory.path / FILE
+        self._has_compared = False
         self._fitted_below = 0
         """The default in bytes below which the data has once fitted; 0 if it never has."""
         try:
@@ -51,14 +52,19 @@ class DefaultLimit:
 
     def check(self) -> None:
         """Drop the default if the data exceeds it, and cannot have grown to that size under it."""
-        if self._group.loading or not self._limit.is_default_of_machine:
+        if not self._group.is_serving or not self._limit.is_default_of_machine:
             return
+        # A follower may briefly hold its data twice, while it loads the leader's snapshot.
+        if self._has_compared and not self._group.leading:
+            return
+        self._has_compared = True
         default = self._group.settings.limits.maxmemory
         margin = int(PROMISED_MARGIN * margin_of(default))
         # The total memory of a machine varies a little from one boot to the next.
         has_fitted = 0 < self._fitted_below <= default + margin // 8
         allowed = default + (margin if has_fitted else 0)
         if self._memory.bytes() > allowed:
+            self._group.keyspace.free_at_once()  # the size of deleted data is only estimated
             self._memory.forget()  # the last measurement may be old
         if (used := self._memory.bytes()) <= allowed:
             if not has_fitted:

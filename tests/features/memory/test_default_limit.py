@@ -7,8 +7,9 @@ from itertools import count
 import pytest
 
 from ironkv.config.settings import Settings
-from ironkv.features.memory import counted_memory, limit
+from ironkv.features.memory import counted_memory, default_limit, limit
 from ironkv.features.memory.free_memory import FreeMemory
+from ironkv.replication.group import Group
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.costs import write_meter
 from tests.features.memory.test_eviction import OOM
@@ -74,6 +75,24 @@ def test_older_data_above_the_default_costs_no_key_and_no_write(
     assert maxmemory(cluster.boot().elect()) == DEFAULT
 
 
+def test_a_single_node_evicts_nothing_while_it_leads_but_does_not_serve_yet(
+    make_cluster: Maker, process: Process, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A real node stays in that state until its first entry is on the disk."""
+    cluster = make_cluster(1, maxmemory_policy="allkeys-lru").boot()
+    node = cluster.elect()
+    node.client().ask("SET k v")
+    (node.persistence.directory.path / default_limit.FILE).unlink()
+    cluster.crash("node1")
+    process.used = 2 * DEFAULT
+    with monkeypatch.context() as patch:
+        patch.setattr(Group, "serve", lambda group: None)
+        node = cluster.boot().elect()
+        cluster.advance(1_000)
+    node.group.serve()
+    assert node.client().ask("GET k") == [b"v"]
+
+
 def test_a_node_that_has_filled_its_default_keeps_it_after_a_restart(
     make_cluster: Maker, process: Process
 ) -> None:
@@ -92,6 +111,18 @@ def test_a_follower_that_has_received_far_more_drops_the_default_when_it_leads(
     process.used = 2 * DEFAULT
     assert cluster.elect("node2").client().ask("SET k v") == [b"OK"]
     assert maxmemory(cluster.nodes["node1"]) == 4 << 30
+
+
+def test_a_follower_keeps_the_default_while_it_loads_a_snapshot_beside_its_keys(
+    make_cluster: Maker, process: Process
+) -> None:
+    cluster = make_cluster(3).boot()
+    cluster.elect("node1")
+    follower = cluster.nodes["node3"]
+    process.used = 2 * DEFAULT
+    cluster.elect("node2")
+    process.used = DEFAULT
+    assert maxmemory(follower) == DEFAULT
 
 
 def test_the_default_needs_allocators_that_report(
