@@ -51,6 +51,10 @@ CLAIMING: Final = ("tests/features/blocking/test_claiming.py",)
 GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
 LAZY_FREE: Final = ("tests/features/memory/test_lazy_free.py",)
 PRESSURE: Final = ("tests/features/memory/test_pressure.py",)
+HELD_MEMORY: Final = ("tests/features/memory/test_held_memory.py",)
+DEFAULT_LIMIT: Final = ("tests/features/memory/test_default_limit.py",)
+UNDO_POINT: Final = ("tests/replication/test_undo_point.py",)
+WRITE_PACING: Final = ("tests/replication/test_write_pacing.py",)
 FREE_MEMORY: Final = ("tests/features/memory/test_free_memory.py",)
 JSON_LIMITS: Final = ("tests/modules/json/test_limits.py",)
 DROPS: Final = ("tests/modules/search/node/test_drop.py",)
@@ -90,6 +94,105 @@ class Plant(NamedTuple):
 
 
 PLANTS: Final = (
+    # -- the side effects of snapshots, and the default of maxmemory
+    Plant(
+        "held memory: a snapshot's old values count as data",
+        "features/memory/counted_memory.py",
+        "max(whole - held, 0)",
+        "whole",
+        HELD_MEMORY,
+    ),
+    Plant(
+        "held memory: data that grows during a snapshot counts as held",
+        "features/memory/counted_memory.py",
+        "if self._data is None or self._is_estimate_due(whole, share):",
+        "if self._data is None:",
+        HELD_MEMORY,
+    ),
+    Plant(
+        "held memory: values that are still in use count as held",
+        "features/memory/held_memory.py",
+        "[*compress(distinct.values(), is_unshared)]",
+        "[each for each in distinct.values() if isinstance(each, bytes | list | dict)]",
+        HELD_MEMORY,
+    ),
+    Plant(
+        "write pacing: the leader ignores its own allowance",
+        "replication/write_pacing.py",
+        "if is_used_up or (",
+        "if (",
+        WRITE_PACING,
+    ),
+    Plant(
+        "write pacing: the leader ignores the allowances of its followers",
+        "replication/write_pacing.py",
+        " or (self._reports and self._of_majority() <= 0)",
+        "",
+        WRITE_PACING,
+    ),
+    Plant(
+        "write pacing: a write waits for a stuck snapshot too long",
+        "replication/write_pacing.py",
+        "< WAIT_MAX_MS:",
+        "< 5 * WAIT_MAX_MS:",
+        WRITE_PACING,
+    ),
+    Plant(
+        "undo point: the journal is trimmed after a flush",
+        "replication/persistence.py",
+        "        self.limit_trimming(self.undo_point.last_unneeded)\n",
+        "",
+        UNDO_POINT,
+    ),
+    Plant(
+        "undo point: a SAVE right after a flush removes the older snapshot",
+        "replication/persistence.py",
+        "self._snapshotting.pinned |= self.undo_point.pinned",
+        "pass",
+        UNDO_POINT,
+    ),
+    Plant(
+        "undo point: a second, smaller flush replaces the first",
+        "replication/undo_point.py",
+        "keys > present.keys",
+        "True",
+        UNDO_POINT,
+    ),
+    Plant(
+        "undo point: flushed data is kept although the disk needs the space",
+        "replication/disk_monitor.py",
+        "return self.space.for_history(",
+        "return True or self.space.for_history(",
+        UNDO_POINT,
+    ),
+    Plant(
+        "default maxmemory: it applies to older and larger data",
+        "features/memory/default_limit.py",
+        "        self._limit.ignore_machine()\n",
+        "",
+        DEFAULT_LIMIT,
+    ),
+    Plant(
+        "default maxmemory: a full cache loses it at a restart",
+        "features/memory/default_limit.py",
+        "default + (margin if has_fitted else 0)",
+        "default",
+        DEFAULT_LIMIT,
+    ),
+    Plant(
+        "default maxmemory: a nearly full machine does not count a write's values",
+        "features/memory/room.py",
+        "AMPLE_MIN <= machine <= data",
+        "machine <= data",
+        DEFAULT_LIMIT,
+    ),
+    Plant(
+        "default maxmemory: a node evicts before it has compared its data with the default",
+        "features/memory/eviction.py",
+        "if self._group.loading:",
+        "if False:",
+        DEFAULT_LIMIT,
+    ),
     # -- the relay to a migration's source
     Plant(
         "relay: the switch does not outwait the leases",
