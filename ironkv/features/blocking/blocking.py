@@ -341,6 +341,7 @@ class Blocking(Feature, Observer):
             if queue is None:
                 queue = queues[interest] = WaiterQueue(db_key, interest)
             queue.waiters.append(waiter)
+            queue.may_follow = True
             waiter.queues.append(queue)
         self.keyspace.observers.add(self, keys=self.queues)
         self.group.events.submitted.subscribe(self._retry_blocked)
@@ -462,6 +463,7 @@ class Blocking(Feature, Observer):
     def _serve_queue(self, queue: WaiterQueue) -> None:
         """Retry as many waiters of a queue as its key can serve."""
         queue.is_postponed = False
+        queue.may_follow = True
         left = None
         for waiter in queue.idle_waiters():
             try:
@@ -471,6 +473,7 @@ class Blocking(Feature, Observer):
                     return
                 if waiter.type_name == b"stream" and self._pacing.holds_back(waiter):
                     queue.is_postponed = True
+                    queue.may_follow = False
                     self._ready[queue] = None
                     return
                 self._retry(waiter)
@@ -519,7 +522,7 @@ class Blocking(Feature, Observer):
         size = 0
         while pending:
             db_key, elements = pending.popleft()
-            for queue in [*self.queues.get(db_key, {}).values()]:
+            for queue in [each for each in self.queues.get(db_key, {}).values() if each.may_follow]:
                 for waiter in self._follow_queue(queue, elements, seen):
                     if waiter.group_name is not None:
                         size = size or size_of(commands)
@@ -549,12 +552,14 @@ class Blocking(Feature, Observer):
             if earlier is not None and not waiter.wants_as(earlier):
                 return
             if is_stream and self._pacing.holds_back(waiter):
-                return
+                break
             self._attempt(waiter, follows=True)
             if not waiter.pending:
-                return
+                break
             elements -= waiter.count
             yield waiter
+        queue.may_follow = False
+        self._ready[queue] = None
 
 
 def _filled_by(commands: Sequence[Args | int], index: int, blocked: Collection[Key]) -> Filled:

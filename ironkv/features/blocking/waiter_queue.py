@@ -40,7 +40,7 @@ class Interest(NamedTuple):
 class WaiterQueue:
     """Waiters with the same interest in one key, in the order in which they began to wait."""
 
-    __slots__ = ("_idle_from", "interest", "is_postponed", "key", "waiters")
+    __slots__ = ("_idle_from", "interest", "is_postponed", "key", "may_follow", "waiters")
 
     def __init__(self, key: Key, interest: Interest) -> None:
         self.key = key
@@ -49,6 +49,12 @@ class WaiterQueue:
         """Sorted by `Waiter.ticket`."""
         self.is_postponed = False
         """Whether the key has something for these waiters, but `pacing` holds them back."""
+        self.may_follow = True
+        """Whether a further write may get attempts of these waiters behind it.
+
+        Once no waiter can follow a write, this is False until the queue is served at the end of the loop
+        turn. Otherwise each of 1,000 pipelined XADDs would examine each of 1,000 consumer groups again.
+        """
         self._idle_from = 0
         """Ticket below which every waiter has an attempt in progress.
 
@@ -61,6 +67,7 @@ class WaiterQueue:
     def note_idle(self, waiter: Waiter) -> None:
         """Record that the attempt of a waiter has found nothing. The waiter keeps its place."""
         self._idle_from = min(self._idle_from, waiter.ticket)
+        self.may_follow = True
 
     def idle_waiters(self) -> Iterator[Waiter]:
         """Yield the waiters without an attempt in progress, in order. Waiters may leave in between."""

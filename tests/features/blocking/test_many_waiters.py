@@ -174,6 +174,22 @@ def test_only_waiters_that_get_something_are_tried(
     assert [reply is not None for reply in replies(clients)] == [True] * expected + [False] * (20 - expected)
 
 
+@pytest.mark.parametrize("is_batch_full", [False, True])
+def test_a_pipeline_does_not_examine_each_group_for_each_write(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, is_batch_full: bool
+) -> None:
+    if is_batch_full:  # no attempt follows the writes then
+        monkeypatch.setattr("ironkv.features.blocking.blocking.FOLLOWING_NS", 0)
+    writer = leader.client()
+    writer.ask(*(f"XGROUP CREATE k {group} $ MKSTREAM" for group in range(20)))
+    clients = block(leader, (consumer(group, "c", "COUNT 1") for group in range(20)))
+    follow = Blocking._follow_queue
+    with mock.patch.object(Blocking, "_follow_queue", autospec=True, side_effect=follow) as examined:
+        writer.ask(*(f"XADD k 1-{number} f v" for number in range(1, 21)))
+    assert examined.call_count == 20
+    assert replies(clients) == [ENTRY] * 20
+
+
 def test_element_goes_to_the_next_waiter_if_the_first_leaves_during_its_attempt(leader: VirtualNode) -> None:
     first, second, third = block(leader, ["BLPOP k 0"] * 3)
     attempt = Blocking._attempt
