@@ -123,6 +123,7 @@ class Batch:
         "decision",
         "enlarging",
         "error",
+        "held_from_ms",
         "index",
         "is_late",
         "items",
@@ -167,6 +168,8 @@ class Batch:
         self.index = self.term = self.stamp_ms = 0
         self.is_late = False
         """Whether an item has run in a thread, so that `stamp_ms` is too old for reads that arrive now."""
+        self.held_from_ms = inf
+        """Steady time in ms at which `replication.write_pacing` first held the batch back."""
         self.began_ms = 0.0
         """Steady time in ms of the proposal."""
         self.deadline = inf

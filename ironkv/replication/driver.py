@@ -388,9 +388,7 @@ class Driver:
         if not self.leading:
             proposals.refuse(self._not_leader())
             return
-        if self._waits_for_commit():
-            return
-        if self._transfer.drains_until is None and self._env.must_wait_for_disk(now):
+        if self._waits_for_commit() or self.must_wait():
             return
         proposals.stats.now_ms = now
         stamp_ms = max(self.clock.now_ms(now), self.machine.keyspace.stamp_ms)
@@ -441,6 +439,10 @@ class Driver:
         """Index of the next entry; None while the log has entries that are not applied."""
         last = self.core.last_index
         return last + 1 if self.machine.applied == last else None
+
+    def must_wait(self) -> bool:
+        """Return whether the next batch must wait for disk space. Before a leadership transfer, none does."""
+        return self._transfer.drains_until is None and self._env.must_wait_for_disk(self._env.steady_ms())
 
     def append(self, data: bytes) -> Entry:
         """Append an entry to the log. Raises NotAvailable or Overloaded."""

@@ -71,6 +71,9 @@ class ProposalLog(Protocol):
     def next_index(self) -> int | None:
         """Index of the next entry; None while the log has entries that are not applied."""
 
+    def must_wait(self) -> bool:
+        """Return whether the next batch must wait for disk space (`replication.write_pacing`)."""
+
     def append(self, data: bytes) -> Entry:
         """Append an entry to the log. Raises NotAvailable, such as Overloaded or Transferring."""
 
@@ -293,7 +296,7 @@ class Proposals:
             self._seal()
 
     def propose(self, stamp_ms: int, log: ProposalLog) -> None:
-        """Propose all waiting batches. If the log rejects one, its receivers get the error."""
+        """Propose batches until one must wait. If the log rejects one, its receivers get the error."""
         while self.waiting:
             batch = self.closed[0] if self.closed else self.open_batch
             refusal = None
@@ -348,6 +351,8 @@ class Proposals:
                 batch.began_ms = self.stats.now_ms
                 self.stats.proposals += 1
                 self.stats.batches.add(len(batch.items))
+                if self.waiting and log.must_wait():
+                    return
 
     def _refusal_after(self, work: object, error: Exception) -> NoRoom:
         """Report an exception on a batch's way to the log, and return the error for its receivers.

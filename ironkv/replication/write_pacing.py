@@ -6,9 +6,13 @@ overwrite that much in less time than a snapshot takes, and would then get MISCO
 grown. So each node derives an *allowance* from its snapshot's progress: the bytes that may be logged for now.
 The leader proposes no entry while its own allowance is used up, or that of too many followers for a majority.
 
-Pacing only keeps a node away from its limit, and never replaces the refusal. No write is held for longer than
-`WAIT_MAX_MS`. So if a snapshot is stuck, or the data really grows, the limit is reached and writes are
-refused before they are logged. Nodes of version 0.6.0 neither send allowances nor obey them.
+Waiting writes are released in portions, oldest first, because together they may exceed all the room: 50
+clients with values of 1 MB have 50 MB waiting.
+
+Pacing only keeps a node away from its limit, and never replaces the refusal. A portion is released at least
+every `WAIT_MAX_MS`, and no write is held for longer than `QUEUED_MAX_MS`. So if a snapshot is stuck, or the
+data really grows, the limit is reached and writes are refused before they are logged. Nodes of version 0.6.0
+neither send allowances nor obey them.
 """
 
 from __future__ import annotations
@@ -19,13 +23,17 @@ from ironkv.replication import messages
 from ironkv.replication.batch import Batch
 from ironkv.replication.channel import Channel
 from ironkv.replication.cron import Cron
-from ironkv.replication.disk_monitor import UNPACED
+from ironkv.replication.disk_monitor import CHECK_BYTES, UNPACED
 from ironkv.replication.full_disks import FullDisks
 from ironkv.replication.persistence import Persistence, PersistenceEnv
 from ironkv.replication.proposals import Proposals
 
 WAIT_MAX_MS: Final = 800.0
-"""Longest time for which the leader holds back a write."""
+"""Longest time for which the leader holds back all writes."""
+PORTION_BYTES: Final = 1 << 20
+"""Bytes of waiting writes that are released together, rounded up to whole batches."""
+QUEUED_MAX_MS: Final = 5_000.0
+"""Longest time for which a write waits behind other portions: half of the default failover timeout."""
 REPORTED_MAX: Final = 256 << 20
 """Allowance in bytes above which a follower sends no report. No leader logs that much between two reports."""
 VALID_S: Final = 1.0
@@ -58,30 +66,41 @@ class WritePacing:
         self._reported = 0, UNPACED
         """Applied index and allowance of this node's last report."""
         self._held_from_ms: float | None = None
-        """Steady time since which writes are waiting, or None."""
+        """Steady time since which all writes are held back, or None."""
         self._first_unreleased: Batch | None = None
         """Batch behind those whose wait has ended, until these are all proposed."""
         channel.on([messages.DISK_ALLOWANCE], self._on_report)
         cron.every(0.0, self._run_periodic)
 
     def must_wait(self, proposals: Proposals, now_ms: float) -> bool:
-        """Return whether the waiting batches must not be proposed yet. The Raft timer asks again."""
+        """Return whether the oldest waiting batch must not be proposed yet. The Raft timer asks again."""
         if self._first_unreleased is not None:
             # Batches with scripts are proposed one at a time, and must not each wait again.
             if self._first_unreleased in (*proposals.closed, proposals.open_batch)[1:]:
                 return False
             self._first_unreleased = None
-        is_used_up = self._persistence.disk.may_pace and self._persistence.allowance() <= 0
-        if is_used_up or (self._reports and self._of_majority() <= 0):
+        if self._is_used_up(proposals):
             if self._held_from_ms is None:
                 self._held_from_ms = now_ms
-            if now_ms - self._held_from_ms < WAIT_MAX_MS:
+            queued_ms = now_ms - _mark_as_held(proposals, now_ms)
+            if queued_ms < QUEUED_MAX_MS and now_ms - self._held_from_ms < WAIT_MAX_MS:
                 return True
         if self._held_from_ms is not None:
             self._held_from_ms = None
             proposals.close_batch()
-            self._first_unreleased = proposals.open_batch
+            self._first_unreleased = _behind_first_portion(proposals)
         return False
+
+    def _is_used_up(self, proposals: Proposals) -> bool:
+        """Return whether the proposed entries have used up this node's allowance, or that of a majority."""
+        in_flight = proposals.in_flight
+        if not (self._persistence.disk.may_pace or self._reports or in_flight.bytes > CHECK_BYTES):
+            return False
+        # An allowance counts only the entries that are applied.
+        unapplied = sum(batch.bytes for batch in in_flight.batches if batch.replies is None)
+        if self._persistence.allowance() <= unapplied:
+            return True
+        return bool(self._reports) and self._of_majority() <= unapplied
 
     def _of_majority(self) -> int:
         """Return the bytes that a majority of the voters still allows, if this leader is among them.
@@ -123,3 +142,23 @@ class WritePacing:
         if self._env.driver.leading:
             until_bytes = self._persistence.compaction.bytes_at(applied) + allowance
             self._reports[peer] = _DiskAllowance(until_bytes, self._cron.now_s + VALID_S)
+
+
+def _mark_as_held(proposals: Proposals, now_ms: float) -> float:
+    """Record that the waiting batches are held back, and return the earliest time at which one was."""
+    earliest_ms = now_ms
+    for batch in (*proposals.closed, proposals.open_batch):
+        if batch.items:
+            batch.held_from_ms = min(batch.held_from_ms, now_ms)
+            earliest_ms = min(earliest_ms, batch.held_from_ms)
+    return earliest_ms
+
+
+def _behind_first_portion(proposals: Proposals) -> Batch:
+    """Return the first batch behind `PORTION_BYTES` of closed batches, or else the open batch."""
+    size = 0
+    for batch in proposals.closed:
+        if size >= PORTION_BYTES:
+            return batch
+        size += batch.bytes
+    return proposals.open_batch

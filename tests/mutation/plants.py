@@ -119,15 +119,15 @@ PLANTS: Final = (
     Plant(
         "write pacing: the leader ignores its own allowance",
         "replication/write_pacing.py",
-        "if is_used_up or (",
-        "if (",
+        "if self._persistence.allowance() <= unapplied:",
+        "if False:",
         WRITE_PACING,
     ),
     Plant(
         "write pacing: the leader ignores the allowances of its followers",
         "replication/write_pacing.py",
-        " or (self._reports and self._of_majority() <= 0)",
-        "",
+        "bool(self._reports) and self._of_majority() <= unapplied",
+        "False",
         WRITE_PACING,
     ),
     Plant(

@@ -51,6 +51,9 @@ class LogOf:
         last = len(self._entries)
         return last + 1 if self._machine.applied == last else None
 
+    def must_wait(self) -> bool:
+        return False
+
     def confirm(self, confirmed: Callable[[NotAvailable | None], None]) -> None:
         confirmed(None)
 

@@ -84,6 +84,48 @@ def test_overwrites_wait_for_slow_snapshots(make_cluster: Maker, size: int, slow
     assert 4 * TICK_MS < longest_ms <= 1_000
 
 
+def write_at_once(leader: VirtualNode, clients: int) -> tuple[list[Any], float]:
+    """Let each client overwrite one key at the same time. Return the replies, and the last wait in ms."""
+    cluster = leader.cluster
+    chance = Random(2)
+    began_ms = cluster.now
+    writers = [leader.client() for _ in range(clients)]
+    for key, writer in enumerate(writers):
+        writer.raw(encode([b"SET", b"%d" % key, chance.randbytes(VALUE_BYTES)]))
+    for writer in writers:
+        while not writer.take():
+            cluster.advance(TICK_MS)
+    return [writer.replies[-1] for writer in writers], cluster.now - began_ms
+
+
+@pytest.fixture
+def small_portions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Scale entries and portions down like the disk."""
+    monkeypatch.setattr("ironkv.replication.proposals.ENTRY_BYTES", 30_000)
+    monkeypatch.setattr(write_pacing, "PORTION_BYTES", 30_000)
+
+
+@pytest.mark.usefixtures("small_portions")
+@pytest.mark.parametrize(("size", "slow"), [(1, ["node1"]), (3, ["node2", "node3"])])
+def test_many_large_overwrites_take_turns(make_cluster: Maker, size: int, slow: list[str]) -> None:
+    leader = leader_with_data(make_cluster, size, slow)
+    for _ in range(3):
+        replies, longest_ms = write_at_once(leader, 50)
+        assert replies == [b"OK"] * 50
+        assert longest_ms <= 5_200
+
+
+@pytest.mark.usefixtures("small_portions")
+def test_a_long_queue_of_writes_waits_for_five_seconds_at_most(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = make_cluster(1).boot().elect()
+    monkeypatch.setattr(leader.persistence, "allowance", lambda: 0)
+    replies, longest_ms = write_at_once(leader, 20)
+    assert replies == [b"OK"] * 20
+    assert 4_800 <= longest_ms <= 5_200
+
+
 def test_one_slow_follower_holds_nobody_up(make_cluster: Maker) -> None:
     leader = leader_with_data(make_cluster, 3, [])
     slow_down_snapshots(leader.cluster.nodes["node3"], 60_000)

@@ -53,6 +53,8 @@ CONSTANTS: Final[Table] = {
     "replication.priority.FORGIVEN_MS": (300.0,),
     "replication.disk_monitor.PACED_SHARE": (1e-5, 1e-4),
     "replication.write_pacing.WAIT_MAX_MS": (0.0, 60.0),
+    "replication.write_pacing.PORTION_BYTES": (1, 200),
+    "replication.write_pacing.QUEUED_MAX_MS": (100.0,),
     "replication.raft_core.APPLY_BYTES": (1, 200),
     "state.commands.bulk.BULK_MIN": (2, 3),
     "state.commands.bulk.WORDS_MAX": (3, 5),
