@@ -35,7 +35,7 @@ CROWD = 4_096
 FEW: Final = 64
 """Numbers of dropped parts that the heap may always hold."""
 KEY_BYTES_MAX: Final = 256
-"""Bytes of a part's table for each key above which the part is copied. A growing set takes at most 216."""
+"""Bytes of a part's table for each key above which the part is copied. A growing dict takes at most 208."""
 
 
 def part_of(key: bytes) -> int:
@@ -53,8 +53,11 @@ class ExpiryIndex:
     __slots__ = ("_crowded", "_opened", "_order", "_queue", "parts")
 
     def __init__(self) -> None:
-        self.parts: dict[bytes, set[bytes]] = {}
+        self.parts: dict[bytes, dict[bytes, bytes]] = {}
         """Keys by the `hash_key` of `bucket << PART_BITS | part`. Only a crowded bucket has parts above 0.
+
+        A part maps each key to itself, because a set cannot return the object that it holds. That object is
+        usually shared with the slot's dicts, whereas the equal key of a later request is a second copy.
 
         No part is empty, so there are none if no key has a deadline. Hot code tests this first, because the
         deadlines of the key's slot are rarely in the processor's caches.
@@ -79,14 +82,22 @@ class ExpiryIndex:
             name = hash_key(number)
         part = self.parts.get(name)
         if part is None:
-            self._add_part(number, {key})
+            self._add_part(number, {key: key})
             return
-        part.add(key)
+        part[key] = key
         if len(part) > CROWD and not is_crowded:
             self._divide(number)
 
-    def discard(self, key: bytes, deadline_ms: int) -> None:
-        """Remove the key, which is in the bucket of `deadline_ms`."""
+    def stored(self, key: bytes, deadline_ms: int) -> bytes:
+        """Return the index's own object for the key, which is in the bucket of `deadline_ms`."""
+        number = deadline_ms >> BUCKET_BITS << PART_BITS
+        name = hash_key(number)
+        if name in self._crowded:
+            name = hash_key(number | part_of(key))
+        return self.parts[name][key]
+
+    def discard(self, key: bytes, deadline_ms: int) -> bytes:
+        """Remove the key, which is in the bucket of `deadline_ms`, and return its `stored` object."""
         number = deadline_ms >> BUCKET_BITS << PART_BITS
         name = hash_key(number)
         if name in self._crowded:
@@ -94,14 +105,15 @@ class ExpiryIndex:
             name = hash_key(number)
         part = self.parts.get(name)
         if part is None:
-            return
-        part.discard(key)
+            return key
+        key = part.pop(key, key)
         if not part:
             self._drop(number)
         elif part.__sizeof__() > KEY_BYTES_MAX * len(part):
-            # A set keeps its table when it loses keys. If clients renew thousands of deadlines a second, each
-            # bucket would keep 128 kB for the few keys that stay, until its time comes.
-            self.parts[name] = {*part}
+            # A dict keeps its table when it loses keys. If clients renew thousands of deadlines a second,
+            # each bucket would keep 144 kB for the few keys that stay, until its time comes.
+            self.parts[name] = {each: each for each in part}
+        return key
 
     def due_from_ms(self) -> int | None:
         """Return the time at which the earliest bucket with keys has passed, or None without keys."""
@@ -125,13 +137,13 @@ class ExpiryIndex:
             while queue and len(taken) < maximum:
                 key = queue.pop()
                 if key in part:
-                    part.remove(key)
+                    del part[key]
                     taken.append(key)
             if not part:
                 self._drop(self._order[0])
         return taken
 
-    def _add_part(self, number: int, keys: set[bytes]) -> None:
+    def _add_part(self, number: int, keys: dict[bytes, bytes]) -> None:
         """Add a part that does not exist.
 
         The heap is rebuilt when most of its numbers belong to dropped parts.
@@ -147,7 +159,7 @@ class ExpiryIndex:
     def _drop(self, number: int) -> None:
         """Drop a part that has become empty. Its number stays in the heap.
 
-        Otherwise a key that gets a new deadline with every use would leave a set for every move, perhaps for
+        Otherwise a key that gets a new deadline with every use would leave a dict for every move, perhaps for
         years.
         """
         del self.parts[hash_key(number)]
@@ -173,14 +185,14 @@ class ExpiryIndex:
 
     def _divide(self, first: int) -> None:
         """Divide a bucket into parts from now on. `first` is the number of its part 0."""
-        parts: defaultdict[int, set[bytes]] = defaultdict(set)
+        parts: defaultdict[int, dict[bytes, bytes]] = defaultdict(dict)
         for key in self.parts.pop(hash_key(first)):
-            parts[first | part_of(key)].add(key)
+            parts[first | part_of(key)][key] = key
         self._crowded[hash_key(first)] = 0
         for number, keys in parts.items():
             self._add_part(number, keys)
 
-    def _open_first(self, part: set[bytes]) -> list[bytes]:
+    def _open_first(self, part: dict[bytes, bytes]) -> list[bytes]:
         """Return the sorted queue of the earliest part."""
         number = self._order[0]
         if self._opened != number or not self._queue:

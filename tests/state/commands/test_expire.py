@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from ironkv.state import expiry
 from ironkv.state.commands.table import find
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from tests.state.commands.local import Local
+from tests.state.keyspace.observing import observe
 
 NOW_MS = 1_700_000_000_000
 
@@ -142,3 +144,21 @@ def test_relative_deadlines_that_overflow_are_rejected(local: Local) -> None:
         assert str(local.do(line)) == f"ERR invalid expire time in '{name}' command"
     assert local.do(f"PEXPIREAT a {maximum}") == 1
     assert local.do("PEXPIRETIME a") == maximum
+
+
+@pytest.mark.parametrize("crowd", [2, 4_096], ids=["crowded", "whole"])
+@pytest.mark.parametrize("is_observed", [False, True], ids=["unobserved", "observed"])
+@pytest.mark.parametrize("refresh", ["SET {} v EX 200", "SETEX {} 200 v", "EXPIRE {} 200", "GETEX {} EX 200"])
+def test_a_new_expiry_time_stores_no_second_copy_of_the_name(
+    local: Local, monkeypatch: pytest.MonkeyPatch, refresh: str, is_observed: bool, crowd: int
+) -> None:
+    monkeypatch.setattr(expiry, "CROWD", crowd)
+    if is_observed:
+        observe(local.keyspace, lambda database, event, key: None)
+    for command in ("SET {} v EX 100", refresh):
+        for number in range(5):
+            local.reply(command.format(f"session:{number}").encode().split())
+    assert local.reply([b"TTL", b"session:0"]) == 200
+    db = local.db
+    tables = [*db.values, *db.deadlines, *db.expiry_index.parts.values()]
+    assert len({id(key) for table in filter(None, tables) for key in table}) == 5

@@ -174,7 +174,7 @@ def test_a_deadline_that_moves_often_leaves_no_empty_pages() -> None:
         expiry_index.add(b"session", bucket * bucket_ms)
         expiry_index.discard(b"session", bucket * bucket_ms)
     expiry_index.add(b"session", 500)
-    assert list(expiry_index.parts.values()) == [{b"session"}]
+    assert list(expiry_index.parts.values()) == [{b"session": b"session"}]
     assert len(expiry_index._order) < 200
     assert expiry_index.due(10_000 * bucket_ms, 10) == [b"session"]
     assert expiry_index.due_from_ms() is None
