@@ -14,6 +14,8 @@ from ironkv.server.loading import LoadingGate
 from ironkv.state.commands.table import every
 from tests.node.virtual import Maker, VirtualNode
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def leader(make_cluster: Maker) -> VirtualNode:

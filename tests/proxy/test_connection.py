@@ -12,6 +12,8 @@ from tests.node.exceptions import Planted
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import FIRST_PORT, Application, VirtualProxy
 
+pytestmark = pytest.mark.extended
+
 DROP_ALL = [b"invalidate", None]
 
 
@@ -56,7 +58,6 @@ def test_a_continued_watch_sees_later_changes(proxy: VirtualProxy, app: Applicat
     assert app.ask("MULTI", "DEL k", "EXEC")[-1] is None
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "change",
     [
@@ -232,7 +233,6 @@ def test_client_reply(proxy: VirtualProxy, app: Application) -> None:
     assert app.ask("INCR n", "CLIENT REPLY ON", "GET n") == [b"OK", b"4"]
 
 
-@pytest.mark.extended
 def test_inline_requests_and_the_ways_to_end(proxy: VirtualProxy, app: Application) -> None:
     assert app.raw(b"SET k 'a b'\r\n\r\nGET k\nQUIT\r\nPING\r\n").take() == [b"OK", b"a b", b"OK"]
     assert app.is_closed
@@ -359,7 +359,6 @@ def test_a_long_pause_is_no_loss_of_the_leader(cluster: Cluster) -> None:
     assert app.take() == [2]
 
 
-@pytest.mark.extended
 def test_a_transaction_that_the_log_refuses_selects_no_database(
     cluster: Cluster, app: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:

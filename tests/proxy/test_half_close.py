@@ -9,6 +9,8 @@ from tests.node.virtual import Maker, encode
 from tests.proxy.sockets import End
 from tests.proxy.virtual import Application, VirtualProxy
 
+pytestmark = pytest.mark.extended
+
 PIPELINES = [
     (["INCR n", "BLPOP none 0", "INCR n"], [1]),
     (["INCR n", "XREAD BLOCK 0 STREAMS none $", "INCR n"], [1]),
@@ -172,7 +174,6 @@ def test_no_text_makes_the_proxy_repeat_a_write(
     assert app.ask("GET n") == [b"%d" % (3 * len(TEXTS))]
 
 
-@pytest.mark.extended
 def test_no_text_makes_a_follower_repeat_a_write(make_cluster: Maker) -> None:
     cluster = make_cluster(3, on_follower_write="forward").boot()
     cluster.elect("node1")

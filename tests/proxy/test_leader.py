@@ -15,6 +15,8 @@ from ironkv.state.machine.state_machine import StateMachine
 from tests.node.virtual import Cluster
 from tests.proxy.virtual import VirtualProxy
 
+pytestmark = pytest.mark.extended
+
 OF_DIRECTORY = tuple(NodeAddress("10.0.0.1", 7000 + number, f"node{number + 1}") for number in range(3))
 """The nodes as `--dir` names them: with their ids."""
 OF_COMMAND_LINE = tuple(NodeAddress(each.host, each.port) for each in OF_DIRECTORY)
@@ -164,7 +166,6 @@ def test_strangers_at_stale_addresses_do_not_replace_the_cluster(
     assert tracker.cluster == cluster.leader().links.cluster_id
 
 
-@pytest.mark.extended
 def test_clients_need_no_dns_after_all_nodes_have_restarted(cluster: Cluster, proxy: VirtualProxy) -> None:
     proxy.has_stale_addresses = True
     for name in cluster.names:
@@ -196,7 +197,6 @@ def test_a_rate_limit_is_no_lost_leader(cluster: Cluster) -> None:
     assert blocked.take() == []
 
 
-@pytest.mark.extended
 def test_a_leader_with_slow_handshakes_is_found_again(cluster: Cluster, proxy: VirtualProxy) -> None:
     proxy.overload("node2")
     cluster.advance(2500)

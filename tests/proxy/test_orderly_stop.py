@@ -11,6 +11,8 @@ from tests.node.stopping import VirtualStop
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 from tests.proxy.virtual import Application, VirtualProxy
 
+pytestmark = pytest.mark.extended
+
 LONG_SCRIPT: Final = (
     "EVAL for--[[]]i=1,3e6--[[]]do--[[]]end;return(redis.call('rpush',KEYS[1],'work')) 1 steps"
 )
@@ -46,7 +48,6 @@ def _ask(cluster: Cluster, request: str) -> Any:
 # -- a hand-over
 
 
-@pytest.mark.extended
 @everywhere
 @pytest.mark.parametrize("way", ["SIGTERM", "RAFT TRANSFER", "RAFT TRANSFER FORCE"])
 @pytest.mark.parametrize("script_ms", [300, 2_000])
@@ -72,7 +73,6 @@ def test_script_and_the_write_behind_it_happen_once_and_in_order(
     assert _ask(cluster, "LRANGE steps 0 -1") == [b"work", b"done"]
 
 
-@pytest.mark.extended
 def test_script_survives_a_failed_transfer(cluster: Cluster) -> None:
     leader = cluster.leader()
     leader.slow_down_scripts(2_000)
@@ -160,7 +160,6 @@ def test_client_that_never_pauses_gets_a_reply_for_each_write_that_happens(
     assert _ask(cluster, "GET n") == b"%d" % len(client.take())
 
 
-@pytest.mark.extended
 @everywhere
 @pytest.mark.parametrize("blocking", ["BLPOP jobs 0", "BLPOP jobs 60", "XREAD BLOCK 0 STREAMS s $"])
 def test_blocking_command_within_a_pipeline_times_out(cluster: Cluster, place: str, blocking: str) -> None:
@@ -284,7 +283,6 @@ def test_leader_without_a_successor_serves_proxies_until_its_clients_are_closed(
     assert client.ask("INCR n") == [2]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("place", ["follower", "proxy"])
 @pytest.mark.parametrize("paused", ["node1", "node2"])
 def test_short_pause_of_writes_cuts_no_pipeline(cluster: Cluster, place: str, paused: str) -> None:

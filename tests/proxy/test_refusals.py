@@ -27,6 +27,8 @@ from tests.proxy.sockets import End
 from tests.proxy.test_shards import CROSS_SLOT, A, Stage
 from tests.proxy.virtual import Application, VirtualProxy
 
+pytestmark = pytest.mark.extended
+
 OK = b"OK"
 QUEUED = b"QUEUED"
 WAYS = ("leader", "follower", "proxy", "proxy with shards")
@@ -352,7 +354,6 @@ def test_the_reasons_of_redis_have_the_consequences_of_redis(way: Way) -> None:
     assert caller.ask("MULTI", "INCR a", "EXEC", ms=50) == [OK, QUEUED, [1]]
 
 
-@pytest.mark.extended
 def test_a_transaction_does_not_run_behind_a_watch_without_a_majority(way: Way) -> None:
     caller = way.caller()
     for name in way.cluster.names:
@@ -393,7 +394,6 @@ def test_a_refused_watch_survives_a_failover(proxy: VirtualProxy, app: Applicati
     assert app.take() == [OK, QUEUED, None]
 
 
-@pytest.mark.extended
 def test_a_refused_watch_follows_its_transaction(shards: Shards) -> None:  # noqa: F811
     stage = Stage(shards)
     for home, detour, key in product("ab", ("", "a", "b"), "ab"):
@@ -490,7 +490,6 @@ def test_nothing_relies_on_the_denial_of_a_node_without_a_leader(make_cluster: M
     assert (later, client.transport.closed) == (([b"PONG"], False) if name == "WATCH" else ([], True))
 
 
-@pytest.mark.extended
 def test_nothing_runs_behind_a_transaction_with_an_unconfirmed_denial(make_cluster: Maker) -> None:
     client = client_of_lagging_node(make_cluster, GRANTS["AUTH"][0], has_noticed=True).node.client()
     assert len(client.ask("MULTI", "AUTH app pw", "EXEC", "PING")) == 3
@@ -714,7 +713,6 @@ def test_a_job_goes_to_the_next_worker_if_the_first_one_has_left_unnoticed(make_
     assert (first.take(), first.transport.closed, second.take()) == ([], True, [[b"jobs", b"1"]])
 
 
-@pytest.mark.extended
 def test_a_job_for_a_newcomer_goes_only_to_a_worker_that_may_have_it(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:

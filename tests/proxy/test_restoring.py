@@ -16,6 +16,8 @@ from ironkv.state.commands.table import TABLE, Args
 from tests.node.virtual import Cluster, VirtualNode
 from tests.proxy.virtual import Application, VirtualProxy
 
+pytestmark = pytest.mark.extended
+
 
 def configure(cluster: Cluster, setting: str) -> None:
     """Change a setting of the followers, one of which will be the next leader."""
@@ -133,7 +135,6 @@ def test_a_request_group_is_resumed_under_a_tight_limit(
     assert soon(app, cluster, "GET n") == [1, b"1"]
 
 
-@pytest.mark.extended
 def test_a_client_within_its_limit_is_never_limited(cluster: Cluster, app: Application) -> None:
     """The proxy asks for the leader ten times a second, opens a session, and heads each write."""
     cluster.leader().client().ask("CONFIG SET limits.rate_limit_address_commands 2")
@@ -173,7 +174,6 @@ def test_a_refusal_is_tried_again_within_the_timeout(cluster: Cluster, obstacle:
     assert app.ask("GET n") == [b"1" if lasts_ms < 3000 else None]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("state", ["PING", "SUBSCRIBE news"])
 def test_no_request_waits_behind_the_handshakes_of_a_pool(
     cluster: Cluster, proxy: VirtualProxy, state: str
@@ -211,7 +211,6 @@ def test_an_idle_client_can_be_killed_while_others_keep_connecting(
     assert app.is_closed
 
 
-@pytest.mark.extended
 def test_a_crowd_of_subscribers_replaces_its_links_with_one_handshake_each(
     cluster: Cluster, proxy: VirtualProxy
 ) -> None:
@@ -224,7 +223,6 @@ def test_a_crowd_of_subscribers_replaces_its_links_with_one_handshake_each(
     assert subscription_link_count(cluster) == 2 * len(crowd)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("change", ["SUBSCRIBE result", "UNSUBSCRIBE news"])
 def test_no_change_of_subscriptions_waits_behind_the_handshakes_of_a_crowd(
     cluster: Cluster, proxy: VirtualProxy, app: Application, change: str
@@ -360,7 +358,6 @@ def test_a_limited_change_of_subscriptions_is_tried_again(
     assert app.take() == [[b"message", b"c", b"x"]]
 
 
-@pytest.mark.extended
 def test_many_subscriptions_are_restored(cluster: Cluster, proxy: VirtualProxy, app: Application) -> None:
     names = [f"{number:0200}" for number in range(1000)]
     app.ask("ACL SETUSER ann on >p &* +subscribe +ping", "AUTH ann p")
@@ -469,7 +466,6 @@ def test_subscriptions_of_several_users_get_new_links(
 # -- deadlines
 
 
-@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize("first", [b"", b"*2\r\n"], ids=["nothing", "a part of the request"])
 def test_an_idle_connection_has_the_whole_timeout(cluster: Cluster, first: bytes) -> None:

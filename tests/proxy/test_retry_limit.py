@@ -15,6 +15,8 @@ from tests.node.marks import MARK, Marks
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
 
+pytestmark = pytest.mark.extended
+
 REFUSED = f"-{NOT_REPEATED}"
 ABORTED = f"-EXECABORT Transaction discarded because of: {NOT_REPEATED}"
 UNREAD = f"-{NOT_READ}"
@@ -176,7 +178,6 @@ def test_half_closed_client_gets_its_writes_but_no_second_read(marks: Marks, app
     assert (len(marks.hit_terms), app.is_closed) == (1, True)
 
 
-@pytest.mark.extended
 def test_read_is_repeated_while_the_proxy_drains(
     cluster: Cluster, proxy: VirtualProxy, marks: Marks, app: Application
 ) -> None:

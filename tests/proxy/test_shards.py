@@ -23,6 +23,8 @@ from tests.proxy.sharded import RoutingProxy
 from tests.proxy.test_restoring import make_busy
 from tests.proxy.virtual import Application
 
+pytestmark = pytest.mark.extended
+
 A = str(slot_of(b"a"))
 B = str(slot_of(b"b"))
 CROSS_SLOT = "-CROSSSLOT Keys in request don't hash to the same slot"
@@ -288,7 +290,6 @@ def test_only_the_requests_of_a_lost_shard_fail_and_then_at_once(made: Shards) -
         ]  # fmt: skip
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("requests", [["ECHO harm"], ["PING", "GET b"]])
 def test_a_request_that_any_shard_could_answer_keeps_the_count_of_lost_leaders(
     made: Shards, requests: list[str]
@@ -464,7 +465,6 @@ def test_a_change_for_all_shards_happens_once_and_is_answered_when_they_have_it(
     assert stage.ask(ms=2_500) == [OK]
 
 
-@pytest.mark.extended
 def test_the_kept_reply_to_a_change_of_users_names_no_shard(made: Shards) -> None:
     """This is a known limit: the log has the reply of the first shard alone. A repetition names the shard."""
     stage = Stage(made, (3, 1))
@@ -488,7 +488,6 @@ def test_a_login_waits_briefly_for_a_shard_that_lacks_the_user(stage: Stage, lea
     assert (stage.ask(ms=2_500), stage.app.is_closed) == (([None], False) if learns else ([], True))
 
 
-@pytest.mark.extended
 def test_client_kill_finds_a_client_that_has_connected_while_the_first_shard_had_no_leader(
     made: Shards,
 ) -> None:

@@ -15,6 +15,8 @@ from ironkv.state.keyspace.observers import Cause
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
 
+pytestmark = pytest.mark.extended
+
 # node2 leads, so a subscriber's links are at node2 and node1.
 
 
@@ -227,7 +229,6 @@ def test_node_never_overstates_the_age_of_a_message(cluster: Cluster) -> None:
         assert max(age_ms for _, _, age_ms in progress) <= 17
 
 
-@pytest.mark.extended
 def test_messages_in_flight_precede_the_end_of_their_subscription(
     proxy: VirtualProxy, app: Application
 ) -> None:
@@ -327,7 +328,6 @@ def test_leader_dies_during_a_subscription(proxy: VirtualProxy, app: Application
     assert texts(app) == [1, 2, b"x"]
 
 
-@pytest.mark.extended
 def test_links_follow_the_leader_and_leave_an_isolated_node(proxy: VirtualProxy, app: Application) -> None:
     cluster = proxy.cluster
     app.ask("SUBSCRIBE a")
@@ -438,7 +438,6 @@ def test_a_client_can_subscribe_although_all_nodes_are_slow(proxy: VirtualProxy,
     assert app.take() == [[b"subscribe", b"a", 1]]
 
 
-@pytest.mark.extended
 def test_a_subscriber_is_closed_if_no_link_ever_answers(proxy: VirtualProxy, app: Application) -> None:
     proxy.muted.update(proxy.cluster.names)  # the polls keep their connections
     app.send("SUBSCRIBE a")

@@ -13,6 +13,8 @@ from ironkv.state.slots import slot_of
 from ironkv.storage.snapshots.encoder import CaptureEncoder
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
+pytestmark = pytest.mark.extended
+
 EVERY_S = 4
 LOADING = "-LOADING Redis is loading the dataset in memory"
 ABORTED = "-EXECABORT Transaction discarded because of previous errors."
@@ -79,7 +81,6 @@ def test_no_comparison_runs_without_writes(make_cluster: Maker) -> None:
     assert cluster.leader().features.comparison.equal_index == index
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("name", ["node1", "node3"])
 def test_a_voter_that_is_left_out_is_reported_and_not_called_equal(make_cluster: Maker, name: str) -> None:
     cluster = founded(make_cluster)
@@ -99,7 +100,6 @@ def test_a_voter_that_is_left_out_is_reported_and_not_called_equal(make_cluster:
     assert not comparison.left_out
 
 
-@pytest.mark.extended
 def test_checks_that_fail_on_all_nodes_are_reported(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -116,7 +116,6 @@ def test_checks_that_fail_on_all_nodes_are_reported(
     assert not comparison.left_out
 
 
-@pytest.mark.extended
 def test_a_leader_whose_check_outlasts_the_interval_is_compared(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -133,7 +132,6 @@ def test_a_leader_whose_check_outlasts_the_interval_is_compared(
     assert_equal(cluster)
 
 
-@pytest.mark.extended
 def test_a_node_is_compared_during_its_snapshot(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = founded(make_cluster)
     persistence = cluster.leader().persistence
@@ -160,7 +158,6 @@ def test_a_due_snapshot_does_not_wait_for_a_check(
     assert leader.persistence.hasher.active
 
 
-@pytest.mark.extended
 def test_costly_checks_are_rare_and_replicas_of_different_speed_still_meet(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -282,7 +279,6 @@ def test_a_restart_does_not_bring_the_wrong_state_back(make_cluster: Maker, late
     assert_equal(cluster)
 
 
-@pytest.mark.extended
 def test_a_difference_is_found_while_snapshots_are_taken(make_cluster: Maker) -> None:
     cluster = founded(make_cluster, snapshot={"interval_s": 5, "after_entries": 1_000})
     plant(cluster.nodes["node2"])
@@ -300,7 +296,6 @@ def test_a_difference_is_found_while_snapshots_are_taken(make_cluster: Maker) ->
     assert_equal(cluster)
 
 
-@pytest.mark.extended
 def test_isolated_node_serves_nothing_until_it_has_fetched_the_state(make_cluster: Maker) -> None:
     cluster = founded(make_cluster)
     follower = cluster.nodes["node2"]

@@ -16,6 +16,8 @@ from tests.features.scripts.test_scripts import run, send_script
 from tests.node.virtual import Cluster, Maker
 from tests.replication.test_comparison import LOADING, assert_equal, founded, plant, until
 
+pytestmark = pytest.mark.extended
+
 INCR = "redis.call('SET', 'before', 1) redis.call('INCR', 'key7') return redis.call('SET', 'after', 1)"
 
 
@@ -107,7 +109,6 @@ def wrong_leader(cluster: Cluster) -> None:
     assert run(cluster.nodes["node1"].client(), "return redis.call('RENAME', 'flipped', 'key7')") == b"OK"
 
 
-@pytest.mark.extended
 def test_leader_with_a_wrong_state_does_not_stop_the_majority(make_cluster: Maker) -> None:
     cluster = founded(make_cluster)
     fetching = refetches(cluster)

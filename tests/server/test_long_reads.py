@@ -20,6 +20,8 @@ from ironkv.system import clock
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 from tests.server.long_reads import READ_LIMIT_S, at_each_step, is_ended, signal, slow_down
 
+pytestmark = pytest.mark.extended
+
 SLOW = "GEOPOS slow a"
 PLACE = [None]
 
@@ -335,7 +337,6 @@ def test_a_command_of_this_node_that_changes_nothing_is_ended(
     assert ask_with_signal_in(function, leader.client(), request_, "PING") == ["ended", b"PONG"]
 
 
-@pytest.mark.extended
 def test_a_command_of_this_node_that_has_an_effect_is_never_ended(leader: VirtualNode) -> None:
     replies = ask_with_signal_in("_regex", leader.client(), "PSUBSCRIBE interrupted*pattern")
     assert replies == [[b"psubscribe", b"interrupted*pattern", 1]]

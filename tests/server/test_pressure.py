@@ -16,6 +16,8 @@ from ironkv.server.connection import Connection
 from tests.node.virtual import Client, Cluster, Maker
 from tests.profiles import scaled
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def cluster(make_cluster: Maker) -> Cluster:
@@ -75,7 +77,6 @@ def test_unread_text_replies_pause_the_pipeline(client: Client) -> None:
     assert len(client.take()) == 100
 
 
-@pytest.mark.extended
 def test_unread_large_replies_after_a_write_are_bounded(client: Client) -> None:
     value = set_big(client)
     client.transport.stuck = True

@@ -10,6 +10,8 @@ from ironkv.admin.client.connection import encode
 from ironkv.server import read_ahead
 from tests.node.virtual import Client, Cluster, Maker
 
+pytestmark = pytest.mark.extended
+
 CHUNK = 50_000
 VALUE = b"v" * 100_000
 FILLER = encode(["GET", "big"]) * 15 + encode(["ECHO", bytes(1_200_000)])

@@ -12,6 +12,8 @@ from tests.profiles import scaled
 from tests.sim.shards import cluster, scale
 from tests.sim.whole import knobs
 
+pytestmark = pytest.mark.extended
+
 
 def simulate(*words: str, hash_seed: str = "0") -> str:
     done = subprocess.run(

@@ -21,6 +21,8 @@ from tests.sim.whole.clients import Client
 from tests.sim.whole.cluster import Cluster, place
 from tests.sim.whole.history import Op
 
+pytestmark = pytest.mark.extended
+
 SEED = "1012"
 """It has scenes with tight limits, forwarding and eviction."""
 NEWEST = 3

@@ -10,6 +10,8 @@ import pytest
 from ironkv.features.acl.stale_logins import StaleLogins
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize("has_lost_disk", [False, True])
 def test_login_without_the_password_ends_when_the_node_catches_up(
@@ -255,7 +257,6 @@ def test_deleted_user_does_not_write_as_a_new_user_of_that_name(
     assert admin.ask("GET a") == [b"old"]
 
 
-@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize(
     "change", ["ACL DELUSER ada", "ACL SETUSER ada -set", "ACL SETUSER ada resetpass >new"]

@@ -18,6 +18,8 @@ from ironkv.features.audit.audit_file import AuditFile
 from ironkv.testing import Server, wait_for
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
+pytestmark = pytest.mark.extended
+
 
 def records(directory: Path | str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in (Path(directory) / "audit.log").read_text().splitlines()]

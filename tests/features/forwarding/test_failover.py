@@ -15,6 +15,8 @@ from ironkv.replication import proposals
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from tests.node.virtual import Client, Cluster, Maker
 
+pytestmark = pytest.mark.extended
+
 SCRIPT = "EVAL redis.call('incr','n');return(redis.call('time')and(redis.call('get','n'))) 0"
 CASES: dict[str, tuple[list[str], list[Any], bytes]] = {
     "write": (["INCR n"], [1], b"1"),
@@ -139,7 +141,6 @@ def test_request_to_a_follower_happens_once(
     _check(cluster, client, case)
 
 
-@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("is_replicated", [False, True])
@@ -168,7 +169,6 @@ def test_writes_of_a_deposed_leader_beyond_the_new_log_need_no_further_entry(clu
     assert [client.take() for client in clients] == [[b"OK", b"OK"]] * 4
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("requests", "reply"),
     [
@@ -462,7 +462,6 @@ def test_watch_that_a_proxy_restores_at_a_former_leader_fails(cluster: Cluster) 
     assert client.ask("MULTI", "INCR n", "EXEC")[-1] == [1]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("setting", ["hash-max-listpack-entries 7", "requirepass secret"])
 @pytest.mark.parametrize("node", ["node1", "node2"])
 def test_shared_setting_needs_only_the_permission_for_config(
@@ -519,7 +518,6 @@ def test_change_of_users_that_was_handed_over_delays_no_later_one(make_cluster: 
     assert first.ask("ACL DELUSER ada", "CONFIG SET notify-keyspace-events Kg") == [1, b"OK"]
 
 
-@pytest.mark.extended
 def test_a_node_that_has_missed_its_removal_does_not_wait_for_ever(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

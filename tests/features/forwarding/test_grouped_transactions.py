@@ -22,6 +22,8 @@ from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from tests.features.memory.test_eviction import installed_gauge
 from tests.node.virtual import Client, Cluster, Maker
 
+pytestmark = pytest.mark.extended
+
 OK = b"OK"
 QUEUED = b"QUEUED"
 ADD = ["MULTI", "INCR n", "EXEC"]
@@ -183,7 +185,6 @@ def test_gates_that_remember_see_each_request_in_its_order(cluster: Cluster) -> 
     assert [each for each in replies if _is_invalidation(each)] == [[b"invalidate", [b"cached"]]]
 
 
-@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize(
     "odd",
@@ -418,7 +419,6 @@ def _break_link(cluster: Cluster) -> None:
         cluster.nodes[name].peer_events.on_connect(peer)
 
 
-@pytest.mark.extended
 @pytest.mark.sweep
 @pytest.mark.parametrize(
     ("fault", "has_small_limits"),

@@ -15,6 +15,8 @@ from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.costs import model
 from tests.node.virtual import Client, Cluster, VirtualNode
 
+pytestmark = pytest.mark.extended
+
 MB = 1 << 20
 MEMBERS = 200
 ADDING = {

@@ -19,6 +19,8 @@ from ironkv.storage.snapshots.capture import Capture
 from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.replication.test_recovery import TAIL
 
+pytestmark = pytest.mark.extended
+
 PLENTY = 1 << 40
 
 
@@ -239,7 +241,6 @@ def test_a_container_keeps_room_for_its_other_processes(monkeypatch: pytest.Monk
     assert machine_memory.below_limits() == -machine_memory.RESERVE
 
 
-@pytest.mark.extended
 def test_old_keys_give_way_to_the_snapshot_of_the_leader(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:

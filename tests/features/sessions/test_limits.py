@@ -17,6 +17,8 @@ from ironkv.state.tables.sessions import Sessions, Ticket
 from tests.node.virtual import Client, Cluster, Maker
 from tests.proxy.virtual import VirtualProxy
 
+pytestmark = pytest.mark.extended
+
 USERS = (
     "ACL SETUSER reader on nopass %R~k +get +multi +exec",
     "ACL SETUSER greedy on nopass ~* +@all",
@@ -250,7 +252,6 @@ def test_user_who_has_opened_most_sessions_loses_first(
     }
 
 
-@pytest.mark.extended
 def test_two_users_cannot_keep_out_a_third(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sessions, "SESSIONS_MAX", 4)
     monkeypatch.setattr(sessions, "ASSURED_SHARE", 0.25)
