@@ -94,7 +94,8 @@ class ExpiryIndex:
         name = hash_key(number)
         if name in self._crowded:
             name = hash_key(number | part_of(key))
-        return self.parts[name][key]
+        part = self.parts.get(name)
+        return key if part is None else part.get(key, key)
 
     def discard(self, key: bytes, deadline_ms: int) -> bytes:
         """Remove the key, which is in the bucket of `deadline_ms`, and return its `stored` object."""
