@@ -277,7 +277,7 @@ def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
                 ended.add(name)
             if "RAND" not in name and not name.startswith(("OBJECT", "MEMORY", "XINFO", "XPENDING")):
                 for node in (leader, follower):
-                    monkeypatch.setattr(node.group, "may_read", lambda accepts_stale: True)
+                    monkeypatch.setattr(node.group, "may_read", lambda accepts_stale=False: True)
                     node.keyspace.now_ms = node.keyspace.stamp_ms
                 assert ask(client, "{}", args) == ask(witness, "{}", args), request
             writer.ask("RPUSH list x", "HSET hash x x", "SADD set x", "SADD numbers 0", "ZADD zset 0 x")

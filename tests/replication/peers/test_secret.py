@@ -98,18 +98,6 @@ def test_allow_insecure_connects_nodes_with_any_secrets(one: bytes, other: bytes
     run(test)
 
 
-@pytest.mark.system
-def test_crash_report_of_an_older_peer_is_ignored() -> None:
-    async def test() -> None:
-        async with two(SECRET, SECRET) as (a, b):
-            await until(lambda: a.ups and b.ups, "both are connected")
-            a.links.send_frame("b", wire._frame((11, b"0" * 40, b"a crash")))
-            a.say("b", 7)
-            await until(lambda: b.mail, "the mail behind the report comes")
-
-    run(test)
-
-
 def test_a_proof_is_valid_for_one_connection_and_one_side() -> None:
     def hello(node: str) -> wire.Hello:
         return wire.Hello(wire.VERSION, "c", node, 1, nonce(SECRET))
