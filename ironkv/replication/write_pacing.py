@@ -79,7 +79,8 @@ class WritePacing:
             if self._first_unreleased in (*proposals.closed, proposals.open_batch)[1:]:
                 return False
             self._first_unreleased = None
-        if self._is_used_up(proposals):
+        is_limited = self._persistence.disk.may_pace or self._reports
+        if (is_limited or proposals.in_flight.bytes > CHECK_BYTES) and self._is_used_up(proposals):
             if self._held_from_ms is None:
                 self._held_from_ms = now_ms
             queued_ms = now_ms - _mark_as_held(proposals, now_ms)
@@ -93,11 +94,8 @@ class WritePacing:
 
     def _is_used_up(self, proposals: Proposals) -> bool:
         """Return whether the proposed entries have used up this node's allowance, or that of a majority."""
-        in_flight = proposals.in_flight
-        if not (self._persistence.disk.may_pace or self._reports or in_flight.bytes > CHECK_BYTES):
-            return False
         # An allowance counts only the entries that are applied.
-        unapplied = sum(batch.bytes for batch in in_flight.batches if batch.replies is None)
+        unapplied = sum(batch.bytes for batch in proposals.in_flight.batches if batch.replies is None)
         if self._persistence.allowance() <= unapplied:
             return True
         return bool(self._reports) and self._of_majority() <= unapplied
