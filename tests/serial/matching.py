@@ -73,7 +73,8 @@ def _items(entries: Iterable[Entry]) -> Iterator[tuple[int, Logged]]:
     for entry in entries:
         if entry.kind is EntryKind.BATCH:
             stamp_ms, items = entry_codec.decode(entry.data)
-            replies = iter(machine.run(machine.applied + 1, stamp_ms, items))
+            machine.applied = entry.index - 1  # the steps of a migration refer to each other by index
+            replies = iter(machine.run(entry.index, stamp_ms, items))
             now_ms = max(now_ms, stamp_ms)
             database = 0
             yield 0, Logged(entry.index, now_ms, [])
