@@ -45,7 +45,7 @@ class Urgency(IntEnum):
     REQUEST = auto()
     """A request or a new client is waiting for the link."""
     IDLE = auto()
-    """Nobody is waiting for the link."""
+    """No request is waiting for the link."""
 
 
 class LinkQueues:
