@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from typing import Final, Self
 
 from bench.servers import benchmark_program
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply, info
 from ironkv.testing import Node, NodeSet, wait_for
 
 VALUE_BYTES: Final = 64
@@ -67,7 +67,7 @@ class SteadyLoad(threading.Thread):
                 if self._catches_up:
                     due = min(int((now - began) * self._per_second) - self.count, CHUNK)
                 numbers = range(numbers.stop, numbers.stop + due)
-                with suppress(OSError, ErrorReply, ProtocolFault):
+                with suppress(OSError, ErrorReply, InvalidReply):
                     replies = client.pipeline([("SET", *self._pair(n)) for n in numbers], repeatable=False)
                     if replies == ["OK"] * due:
                         self.acknowledged.append((time.monotonic(), numbers))

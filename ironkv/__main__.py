@@ -26,7 +26,7 @@ from ironkv import exit_status
 from ironkv.config.command_line import describe
 from ironkv.config.settings import ConfigError, Settings
 from ironkv.config.sources import load_here
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.storage.integrity_check import check_unlocked
 from ironkv.system import clock, log_format, units
 from ironkv.system.log_output import protect_standard_error
@@ -179,7 +179,7 @@ def _fit_maxclients(settings: Settings) -> None:
 
 
 def _check_files(directory: Path) -> None:
-    """Check the files before LMDB opens them, and log the progress on a slow disk. Raises Fault."""
+    """Check the files before LMDB opens them, and log the progress on a slow disk. Raises FatalError."""
     reported_s = clock.boot_s()
 
     def report(file: Path, size: int) -> None:
@@ -212,11 +212,15 @@ def _serve(settings: Settings) -> int:
             node = Node(settings, open_http)  # locks the data directory
             with _pidfile(settings.node.pidfile):
                 uvloop.run(node.run())
-    except (Fault, lmdb.Error) as fault:
+    except (FatalError, lmdb.Error) as fault:
         logging.critical("%s", fault)
         if isinstance(fault.__cause__, BlockingIOError):  # another process has locked the data directory
             return exit_status.UNAVAILABLE
-        return exit_status.NO_INPUT if isinstance(fault.__cause__, FileNotFoundError) else exit_status.FAULT
+        return (
+            exit_status.NO_INPUT
+            if isinstance(fault.__cause__, FileNotFoundError)
+            else exit_status.FATAL_ERROR
+        )
     except OSError as error:
         logging.critical("%s", error)
         return exit_status.UNAVAILABLE

@@ -3,7 +3,7 @@
     CommandError     the client's mistake; the same reply on every replica
     NotAvailable     nothing was done; the client can safely send the request again
     OutcomeUnknown   a write was in flight when the leader changed; it may or may not have happened
-    Fault            this node's disk or state cannot be trusted any more; it stops, and the quorum continues
+    FatalError       this node can no longer trust its disk or state; it exits, and the quorum continues
 
 The first three are Redis error replies: `str(error)` is the line without the leading `-`.
 """
@@ -50,7 +50,7 @@ class WrongType(CommandError):
         super().__init__("WRONGTYPE Operation against a key holding the wrong kind of value")
 
 
-class SyntaxFault(CommandError):
+class CommandSyntaxError(CommandError):
     """Redis's general error for invalid options."""
 
     def __init__(self) -> None:
@@ -80,11 +80,11 @@ class OutcomeUnknown(ReplyError):
     """The write was added to the log, and this node does not know whether it was committed."""
 
 
-class Fault(IronKVError):
+class FatalError(IronKVError):
     """Durability or state is in doubt, so the node must stop. The message says what to do."""
 
 
-class DamagedEntry(Fault):
+class DamagedEntry(FatalError):
     """An entry of the journal fails verification. A reader that can do without the entry may continue."""
 
     def __init__(self, index: int, message: str) -> None:

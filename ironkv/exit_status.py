@@ -10,7 +10,7 @@ FAILED: Final = 1
 USAGE: Final = 64
 NO_INPUT: Final = 66
 UNAVAILABLE: Final = 69
-FAULT: Final = 70
+FATAL_ERROR: Final = 70
 NO_PERMISSION: Final = 77
 INTERRUPTED: Final = 130
 
@@ -21,7 +21,7 @@ MEANINGS: Final = {
     USAGE: "wrong usage, or invalid settings",
     NO_INPUT: "a file or a data directory does not exist",
     UNAVAILABLE: "a node does not answer, or a port or a directory is in use",
-    FAULT: "a file is damaged or of another format, or a node's state is in doubt",
+    FATAL_ERROR: "a file is damaged or of another format, or a node's state is in doubt",
     NO_PERMISSION: "a password is missing or wrong, or a file may not be accessed",
     INTERRUPTED: "interrupted by Ctrl-C",
 }

@@ -387,7 +387,8 @@ def import_graph(*, typing: bool) -> dict[str, set[str]]:
     names = {name_of(path) for path in modules()}
     graph: dict[str, set[str]] = {}
     for path in modules():
-        # `from ironkv.raft import messages` means a module, `from ironkv.errors import Fault` a name in one.
+        # `from ironkv.raft import messages` means a module, `from ironkv.errors import FatalError` a name in
+        # one.
         targets = (
             name if name in names else name.rpartition(".")[0] for name in imports(path, typing=typing)
         )

@@ -7,7 +7,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.keyspace import slot_codec
@@ -34,7 +34,7 @@ SET = [b"SET", b"a", b"x"]
     ids=repr,
 )
 def test_unknown_item_in_the_log_stops_the_node(item: Any) -> None:
-    with pytest.raises(Fault):
+    with pytest.raises(FatalError):
         new_machine().apply(Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [item])))
 
 
@@ -54,17 +54,17 @@ def test_client_error_does_not_stop_the_node() -> None:
 
 
 def test_unknown_global_state_is_refused() -> None:
-    with pytest.raises(Fault, match="upgrade this node"):
+    with pytest.raises(FatalError, match="upgrade this node"):
         slot_codec.decode_globals(Keyspace(), msgpack.packb({b"scripts": [], b"newer": 1}))
 
 
 def test_unknown_value_type_is_refused() -> None:
     part = msgpack.packb([0, [b"a"], [[b"newer", b"", []]], []])
-    with pytest.raises(Fault, match="upgrade this node"):
+    with pytest.raises(FatalError, match="upgrade this node"):
         slot_codec.decode_slot(Keyspace().database(0), 0, [part])
 
 
 def test_unknown_configuration_field_is_refused() -> None:
     newer = Configuration(frozenset({"a"})).encode()[:-1] + b',"witnesses":["b"]}'
-    with pytest.raises(Fault, match="upgrade this node"):
+    with pytest.raises(FatalError, match="upgrade this node"):
         Configuration.decode(newer)

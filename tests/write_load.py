@@ -27,7 +27,7 @@ from typing import NamedTuple, Protocol, Self
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, Reply
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, InvalidReply, Reply
 from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.admin.local.nodes import Node
 from tests.profiles import PROFILE
@@ -40,7 +40,7 @@ PAUSE_AFTER_ERROR_S = 0.02
 """At 5 ms, eight writers without a leader use 0.4 of a core."""
 SEARCH_S = 0.2
 """Seconds for which one write follows redirects. Then it counts as refused, and the next write begins."""
-_ERRORS = (OSError, ErrorReply, ProtocolFault)
+_ERRORS = (OSError, ErrorReply, InvalidReply)
 _CHUNK = 500
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 
 from ironkv import exit_status
 from ironkv.admin.client.access import Unreachable
-from ironkv.admin.client.connection import PASSWORDS, ErrorReply, ProtocolFault
+from ironkv.admin.client.connection import PASSWORDS, ErrorReply, InvalidReply
 from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.cli.arguments import one_line
 from ironkv.errors import IronKVError
@@ -79,7 +79,7 @@ def _is_of_lmdb(error: BaseException) -> bool:
 
 
 def _is_expected(error: Exception) -> bool:
-    return isinstance(error, Refused | IronKVError | ErrorReply | ProtocolFault | OSError) or _is_of_lmdb(
+    return isinstance(error, Refused | IronKVError | ErrorReply | InvalidReply | OSError) or _is_of_lmdb(
         error
     )
 
@@ -98,7 +98,7 @@ def _describe(error: Exception) -> str:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     if _is_other_server(str(error)):
         return "this server is Redis, not an IronKV node: name a node with -h and -p"
-    if isinstance(error, ProtocolFault):
+    if isinstance(error, InvalidReply):
         return f"{error}: is this the client port of a node?"
     if "NOAUTH" in str(error):
         return f"the node requires a password (NOAUTH): set {PASSWORDS[0]}, or use -a or --askpass"
@@ -116,19 +116,19 @@ def _status_of(error: Exception) -> int:
     if isinstance(error, Refused) and error.status is not None:
         return error.status
     if not _is_expected(error):
-        return exit_status.FAULT
+        return exit_status.FATAL_ERROR
     if is_rejected_login(error):
         return exit_status.NO_PERMISSION
     for cause in _causes(error):
         match cause:
             case ErrorReply():
                 return exit_status.FAILED
-            case Unreachable() | ProtocolFault() | ConnectionError() | TimeoutError() | BlockingIOError():
+            case Unreachable() | InvalidReply() | ConnectionError() | TimeoutError() | BlockingIOError():
                 return exit_status.UNAVAILABLE
             case FileNotFoundError() | NotADirectoryError() | IsADirectoryError():
                 return exit_status.NO_INPUT
             case PermissionError():
                 return exit_status.NO_PERMISSION
         if isinstance(cause, IronKVError) or _is_of_lmdb(cause):
-            return exit_status.FAULT
+            return exit_status.FATAL_ERROR
     return exit_status.FAILED

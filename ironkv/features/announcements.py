@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.errors import SyntaxFault
+from ironkv.errors import CommandSyntaxError
 from ironkv.features.cluster.sentinel import master_names
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.replication.events import Event
@@ -59,7 +59,7 @@ class Announcements(Feature):
         The option MOVING-ENDPOINT-TYPE is the form of the new address. Only `none` has a meaning here.
         """
         if not len(args) % 2 or args[2].upper() not in (b"ON", b"OFF"):
-            raise SyntaxFault
+            raise CommandSyntaxError
         options = dict(zip(map(bytes.upper, args[3::2]), args[4::2], strict=True))
         if args[2].upper() == b"ON":
             client.enter(

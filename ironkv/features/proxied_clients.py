@@ -16,7 +16,7 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
-from ironkv.errors import CommandError, DamagedEntry, ReplyError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError, DamagedEntry, ReplyError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.pubsub.subscriptions import RequestLinkState, Subscriptions
 from ironkv.features.transactions.transactions import Transactions
@@ -98,7 +98,7 @@ class ProxiedClients(Feature):
         options = {word.upper() for word in words}
         by_id = self.server.clients.by_id
         if not options <= {b"RESUMED", b"WATCHING", b"NOTICES"}:
-            raise SyntaxFault
+            raise CommandSyntaxError
         if b"NOTICES" not in options:
             client.close_after_replies()  # the client's requests follow in the same pipeline
             raise CommandError("ERR this proxy is too old for this node: upgrade the proxy")
@@ -134,7 +134,7 @@ class ProxiedClients(Feature):
     def watched_since(self, client: Client, args: Args) -> Reply:
         """IRONKV WATCHED-SINCE term index expires-at [log]: fail the watch if a key may have changed."""
         if len(args) > 6:
-            raise SyntaxFault
+            raise CommandSyntaxError
         term, index, expires_at_ms = map(integer, args[2:5])
         is_other_log = len(args) == 6 and args[5] != self._lineage.cluster_id.encode()
         watching = client.state(Watching)

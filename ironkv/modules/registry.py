@@ -8,7 +8,7 @@ from pkgutil import iter_modules
 from typing import Any, Final
 
 from ironkv import modules
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.modules.module import Module
 
 
@@ -44,7 +44,7 @@ def omitted() -> list[Module]:
     return [_described(name) for name in folders if name not in modules.NAMES]
 
 
-class UnknownData(Fault):
+class UnknownData(FatalError):
     """The log or a snapshot holds something that this build cannot apply, so the node must not go on."""
 
     def __init__(self, finding: str) -> None:

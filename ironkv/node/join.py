@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.admin.client.access import Access, Unreachable
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, mapped, maps
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply, mapped, maps
 from ironkv.admin.client.outcomes import Outcome, outcome_of
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.configuration import Address, Configuration
 from ironkv.storage.directory import refuse_if_moved
 from ironkv.system import tls
@@ -34,7 +34,7 @@ AGAIN_S: Final = 0.5
 
 
 def first_configuration(settings: Settings) -> Configuration:
-    """Return the members with which a new data directory begins. Raises Fault or OSError."""
+    """Return the members with which a new data directory begins. Raises FatalError or OSError."""
     cluster = settings.cluster
     if not cluster.enabled:
         return Configuration()
@@ -45,7 +45,7 @@ def first_configuration(settings: Settings) -> Configuration:
 
 
 def _join_with_retry(settings: Settings) -> Configuration:
-    """Call `join`, and retry for `TIMEOUT_S` while that may help. Raises Fault or OSError."""
+    """Call `join`, and retry for `TIMEOUT_S` while that may help. Raises FatalError or OSError."""
     until = time.monotonic() + TIMEOUT_S
     last_error = ""
     while True:
@@ -61,17 +61,19 @@ def _join_with_retry(settings: Settings) -> Configuration:
 
 
 def join(settings: Settings) -> Configuration:
-    """Have this node added as a learner. Raises OSError if a retry may succeed, else Fault."""
+    """Have this node added as a learner. Raises OSError if a retry may succeed, else FatalError."""
     me = next(node for node in settings.cluster.nodes if node.id == settings.node.id)
     try:
         # The cluster would otherwise get a member that can never connect to it.
         rejection = tls.peer_rejection(settings.tls.files, me.id, me.host) if settings.tls.cluster else None
         if rejection is not None and rejection.is_certain:
-            raise Fault(rejection.text)
+            raise FatalError(rejection.text)
         with _connect(settings) as client:
             name = mapped(client.call("RAFT", "STATUS"))["cluster"]
             if name != settings.cluster.name:
-                raise Fault(f"that node belongs to cluster {name!r}, this one to {settings.cluster.name!r}")
+                raise FatalError(
+                    f"that node belongs to cluster {name!r}, this one to {settings.cluster.name!r}"
+                )
             announced = me.announce_host or me.host, me.announce_port or me.port
             check_duplicate_id(me.id, {(me.host, me.port), announced}, maps(client.call("RAFT", "MEMBERS")))
             address = Address(me.host, me.port, me.cluster_port)
@@ -82,11 +84,11 @@ def join(settings: Settings) -> Configuration:
                 if error.code != "CLUSTERDOWN" or not _is_needed(client, me.id, address):
                     raise
             members = maps(client.call("RAFT", "MEMBERS"))
-    except (OSError, ErrorReply, ProtocolFault, tls.TlsError, KeyError, Fault) as error:
+    except (OSError, ErrorReply, InvalidReply, tls.TlsError, KeyError, FatalError) as error:
         message = f"--join {settings.cluster.join}: {error}"
         # RAFT ADD is safe to repeat. A reply that is not RESP comes from a wrong address, and would recur.
-        if outcome_of(error) is Outcome.FINAL or isinstance(error, ProtocolFault):
-            raise Fault(message) from error
+        if outcome_of(error) is Outcome.FINAL or isinstance(error, InvalidReply):
+            raise FatalError(message) from error
         raise OSError(message) from error
     log.info("%s has joined the cluster through %s", me.id, settings.cluster.join)
     return parse_members(members)
@@ -104,7 +106,7 @@ def _is_needed(client: Client, me: str, address: Address) -> bool:
 
 
 def check_duplicate_id(me: str, mine: set[tuple[str, int]], members: list[dict[str, Any]]) -> None:
-    """Raise Fault if a member with this id is online at an address that is not in `mine`.
+    """Raise FatalError if a member with this id is online at an address that is not in `mine`.
 
     This node would take that member's place, and the other nodes would no longer connect to it.
     """
@@ -112,7 +114,7 @@ def check_duplicate_id(me: str, mine: set[tuple[str, int]], members: list[dict[s
         host = each["host"]
         port = each["port"]
         if each["id"] == me and each["online"] and (host, port) not in mine:
-            raise Fault(f"{me} is already a member and runs at {host}:{port}: give this node another id")
+            raise FatalError(f"{me} is already a member and runs at {host}:{port}: give this node another id")
 
 
 def parse_members(members: list[dict[str, Any]]) -> Configuration:

@@ -50,7 +50,7 @@ class ModulePart:
     # -- the life of a real process. The node stops its parts in the reverse order of their start.
 
     def start(self) -> None:
-        """Begin, before the node opens its ports. Raises Fault to keep the node from starting."""
+        """Begin, before the node opens its ports. Raises FatalError to keep the node from starting."""
 
     def begin_stop(self) -> None:
         """Learn that the node is about to hand over leadership, in order to stop."""

@@ -51,7 +51,7 @@ class Node:
         settings: Settings,
         open_http: Callable[[Node, ssl.SSLContext | None], HttpPort | None] = lambda node, context: None,
     ) -> None:
-        """Build the parts. Raises Fault or OSError."""
+        """Build the parts. Raises FatalError or OSError."""
         self.settings = settings
         self._open_http = open_http
         self._stopping = asyncio.Event()
@@ -98,7 +98,7 @@ class Node:
         self._stopping.set()
 
     async def run(self) -> None:
-        """Serve until SIGTERM or SIGINT. Raises Fault, or OSError if a port cannot be opened."""
+        """Serve until SIGTERM or SIGINT. Raises FatalError, or OSError if a port cannot be opened."""
         self.group.scheduler.start()
         for number in STOP_SIGNALS:
             asyncio.get_running_loop().add_signal_handler(number, self.stop)

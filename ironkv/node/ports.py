@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
-from ironkv.errors import CommandError, Fault
+from ironkv.errors import CommandError, FatalError
 from ironkv.replication.peers.secret import SECRET_MIN
 from ironkv.server.listener import Listener
 from ironkv.system import tls
@@ -36,15 +36,15 @@ CERTIFICATES: Final = (
 
 
 def cluster_secret(cluster: ClusterSection) -> bytes:
-    """Return the secret that all nodes of this cluster share; empty if there is none. Raises Fault."""
+    """Return the secret that all nodes of this cluster share; empty if there is none. Raises FatalError."""
     if not cluster.secret_file:
         return cluster.secret.encode("utf-8", "surrogateescape")
     try:
         secret = Path(cluster.secret_file).read_bytes().strip()
     except OSError as error:
-        raise Fault(f"cluster.secret_file {cluster.secret_file}: {error.strerror}") from error
+        raise FatalError(f"cluster.secret_file {cluster.secret_file}: {error.strerror}") from error
     if len(secret) < SECRET_MIN:
-        raise Fault(
+        raise FatalError(
             f"cluster.secret_file {cluster.secret_file}: the secret must have at least {SECRET_MIN} bytes; "
             "create one with `openssl rand -hex 32`"
         )
@@ -81,7 +81,7 @@ class NodePorts:
         server.info.setdefault("host", []).append(self._report)
 
     async def open_cluster_port(self, links: Links) -> None:
-        """Open the port for other nodes. Raises OSError or Fault."""
+        """Open the port for other nodes. Raises OSError or FatalError."""
         settings = self._settings
         self._links = links
         accepting, links.dialling_tls = self._of_nodes(settings.tls.files)
@@ -94,7 +94,10 @@ class NodePorts:
             )
 
     async def open_client_ports(self, plain: Listener) -> None:
-        """Open the client port, the TLS port if it differs, and the Unix socket. Raises OSError or Fault."""
+        """Open the client port, the TLS port if it differs, and the Unix socket.
+
+        Raises OSError or FatalError.
+        """
         server = self._settings.server
         section = self._settings.tls
         context = self._of_clients(section.files)
@@ -145,7 +148,7 @@ class NodePorts:
         return _checked(tls.server_context, files)
 
     def of_http(self, files: tls.Files) -> ssl.SSLContext | None:
-        """Return the TLS context of the HTTP port, or None. Raises Fault.
+        """Return the TLS context of the HTTP port, or None. Raises FatalError.
 
         It asks for no client certificate: probes and Prometheus have none, and may use a token instead.
         """
@@ -192,7 +195,7 @@ class NodePorts:
             accepting, dialling = self._of_nodes(files)
             of_http = self.of_http(files)
             of_http_peers = of_http and ssl.create_default_context(cafile=files.authority or None)
-        except (Fault, OSError) as error:
+        except (FatalError, OSError) as error:
             raise tls.TlsError(str(error)) from None
 
         def install() -> None:
@@ -220,4 +223,4 @@ def _checked(make: tls.Maker, files: tls.Files) -> ssl.SSLContext:
     try:
         return make(files)
     except tls.TlsError as error:
-        raise Fault(str(error)) from error.__cause__
+        raise FatalError(str(error)) from error.__cause__

@@ -84,7 +84,7 @@ class StallWatch:
             self._report(frame.f_locals["items"])
         if self._must_stop:
             log.critical("stopping amid entry %d, which the next start applies again", self._index)
-            os._exit(exit_status.FAULT)  # like a crash, this loses no acknowledged write
+            os._exit(exit_status.FATAL_ERROR)  # like a crash, this loses no acknowledged write
 
     def _report(self, items: Sequence[object]) -> None:
         work, number = _running(items, self._machine.replies)

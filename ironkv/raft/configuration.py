@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any, Final, NamedTuple
 
-from ironkv.errors import Fault, NotAvailable
+from ironkv.errors import FatalError, NotAvailable
 from ironkv.raft.messages import CONFIG, Entry
 from ironkv.raft.voters import Voters
 
@@ -158,7 +158,7 @@ class Configuration:
 
     @classmethod
     def decode(cls, data: bytes) -> Configuration:
-        """Decode an entry's data. Raises Fault if `data` is not a configuration."""
+        """Decode an entry's data. Raises FatalError if `data` is not a configuration."""
         try:
             shape = json.loads(data)
             incarnations = shape.get("incarnations", {})
@@ -172,13 +172,13 @@ class Configuration:
                 frozenset(map(str, shape.get("standbys", ()))),
             )
             if unknown := sorted(shape.keys() - _FIELDS):
-                raise Fault(
+                raise FatalError(
                     f"the membership entry has unknown fields {unknown}: upgrade this node to a newer version"
                 )
         except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise Fault(f"the membership entry is not valid: {error}") from None
+            raise FatalError(f"the membership entry is not valid: {error}") from None
         if not found.voters:
-            raise Fault("the membership entry names no voters")
+            raise FatalError("the membership entry names no voters")
         return found
 
 
@@ -188,7 +188,7 @@ ALONE: Final = Configuration()
 
 
 def addresses_of(shape: Any) -> tuple[tuple[str, Address], ...]:
-    """Decode {node: [host, port, cluster port]} for `Configuration`. Raises Fault if it is not valid."""
+    """Decode {node: [host, port, cluster port]} for `Configuration`. Raises FatalError if it is not valid."""
     try:
         return tuple(
             sorted(
@@ -197,7 +197,7 @@ def addresses_of(shape: Any) -> tuple[tuple[str, Address], ...]:
             )
         )
     except (ValueError, TypeError, AttributeError) as error:
-        raise Fault(f"the members' addresses are not valid: {error}") from None
+        raise FatalError(f"the members' addresses are not valid: {error}") from None
 
 
 class Members:

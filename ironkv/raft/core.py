@@ -11,7 +11,7 @@ from math import inf
 from random import Random
 from typing import Final
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.config import HardState, NotLeader, RaftConfig
 from ironkv.raft.configuration import Configuration, Members
 from ironkv.raft.election import Election
@@ -541,7 +541,7 @@ class RaftCore:
             return
         if message.term == self._hard.term and self.leader not in (None, message.sender):
             if self._lead is not None and self._is_member(message.sender):
-                raise Fault(
+                raise FatalError(
                     f"two leaders in term {message.term}: {self._me} and {message.sender}; compare their logs"
                 )
             return

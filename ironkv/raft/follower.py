@@ -9,7 +9,7 @@ Invariants
 
 from __future__ import annotations
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.configuration import Members
 from ironkv.raft.log import Log
 from ironkv.raft.messages import Append, AppendReply, Message
@@ -60,7 +60,7 @@ class Follower:
     def handle_append(self, message: Append, round_number: int) -> None:
         """Handle an Append or a heartbeat of this term's leader.
 
-        `round_number` is the newest round that was heard. Raises Fault if committed entries differ.
+        `round_number` is the newest round that was heard. Raises FatalError if committed entries differ.
         """
         prev = message.prev_index
         log = self._log
@@ -94,7 +94,7 @@ class Follower:
         The hint names the last entry that may agree, so a whole term is skipped (§5.3, end).
         """
         if message.prev_index <= self._log.commit:
-            raise Fault(
+            raise FatalError(
                 f"{message.sender} sent an entry {message.prev_index} that differs from the committed one"
             )
         log = self._log

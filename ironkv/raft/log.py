@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry
 
 ENTRY_OVERHEAD: Final = 96
@@ -91,7 +91,7 @@ class Log:
     def __init__(self, stored: Stored, commit: int, applied: int) -> None:
         last = stored.last_index
         if not stored.first_index - 1 <= applied <= last:
-            raise Fault(
+            raise FatalError(
                 f"the state is at index {applied}, but the journal holds {stored.first_index}..{last}: "
                 "they do not belong together; restore this node from a backup or from its peers"
             )
@@ -195,7 +195,7 @@ class Log:
     def _truncate(self, index: int) -> None:
         """Remove entry `index` and all later entries."""
         if index <= self.commit:
-            raise Fault(
+            raise FatalError(
                 f"entry {index} is committed and must not be replaced: the leader's log contradicts it"
             )
         offset = index - self._tail_first

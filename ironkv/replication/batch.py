@@ -15,7 +15,7 @@ from itertools import chain, islice, repeat
 from math import inf
 from typing import ClassVar, Final, TypeAlias
 
-from ironkv.errors import Fault, ReplyError
+from ironkv.errors import FatalError, ReplyError
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.costs.model import cost_of_request
 from ironkv.state.commands.table import Args, find
@@ -200,7 +200,7 @@ class Batch:
                 self.owners.append(owner)
                 self.counts.append(count)
             except MemoryError as error:
-                raise Fault(TORN) from error
+                raise FatalError(TORN) from error
         owner.batch = self
         owner.pending += count
 

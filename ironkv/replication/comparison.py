@@ -25,7 +25,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from ironkv import __version__
-from ironkv.errors import Fault, NotAvailable
+from ironkv.errors import FatalError, NotAvailable
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import STORAGE_INTERVAL_S, Group
 from ironkv.state.commands.costs.model import FREE
@@ -134,7 +134,7 @@ class ReplicaComparison(ReplyReceiver):
     def check(self) -> None:
         """Send reports and requests that are due, or hand over leadership during a refetch.
 
-        Raises Fault if an effect has failed and a member runs another version: the effect may need that
+        Raises FatalError if an effect has failed and a member runs another version: the effect may need that
         version, and digests cannot show it.
         """
         group = self._group
@@ -162,7 +162,10 @@ class ReplicaComparison(ReplyReceiver):
             group.links.send_snapshot_part(leader, [transfer.DIGEST, VERSION, *self._reports[self._me]])
 
     def received(self, peer: str, content: list[object]) -> None:
-        """Handle a snapshot part if it is about digests, else ignore it. Raises Fault as `check` does."""
+        """Handle a snapshot part if it is about digests, else ignore it.
+
+        Raises FatalError as `check` does.
+        """
         group = self._group
         match content:
             case [transfer.DIGEST, bytes(version), int(index), bytes(digest)] if version == VERSION:
@@ -205,10 +208,10 @@ class ReplicaComparison(ReplyReceiver):
         return bool(self._group.driver.core.configuration.voters - {self._me})
 
     def _stop_if_suspect(self, peer: str) -> None:
-        """Raise Fault if an effect has failed here, because `peer` runs another version."""
+        """Raise FatalError if an effect has failed here, because `peer` runs another version."""
         index = self._group.machine.suspect_index
         if index and not self._group.persistence.refetching.active:
-            raise Fault(
+            raise FatalError(
                 f"an effect of entry {index} has failed on this node, and {peer} runs another version of "
                 "IronKV: upgrade all nodes to the same version"
             )

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from math import inf
 from typing import Final
 
-from ironkv.errors import CommandError, Fault, NotAvailable
+from ironkv.errors import CommandError, FatalError, NotAvailable
 from ironkv.raft.config import NotLeader
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
@@ -555,7 +555,7 @@ class Driver:
         for entry in entries:
             try:
                 self.proposals.in_flight.apply(entry, self._not_leader)
-            except Fault as fault:
+            except FatalError as fault:
                 raise self._env.cannot_apply(entry, fault) from fault
             size += len(entry.data)
             self.applied_term = entry.term

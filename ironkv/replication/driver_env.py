@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, Message, Persist
 
 
@@ -39,7 +39,7 @@ class DriverEnv(Protocol):
     def applied(self, index: int, size: int, took_ms: float) -> None:
         """Handle applied entries up to `index`, which together have `size` bytes and took `took_ms`."""
 
-    def cannot_apply(self, entry: Entry, fault: Fault) -> Fault:
+    def cannot_apply(self, entry: Entry, fault: FatalError) -> FatalError:
         """Return the fault with advice for the operator about the entry."""
 
     def hold_writes(self, held: bool) -> None:

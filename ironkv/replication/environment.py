@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from ironkv.errors import Fault, NotAvailable
+from ironkv.errors import FatalError, NotAvailable
 from ironkv.raft.configuration import Address
 from ironkv.raft.messages import Entry, Persist, Role
 from ironkv.state.commands.admin.process_memory import process_memory
@@ -73,7 +73,7 @@ class Environment:
         for callback in self._events.applied.callbacks:
             callback(size)
 
-    def cannot_apply(self, entry: Entry, fault: Fault) -> Fault:
+    def cannot_apply(self, entry: Entry, fault: FatalError) -> FatalError:
         return self._group.persistence.cannot_apply(entry, fault)
 
     def install(self, manifest: Manifest, keyspace: Keyspace) -> bool:
@@ -116,9 +116,9 @@ class Environment:
         )
 
     def on_persisted(self, persist: Persist, error: BaseException | None) -> None:
-        """Continue after a journal write. Raises Fault if it failed."""
+        """Continue after a journal write. Raises FatalError if it failed."""
         if error is not None:
-            raise error if isinstance(error, Fault) else Fault(f"the journal failed: {error!r}")
+            raise error if isinstance(error, FatalError) else FatalError(f"the journal failed: {error!r}")
         self._has_written()
         self._group.driver.persisted(persist.mark)
 

@@ -79,7 +79,7 @@ class Group:
         secret: bytes,
         requests_seen: Callable[[], int],
     ) -> None:
-        """Open the data directory. Raises Fault or OSError.
+        """Open the data directory. Raises FatalError or OSError.
 
         `first` has the members of a new directory, and `secret` is that of the cluster. `requests_seen`
         returns a counter of requests, so that background work can give way to clients.

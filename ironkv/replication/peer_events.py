@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.messages import Append
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.events import LinkEvents
@@ -86,7 +86,7 @@ class PeerEvents(LinkEvents):
         group = self._group
         try:
             return group.skips.allows(peer, content.messages, group.driver.core)
-        except Fault as fault:
+        except FatalError as fault:
             group.scheduler.fail(fault)
 
     def on_busy_heartbeat(self, peer: str, term: int) -> None:

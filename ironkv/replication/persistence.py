@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
 from ironkv import __version__
-from ironkv.errors import CommandError, Fault
+from ironkv.errors import CommandError, FatalError
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry
 from ironkv.replication.disk_monitor import UNPACED, DiskMonitor
@@ -103,7 +103,7 @@ class Persistence:
     def __init__(
         self, settings: Settings, machine: StateMachine, env: PersistenceEnv, first: Configuration
     ) -> None:
-        """Open the data directory. Raises Fault if it cannot be used.
+        """Open the data directory. Raises FatalError if it cannot be used.
 
         `first` has the members with which a new directory begins, until the log names them.
         """
@@ -172,12 +172,14 @@ class Persistence:
         self._saved_changes = self._begun_changes = 0
         """Values of `counters.changes` when the newest snapshot began, and when the current one did."""
 
-    def cannot_apply(self, entry: Entry, fault: Fault) -> Fault:
+    def cannot_apply(self, entry: Entry, fault: FatalError) -> FatalError:
         """Return the fault with advice for the operator about the entry."""
         if isinstance(fault, TooOld):  # skipping the entry would lose acknowledged writes
-            return Fault(f"entry {entry.index} cannot be applied: {fault}")
+            return FatalError(f"entry {entry.index} cannot be applied: {fault}")
         advice = how_to_skip(self.directory.path)
-        return Fault(f"entry {entry.index} cannot be applied: {fault}. If an upgrade does not help, {advice}")
+        return FatalError(
+            f"entry {entry.index} cannot be applied: {fault}. If an upgrade does not help, {advice}"
+        )
 
     @property
     def recovering(self) -> bool:
@@ -259,7 +261,7 @@ class Persistence:
         self.writer.trim_to(min(goal, core.durable_index))
 
     def _scrub(self, now: float) -> None:
-        """Look for damage. Raises Fault if it cannot be repaired."""
+        """Look for damage. Raises FatalError if it cannot be repaired."""
         self.scrubber.run_periodic(now, self._settings.disk.scrub_interval_s)
         self.scrubber.watch_repair(self._env.driver.core.log)
         if not self._snapshotting.active and (self._env.leader() is None or self._machine.suspect_index):
@@ -473,7 +475,11 @@ class Persistence:
 
     def _trim_failed(self, error: BaseException) -> None:
         def fail() -> None:
-            raise error if isinstance(error, Fault) else Fault(f"the journal could not be trimmed: {error!r}")
+            raise (
+                error
+                if isinstance(error, FatalError)
+                else FatalError(f"the journal could not be trimmed: {error!r}")
+            )
 
         self._env.scheduler.run_from_thread(fail)
 
@@ -573,7 +579,7 @@ class Persistence:
         def done_on_loop(error: BaseException | None) -> None:
             if lost_for_good(error):
                 # LMDB rejects everything until it is opened again, so no snapshot could be taken or received.
-                raise Fault(f"{error}. Check the disk before starting again") from error
+                raise FatalError(f"{error}. Check the disk before starting again") from error
             done(error)
 
         self._worker.do(work, lambda error: self._env.scheduler.run_from_thread(lambda: done_on_loop(error)))
@@ -632,7 +638,7 @@ class Persistence:
         try:
             # A committed entry may not be on this disk yet. Another entry may then have its index there.
             self.journal.note_commit(min(self._machine.applied, self._env.driver.core.durable_index))
-        except Fault as fault:
+        except FatalError as fault:
             log.warning("%s", fault)
 
     def close(self) -> None:

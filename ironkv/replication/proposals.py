@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, cast
 
-from ironkv.errors import Fault, NoRoom, NotAvailable, reply_for
+from ironkv.errors import FatalError, NoRoom, NotAvailable, reply_for
 from ironkv.raft.config import Overloaded, Transferring
 from ironkv.raft.messages import Entry
 from ironkv.replication.batch import (
@@ -143,7 +143,7 @@ class Proposals:
                 owners.append(owner)
                 batch.counts.append(count)
             except MemoryError as error:
-                raise Fault(TORN) from error
+                raise FatalError(TORN) from error
         owner.batch = batch
         owner.pending += count
         batch.work += cost.work  # as `charge`, without a call

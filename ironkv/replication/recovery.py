@@ -13,7 +13,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication.group import Group
@@ -39,7 +39,7 @@ async def recover(
 ) -> bool:
     """Load the newest snapshot and the log. Return False if the node was stopped before the end.
 
-    `report` gets a line about the progress every few seconds. Raises Fault.
+    `report` gets a line about the progress every few seconds. Raises FatalError.
     """
     loaded = group.persistence.progress
     started = reported = clock.boot_s()
@@ -84,7 +84,7 @@ def _log_result(group: Group) -> None:
 def _find_too_old(entries: Iterable[Entry]) -> tuple[Entry, TooOld] | None:
     """Return the first batch of a log and the reason, if that batch is too old for this version.
 
-    Raises Fault if the batch is unreadable, or needs a newer version.
+    Raises FatalError if the batch is unreadable, or needs a newer version.
     """
     first = next((entry for entry in entries if entry.kind is EntryKind.BATCH), None)
     if first is None:
@@ -109,7 +109,7 @@ class Recovery:
         self._snapshots = persistence.snapshots
 
     def steps(self) -> Iterator[tuple[str, float]]:
-        """Load the state from disk into the state machine. Raises Fault.
+        """Load the state from disk into the state machine. Raises FatalError.
 
         Often yields (name of the task, completed share from 0 to 1), so that the caller may pause.
         """
@@ -138,7 +138,7 @@ class Recovery:
                 began = persistence.steady_ms()
                 try:
                     machine.apply(entry)
-                except Fault as fault:
+                except FatalError as fault:
                     raise persistence.cannot_apply(entry, fault) from fault
                 persistence.compaction.advanced(entry.index, len(entry.data), persistence.steady_ms() - began)
             if entry.kind is EntryKind.CONFIG:  # it is in force even if it is not committed
@@ -151,7 +151,7 @@ class Recovery:
             self._trim_too_old(newest)
 
     def _check_uncommitted(self) -> None:
-        """Raise Fault if an entry that is not applied yet is too old for this version.
+        """Raise FatalError if an entry that is not applied yet is too old for this version.
 
         After a crash, even committed entries may be among them. A node that refused one only when it is
         applied would have voted and logged a level by then, and the old version could no longer start.
@@ -169,7 +169,9 @@ class Recovery:
         """
         if self._journal.first_index > 1:
             return
-        with suppress(Fault):  # the state does not need these entries, so their damage is no reason to stop
+        with suppress(
+            FatalError
+        ):  # the state does not need these entries, so their damage is no reason to stop
             if refused := _find_too_old(islice(self._journal.replay(), newest.index)):
                 self._persistence.writer.trim_to(refused[0].index)
 
@@ -189,7 +191,7 @@ class Recovery:
         return float(loaded / max(loaded + replayed, 1))
 
     def _check_members(self) -> None:
-        """Raise Fault if the log was written by other voters than the settings name.
+        """Raise FatalError if the log was written by other voters than the settings name.
 
         A node that ran alone and then joined would bring entries that no majority has seen. Only the log
         changes the members (RAFT ADD).
@@ -223,7 +225,7 @@ class Recovery:
                 "It is that of a single server, so turn off cluster.enabled. To make a cluster of it, "
                 "restore its backup with --joinable (docs/guides/backup.md#restore-a-backup)"
             )
-        raise Fault(
+        raise FatalError(
             f"data directory {self._directory.path} belongs to members {held}, but the settings name "
             f"{given}. {remedy}"
         )
@@ -231,7 +233,7 @@ class Recovery:
     def _chosen(self) -> Manifest | None:
         """Return the newest snapshot, or the one that the operator chose.
 
-        In the latter case, delete later ones. Raises Fault if the choice is not possible.
+        In the latter case, delete later ones. Raises FatalError if the choice is not possible.
         """
         wanted = self._settings.snapshot.load_index
         if not wanted:
@@ -239,9 +241,9 @@ class Recovery:
         chosen = next((each for each in self._snapshots.manifests if each.index == wanted), None)
         if chosen is None:
             held = ", ".join(str(each.index) for each in self._snapshots.manifests) or "none"
-            raise Fault(f"snapshot.load_index is {wanted}, but the snapshots held are: {held}")
+            raise FatalError(f"snapshot.load_index is {wanted}, but the snapshots held are: {held}")
         if self._journal.first_index > chosen.index + 1:
-            raise Fault(
+            raise FatalError(
                 f"snapshot {wanted} cannot be used: the journal begins at {self._journal.first_index}, so "
                 "committed entries are missing between them"
             )
@@ -252,7 +254,7 @@ class Recovery:
         try:
             yield from self._snapshots.load(manifest, self._machine.keyspace)
         except Damaged as damage:
-            raise Fault(f"{damage}. {self._repair_hint(manifest)}") from damage
+            raise FatalError(f"{damage}. {self._repair_hint(manifest)}") from damage
         self._machine.applied = manifest.index
         if manifest.membership[0]:
             self._machine.membership = manifest.membership
@@ -275,7 +277,7 @@ class Recovery:
         return advice
 
     def _reconcile(self, newest: Manifest | None) -> None:
-        """Make the journal fit the snapshot (D1, D3). Raises Fault if entries are missing."""
+        """Make the journal fit the snapshot (D1, D3). Raises FatalError if entries are missing."""
         journal = self._journal
         persistence = self._persistence
         mismatch = persistence.mismatch
@@ -283,19 +285,19 @@ class Recovery:
         recovering = persistence.recovering
         index, term = (newest.index, newest.term) if newest is not None else (0, 0)
         if journal.first_index > index + 1:
-            raise Fault(
+            raise FatalError(
                 f"the journal begins at entry {journal.first_index}, but the newest snapshot ends at "
                 f"{index}: the entries in between are missing. "
                 + after_damage(self._directory.path, can_salvage=False)
             )
         chosen_index = self._settings.snapshot.load_index
         if newest is not None and journal.hard is None and not (recovering or chosen_index):
-            raise Fault(
+            raise FatalError(
                 f"the journal is missing, and had the only copy of the writes after snapshot {index}. Put it "
                 f"back, or continue without these writes: start once with --recover-snapshot {index}"
             )
         if newest is None and journal.loss and not others:
-            raise Fault(
+            raise FatalError(
                 f"the journal {journal.path} is missing, and may have been the only copy of the data. Put it "
                 "back or restore a backup, or move the data directory away to start empty"
             )
@@ -308,7 +310,7 @@ class Recovery:
                     ". To continue from the newest snapshot instead, copy the directory, and start the node "
                     f"once with --recover-snapshot {index}"
                 )
-            raise Fault(f"{mismatch}. Acknowledged writes may be missing. {advice}")
+            raise FatalError(f"{mismatch}. Acknowledged writes may be missing. {advice}")
         forgot = bool(mismatch and others)
         if newest is not None and (forgot or journal.last_index < index or journal.term(index) != term):
             log.info("the journal ends before snapshot %d or differs from it: emptying the journal", index)

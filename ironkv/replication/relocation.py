@@ -52,7 +52,10 @@ class RelocationEnv(Protocol):
 
 
 class Relocation:
-    """Decision whether the log or the settings have the right addresses. The constructor raises Fault."""
+    """Decision whether the log or the settings have the right addresses.
+
+    The constructor raises FatalError.
+    """
 
     def __init__(self, env: RelocationEnv, me: str, book: AddressBook, directory: Path) -> None:
         self._env = env

@@ -7,7 +7,7 @@ Work runs in one of two ways (docs/decisions/0026-faults-of-a-node.md):
     contained   Everything else. It changes the replicated state only by submitting items, so an exception
                 becomes an obstacle (`replication.obstacles`), and the node continues.
 
-Only the package `replication` runs guarded work. A `Fault` ends the process in both ways.
+Only the package `replication` runs guarded work. A `FatalError` ends the process in both ways.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, NoReturn, TypeVar
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.replication.obstacles import Obstacles
 from ironkv.storage.io_thread import IoThread
 from ironkv.system import clock
@@ -115,11 +115,11 @@ class Scheduler:
             return
         try:
             work(*arguments)
-        except Fault as fault:
+        except FatalError as fault:
             self.fail(fault)
         except Exception as error:
             log.exception("internal error")
-            self.fail(Fault(f"an internal error left this node's state in doubt: {error!r}"))
+            self.fail(FatalError(f"an internal error left this node's state in doubt: {error!r}"))
 
     def contain(self, work: Callable[..., None], *arguments: Any) -> None:
         """Run work that changes the replicated state only by items. An exception is an obstacle."""
@@ -131,15 +131,15 @@ class Scheduler:
             self.report(work, error)
 
     def report(self, work: object, error: Exception) -> None:
-        """Record that the function `work` has raised an exception. A Fault still ends the process."""
-        if isinstance(error, Fault):
+        """Record that the function `work` has raised an exception. A FatalError still ends the process."""
+        if isinstance(error, FatalError):
             self.fail(error)
         while isinstance(work, partial):
             work = work.func
         name = getattr(work, "__qualname__", type(work).__name__)
         self.obstacles.add(name.partition(".<locals>")[0], error)
 
-    def fail(self, fault: Fault) -> NoReturn:
+    def fail(self, fault: FatalError) -> NoReturn:
         """End the process at once with exit status 70.
 
         No vote, acknowledgement, reply or heartbeat may leave after a fault, so nothing is wound down.

@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.log import Log
 from ironkv.storage.journal import Journal
 from ironkv.storage.journal_writer import JournalWriter
@@ -104,7 +104,7 @@ class Scrubber:
         return after
 
     def watch_repair(self, raft_log: Log) -> None:
-        """Log the end of a repair. Raises Fault if the node has no intact copy of an unapplied entry."""
+        """Log the end of a repair. Raises FatalError if the node has no intact copy of an unapplied entry."""
         damage = self._journal.damage
         if damage is not None and raft_log.must_read(damage.index):
             raise damage
@@ -147,12 +147,12 @@ class Scrubber:
         self._env.in_thread(step, done)
 
     def _fail(self, error: BaseException) -> None:
-        """Give up the pass for lack of memory or file descriptors. Raises Fault for any other error."""
-        if isinstance(error, Fault):
+        """Give up the pass for lack of memory or file descriptors. Raises FatalError for any other error."""
+        if isinstance(error, FatalError):
             raise error
         if not isinstance(error, MemoryError | OSError):
             directory = self._journal.path.parent
-            raise Fault(f"the files in {directory} cannot be read: {error!r}. Check the disk") from error
+            raise FatalError(f"the files in {directory} cannot be read: {error!r}. Check the disk") from error
         log.error("the files could not be checked for damage: %r", error)
         self._steps = None
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.core import RaftCore
 from ironkv.raft.log import Log
 from ironkv.raft.messages import Append, Message, PreVote, Vote
@@ -33,7 +33,7 @@ class SkipCheck:
     """The skips of this node and of its peers."""
 
     def __init__(self, persistence: Persistence, links: Links) -> None:
-        """Read this node's record. Raises OSError or Fault."""
+        """Read this node's record. Raises OSError or FatalError."""
         self._links = links
         self._directory = persistence.directory.path
         self.own = SkipRecord.read(self._directory)
@@ -58,7 +58,7 @@ class SkipCheck:
         self._links.send_snapshot_part(peer, [transfer.SKIPS, self.own.encoded()])
 
     def allows(self, peer: str, messages: Sequence[Message], core: RaftCore) -> bool:
-        """Return whether the Raft core may get these messages of a peer. Raises Fault by K2."""
+        """Return whether the Raft core may get these messages of a peer. Raises FatalError by K2."""
         theirs = self.of_peers[peer]
         differences = self.own.differences(theirs)
         if not differences:
@@ -96,8 +96,8 @@ class SkipCheck:
             self.tell(peer)
         return True
 
-    def _fault(self, leader: str, index: int) -> Fault:
-        return Fault(
+    def _fault(self, leader: str, index: int) -> FatalError:
+        return FatalError(
             f"this node holds another form of entry {index} than its leader {leader}, because `ironkv skip` "
             "has not done the same on both. Nothing was changed. If the other nodes serve, replace this one: "
             f"move {self._directory} away, and start the node empty. If they stop at that entry, skip the "

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from isal.isal_zlib import crc32
 
-from ironkv.errors import DamagedEntry, Fault
+from ironkv.errors import DamagedEntry, FatalError
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.advice import KEEP_DIRECTORY
@@ -51,9 +51,9 @@ def key_of(index: int) -> bytes:
 
 
 def index_of(key: bytes) -> int:
-    """Return the index of an entry's key. Raises Fault if the key is not an index."""
+    """Return the index of an entry's key. Raises FatalError if the key is not an index."""
     if len(key) != _INDEX.size:
-        raise Fault(f"the journal has an entry under {key[:32]!r}, which is not an index: it is damaged")
+        raise FatalError(f"the journal has an entry under {key[:32]!r}, which is not an index: it is damaged")
     index: int = _INDEX.unpack(key)[0]
     return index
 
@@ -73,21 +73,21 @@ def checksum_of(entry: Entry) -> str:
 def decode_entry(index: int, record: bytes) -> Entry:
     """Decode an entry without verifying it (see `verify_entry`).
 
-    Raises Fault on an unknown format or kind.
+    Raises FatalError on an unknown format or kind.
     """
     version, kind, term = _ENTRY.unpack_from(record, _CRC.size)
     if version != ENTRY_FORMAT:
-        raise Fault(f"journal entry {index} has format {version}, this ironkv reads {ENTRY_FORMAT}")
+        raise FatalError(f"journal entry {index} has format {version}, this ironkv reads {ENTRY_FORMAT}")
     try:
         return Entry(index, term, EntryKind(kind), record[_HEAD:])
     except ValueError:
-        raise Fault(
+        raise FatalError(
             f"journal entry {index} is of kind {kind}, which this ironkv does not know: upgrade this node"
         ) from None
 
 
 def crc_of(record: Buffer) -> int:
-    """Return the crc stored in a record. Raises Fault if the record is too short."""
+    """Return the crc stored in a record. Raises FatalError if the record is too short."""
     _whole(record)
     crc: int = _CRC.unpack_from(record)[0]
     return crc
@@ -99,7 +99,7 @@ def stored_crc(record: Buffer) -> int:
 
 
 def term_of(record: Buffer) -> int:
-    """Return the term stored in an entry's record. Raises Fault if the record is too short."""
+    """Return the term stored in an entry's record. Raises FatalError if the record is too short."""
     _whole(record)
     term: int = _ENTRY.unpack_from(record, _CRC.size)[2]
     return term
@@ -107,7 +107,7 @@ def term_of(record: Buffer) -> int:
 
 def _whole(record: Buffer) -> None:
     if len(record) < _HEAD:
-        raise Fault("a journal record is cut short: it is damaged")
+        raise FatalError("a journal record is cut short: it is damaged")
 
 
 def verify_entry(index: int, record: Buffer, chain: int) -> int:
@@ -142,14 +142,14 @@ def is_intact(record: bytes) -> bool:
 
 
 def decode_hard(record: bytes) -> Hard:
-    """Decode the hard state. Raises Fault if it is damaged or has an unknown format."""
+    """Decode the hard state. Raises FatalError if it is damaged or has an unknown format."""
     body = record[_CRC.size :]
     if len(body) < _HARD.size or not is_intact(record):
-        raise Fault("the journal's record of term and vote is damaged: this node must not vote any more")
+        raise FatalError("the journal's record of term and vote is damaged: this node must not vote any more")
     if HARD_FORMAT < body[0] < HARD_WITH_WAL:
         raise TooOld(f"the journal has format {body[0]}")
     if body[0] not in (HARD_FORMAT, HARD_WITH_WAL):
-        raise Fault(f"the journal has format {body[0]}, this ironkv reads {HARD_FORMAT}")
+        raise FatalError(f"the journal has format {body[0]}, this ironkv reads {HARD_FORMAT}")
     _, term, commit, flags = _HARD.unpack_from(body)
     return Hard(term, _name(body[_HARD.size :]), commit, bool(flags & _RECOVERING))
 
@@ -163,7 +163,9 @@ def _name(data: bytes) -> str | None:
     try:
         return data.decode() or None
     except UnicodeDecodeError:
-        raise Fault("the journal's record of term and vote is damaged: this node must not vote") from None
+        raise FatalError(
+            "the journal's record of term and vote is damaged: this node must not vote"
+        ) from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,13 +189,13 @@ def encode_base(base: Base) -> bytes:
 
 
 def decode_base(record: bytes) -> Base:
-    """Decode the base. Raises Fault if it is damaged or has an unknown format."""
+    """Decode the base. Raises FatalError if it is damaged or has an unknown format."""
     body = record[_CRC.size :]
     if len(body) != _BASE.size or not is_intact(record):
-        raise Fault("the journal's record of its first entry is damaged")
+        raise FatalError("the journal's record of its first entry is damaged")
     version, *base = _BASE.unpack(body)
     if version != BASE_FORMAT:
-        raise Fault(f"the journal begins with format {version}, this ironkv reads {BASE_FORMAT}")
+        raise FatalError(f"the journal begins with format {version}, this ironkv reads {BASE_FORMAT}")
     return Base(*base)
 
 
@@ -204,11 +206,13 @@ def encode_wal(identity: int, number: int) -> bytes:
 
 
 def decode_wal(record: bytes) -> tuple[int, int]:
-    """Decode the id of a journal and the number of one of its writes. Raises Fault."""
+    """Decode the id of a journal and the number of one of its writes. Raises FatalError."""
     body = record[_CRC.size :]
     if len(body) != _WAL.size or not is_intact(record):
-        raise Fault("the journal's record of its write-ahead log is damaged")
+        raise FatalError("the journal's record of its write-ahead log is damaged")
     version, identity, number = _WAL.unpack(body)
     if version != WAL_FORMAT:
-        raise Fault(f"the journal's write-ahead log has format {version}, this ironkv reads {WAL_FORMAT}")
+        raise FatalError(
+            f"the journal's write-ahead log has format {version}, this ironkv reads {WAL_FORMAT}"
+        )
     return identity, number

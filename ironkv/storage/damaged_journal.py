@@ -6,7 +6,7 @@ from pathlib import Path
 
 import lmdb
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage import codec
 from ironkv.storage.integrity_check import DATA, damage_of_metas
@@ -32,7 +32,7 @@ class DamagedJournal(Journal):
             super()._read_hard()
         except TooOld:
             raise
-        except Fault as fault:  # the write-ahead log cannot be used, but the entries in LMDB can
+        except FatalError as fault:  # the write-ahead log cannot be used, but the entries in LMDB can
             self.loss = str(fault)
 
     def _read_bounds(self) -> None:
@@ -55,7 +55,7 @@ class DamagedJournal(Journal):
                 last += 1
             chain = codec.stored_crc(record)
         if base is None and 1 not in self._tail:
-            raise Fault(f"journal {self.path} has no entry that can be verified")
+            raise FatalError(f"journal {self.path} has no entry that can be verified")
         self._base = base or codec.Base()
         self._gone = self._base.index
         self.last_index = max([last, self.commit, *self._tail])
@@ -69,6 +69,6 @@ class DamagedJournal(Journal):
 def _is_intact(key: bytes, record: bytes, chain: int) -> bool:
     try:
         codec.verify_entry(codec.index_of(key), record, chain)
-    except Fault:
+    except FatalError:
         return False
     return True

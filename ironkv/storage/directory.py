@@ -36,7 +36,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.configuration import ALONE, Configuration, addresses_of
 from ironkv.storage.disk_space import NETWORK, filesystem
 from ironkv.storage.flush import flush, sync_directory, sync_own_name
@@ -51,7 +51,7 @@ REFETCH_FILE: Final = "refetch"
 
 
 class DataDirectory:
-    """Locked data directory. Raises Fault if it is in use or belongs to another node or cluster.
+    """Locked data directory. Raises FatalError if it is in use or belongs to another node or cluster.
 
     `first` has the members of the cluster until the log names others; a single node has none. An existing
     directory keeps the members it was created with, here in `self.first`.
@@ -62,18 +62,18 @@ class DataDirectory:
         self.first = first
         kind = filesystem(path)
         if kind in NETWORK:
-            raise Fault(
+            raise FatalError(
                 f"data directory {path} is on {kind}: a network file system cannot be trusted with it"
             )
         try:
             path.mkdir(parents=True, exist_ok=True)
             self._locks = locked(path, make=True)
         except BlockingIOError as error:
-            raise Fault(
+            raise FatalError(
                 f"data directory {path} is in use by another process: choose another with --dir"
             ) from error
         except OSError as error:
-            raise Fault(f"data directory {path}: {error.strerror}") from error
+            raise FatalError(f"data directory {path}: {error.strerror}") from error
         try:
             self._identify(node_id, cluster)
             _warn_if_readable(path)
@@ -95,26 +95,26 @@ class DataDirectory:
             refuse_if_moved(self.path)
             for part in ("journal", "snapshots"):
                 if (self.path / part).exists():
-                    raise Fault(
+                    raise FatalError(
                         f"data directory {self.path} holds {part} but no identity file: "
                         "it was not finished, or it has lost a part"
                     ) from None
             self._identity(node_id, cluster)
             return
         except ValueError as error:
-            raise Fault(f"{file} cannot be read: {error}") from error
+            raise FatalError(f"{file} cannot be read: {error}") from error
         if not isinstance(found, dict):
-            raise Fault(f"{file} cannot be read: it holds no JSON object")
+            raise FatalError(f"{file} cannot be read: it holds no JSON object")
         for key, value in mine.items():
             if found.get(key) != value:
-                raise Fault(
+                raise FatalError(
                     f"data directory {self.path} belongs to {key} {found.get(key)!r}, this is {key} "
                     f"{value!r}. Correct the settings, or choose another directory with --dir"
                 )
         try:
             self.first = first_of(found)
-        except Fault as fault:
-            raise Fault(f"{file} cannot be read: {fault}") from fault
+        except FatalError as fault:
+            raise FatalError(f"{file} cannot be read: {fault}") from fault
         # Without its journal, the node has forgotten its promises, so this is a new incarnation.
         if not (self.path / "journal" / "data.mdb").exists():
             self._identity(node_id, cluster)
@@ -148,12 +148,14 @@ class DataDirectory:
 
 
 def refuse_if_moved(path: Path) -> None:
-    """Raise Fault if `ironkv compact --into` is the reason why a directory has no identity file."""
+    """Raise FatalError if `ironkv compact --into` is the reason why a directory has no identity file."""
     again = "If that command was interrupted, run it again"
     if any(path.glob(f"{MOVED}*")):
-        raise Fault(f"data directory {path} was moved by `ironkv compact --into`: use the new one. {again}")
+        raise FatalError(
+            f"data directory {path} was moved by `ironkv compact --into`: use the new one. {again}"
+        )
     if any(path.glob(f"{ARRIVING}*")):
-        raise Fault(f"`ironkv compact --into {path}` has not finished. {again}")
+        raise FatalError(f"`ironkv compact --into {path}` has not finished. {again}")
 
 
 def _warn_if_readable(path: Path) -> None:
@@ -221,11 +223,11 @@ def write_identity(path: Path, node: str, cluster: str, first: Configuration, in
 def first_of(identity: Mapping[str, Any]) -> Configuration:
     """Return the members of the cluster when the directory was created.
 
-    Raises Fault if they are not valid.
+    Raises FatalError if they are not valid.
     """
     members = identity.get("members")
     if type(members) is not list or not all(type(member) is str for member in members):
-        raise Fault("it does not name the members")
+        raise FatalError("it does not name the members")
     return Configuration(frozenset(members), addresses=addresses_of(identity.get("addresses", {})))
 
 

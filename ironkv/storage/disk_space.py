@@ -21,7 +21,7 @@ from math import ceil
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.storage.advice import GUIDE
 
 FULL_BYTES: Final = 1 << 20
@@ -50,7 +50,7 @@ Space for it is checked before it is written; the reserve covers smaller ones.
 
 
 def _space(path: Path) -> os.statvfs_result:
-    """Return the figures of the file system that holds `path`. Raises Fault if the path is gone.
+    """Return the figures of the file system that holds `path`. Raises FatalError if the path is gone.
 
     A process keeps working on files that were deleted while it had them open. So this check, which a node
     makes every second, is the first to notice that its data directory is gone.
@@ -58,14 +58,17 @@ def _space(path: Path) -> os.statvfs_result:
     try:
         return os.statvfs(path)
     except FileNotFoundError:
-        raise Fault(
+        raise FatalError(
             f"{path.absolute()} was deleted or moved while the node ran. If it was moved, move it back. "
             f"Otherwise see {GUIDE} before you start the node again"
         ) from None
 
 
 def free_bytes(path: Path) -> int:
-    """Return the bytes that the file system has left for this process. Raises Fault if `path` is gone."""
+    """Return the bytes that the file system has left for this process.
+
+    Raises FatalError if `path` is gone.
+    """
     space = _space(path)
     return space.f_bavail * space.f_frsize
 
@@ -74,7 +77,7 @@ def is_full(path: Path) -> bool:
     """Return whether the disk is full. Checked after a failed write, because LMDB may report EIO instead."""
     try:
         return free_bytes(path) < FULL_BYTES
-    except (OSError, Fault):
+    except (OSError, FatalError):
         return False
 
 
@@ -233,7 +236,7 @@ class DiskSpace:
 
     @property
     def free(self) -> int:
-        """Bytes that the file system has left. Raises Fault if the directory is gone."""
+        """Bytes that the file system has left. Raises FatalError if the directory is gone."""
         return free_bytes(self._path)
 
     @property

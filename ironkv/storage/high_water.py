@@ -13,7 +13,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.storage import codec
 
 
@@ -29,7 +29,7 @@ class HighWaterMark:
         try:
             with self.path.open("rb") as file:
                 return codec.decode_wal(file.read(codec.WAL_BYTES))
-        except (OSError, Fault):
+        except (OSError, FatalError):
             return None
 
     def write(self, identity: int, number: int) -> None:

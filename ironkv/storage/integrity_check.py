@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import lmdb
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.storage.advice import after_damage
 from ironkv.storage.directory import locked, release
 
@@ -41,16 +41,16 @@ def check_files(
 ) -> None:
     """Read all keys, and the end of each value, in a data directory that this process has locked.
 
-    Raises Fault if a file is damaged.
+    Raises FatalError if a file is damaged.
     """
     for part in parts:
         file = directory / part / DATA
         if file.exists() and (why := _damage(file, report)):
-            raise Fault(f"{file} is damaged: {why}. {after_damage(directory)}")
+            raise FatalError(f"{file} is damaged: {why}. {after_damage(directory)}")
 
 
 def check_unlocked(directory: Path, report: Report = lambda file, size: None) -> None:
-    """Check a data directory that is not locked yet. Raises Fault if a file is damaged.
+    """Check a data directory that is not locked yet. Raises FatalError if a file is damaged.
 
     A directory that is in use or missing is skipped: the process that locks it reports that.
     """
@@ -141,4 +141,4 @@ def _walk(path: Path, pipe: int) -> None:
                         unreported -= STEP_BYTES
                         os.write(pipe, b".")
                 if left:
-                    raise Fault(f"{path} has {left} keys less in table {name!r} than it says")
+                    raise FatalError(f"{path} has {left} keys less in table {name!r} than it says")

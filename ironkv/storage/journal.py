@@ -12,8 +12,8 @@ Invariants, true between writes
     J1  entries have no gap from first_index to last_index; earlier ones may still be on disk until they are
         removed
     J2  terms never decrease along the log, and none exceeds hard.term
-    J3  once write() returns, term, vote and entries are on disk together; otherwise it has raised Fault and
-        the node stops
+    J3  once write() returns, term, vote and entries are on disk together; otherwise it has raised FatalError
+        and the node stops
     J4  an entry at or below the commit index is never replaced (the Raft core ensures this)
     J5  no write follows a failed one: after a failed fsync, lost pages may be reported as clean
     J6  `first_index` grows only in `trim_to`, which the reading thread calls; the writer's thread removes the
@@ -40,7 +40,7 @@ from typing import Any, Final, NoReturn
 
 import lmdb
 
-from ironkv.errors import DamagedEntry, Fault, IronKVError
+from ironkv.errors import DamagedEntry, FatalError, IronKVError
 from ironkv.message_pack import FIRST_BYTES, pack_into, unpack
 from ironkv.raft.messages import Entry, Persist
 from ironkv.storage import codec
@@ -83,7 +83,7 @@ class DiskFull(IronKVError):
 
 
 class Journal:
-    """Durable log of one node. Opening it raises Fault if its contents fail verification."""
+    """Durable log of one node. Opening it raises FatalError if its contents fail verification."""
 
     def __init__(
         self,
@@ -111,7 +111,7 @@ class Journal:
             self._entries = self._env.open_db(b"entries", create=False)
             self._node = self._env.open_db(b"node", create=False)
         except lmdb.Error as error:
-            raise Fault(f"journal {path} cannot be opened: {error}") from error
+            raise FatalError(f"journal {path} cannot be opened: {error}") from error
         self._failed = False
         self._base = codec.Base()
         self._moving = threading.Lock()
@@ -169,13 +169,15 @@ class Journal:
         needs_wal = version > codec.HARD_FORMAT  # otherwise the node has stopped cleanly
         if wal is None:
             if needs_wal:
-                raise Fault(f"journal {self.path} has lost its record of the write-ahead log: it is damaged")
+                raise FatalError(
+                    f"journal {self.path} has lost its record of the write-ahead log: it is damaged"
+                )
             return
         self._wal = WriteAheadLog(self.path / WAL_FILE, *codec.decode_wal(wal))
         try:
             found = self._wal.recover(readonly=self._readonly)
         except OSError as error:
-            raise Fault(f"the write-ahead log of journal {self.path} cannot be read: {error}") from error
+            raise FatalError(f"the write-ahead log of journal {self.path} cannot be read: {error}") from error
         if found.damage is not None and (needs_wal or found.is_ahead):
             self.loss = f"{self._wal.path} {found.damage}"
         for payload in found.payloads:
@@ -205,7 +207,9 @@ class Journal:
 
     def _refuse_loss(self) -> None:
         if self.loss is not None and self.hard is not None:
-            raise Fault(f"{self.loss}. Acknowledged writes may be missing. {after_damage(self.path.parent)}")
+            raise FatalError(
+                f"{self.loss}. Acknowledged writes may be missing. {after_damage(self.path.parent)}"
+            )
 
     def has_lost_wal(self) -> bool:
         """Return whether the write-ahead log in use was deleted or moved. A crash would lose its records."""
@@ -230,7 +234,7 @@ class Journal:
         self._wal = WriteAheadLog(self.path / WAL_FILE, identity, number)
 
     def _read_bounds(self) -> None:
-        """Read the bounds of the log. Raises Fault if entries are missing."""
+        """Read the bounds of the log. Raises FatalError if entries are missing."""
         with self._env.begin() as txn:
             base = txn.get(BASE_KEY, db=self._node)
             begins = codec.decode_base(base) if base is not None else codec.Base()
@@ -241,13 +245,13 @@ class Journal:
             self._last_term = codec.term_of(cursor.value()) if cursor.last() else begins.term
             count = dict(txn.stat(self._entries))["entries"]
         if first != begins.index + 1 or count != last - begins.index:
-            raise Fault(
+            raise FatalError(
                 f"journal {self.path} begins at entry {first} and holds {count} entries up to {last}, where "
                 f"{begins.index + 1} and {last - begins.index} are expected: entries are missing"
             )
         if self._tail:
             if last + 1 not in self._tail:
-                raise Fault(
+                raise FatalError(
                     f"entry {last + 1} is missing between journal {self.path} and its write-ahead log"
                 )
             last = max(self._tail)
@@ -260,15 +264,15 @@ class Journal:
                 self._base = begins
 
     def _check(self) -> None:
-        """Compare term, vote and commit index with the entries. Raises Fault."""
+        """Compare term, vote and commit index with the entries. Raises FatalError."""
         if self._last_term > self.term_now:
             says = "is missing" if self.hard is None else f"says {self.term_now}"
-            raise Fault(
+            raise FatalError(
                 f"journal {self.path} holds an entry of term {self._last_term}, but its record of term and "
                 f"vote {says}: this node must not vote any more"
             )
         if self.commit > self.last_index:
-            raise Fault(
+            raise FatalError(
                 f"journal {self.path} ends at entry {self.last_index}, but entries up to {self.commit} were "
                 "committed: the end is missing"
             )
@@ -475,7 +479,7 @@ class Journal:
     def repair_from_memory(self) -> Iterator[None]:
         """Check term, vote and the write-ahead log, and write them again if they are damaged.
 
-        Yields after each step. No write may be in progress during a step. Raises Fault.
+        Yields after each step. No write may be in progress during a step. Raises FatalError.
         """
         with suppress(DiskFull):  # the next check tries again
             with self._env.begin() as txn:
@@ -500,10 +504,10 @@ class Journal:
     def write(self, persist: Persist) -> None:
         """Write term, vote and entries, durable on return.
 
-        Raises DiskFull, or Fault, after which no write may follow (J5).
+        Raises DiskFull, or FatalError, after which no write may follow (J5).
         """
         if self._failed:
-            raise Fault("the journal failed before: no write may follow")
+            raise FatalError("the journal failed before: no write may follow")
         started = clock.stopwatch_s()
         if not self._write_ahead or not self._append(persist):
             self._commit(persist, TRIM_ALONG + len(persist.entries))
@@ -549,7 +553,7 @@ class Journal:
         return True
 
     def end(self, writer: AsyncWriter) -> None:
-        """Wait for the write that `start` has begun. Raises DiskFull or Fault, as `write` does."""
+        """Wait for the write that `start` has begun. Raises DiskFull or FatalError, as `write` does."""
         try:
             written = writer.end()
             if written != self._starting:
@@ -619,7 +623,7 @@ class Journal:
         return codec.encode_hard(hard, version)
 
     def _commit(self, persist: Persist | None, drop: int) -> None:
-        """Write to LMDB, and remove up to `drop` old entries. Raises DiskFull or Fault."""
+        """Write to LMDB, and remove up to `drop` old entries. Raises DiskFull or FatalError."""
         added = 0 if persist is None else sum([len(entry.data) for entry in persist.entries])
         self._committing = self.memory_bytes + 2 * added
         try:
@@ -664,7 +668,7 @@ class Journal:
         try:
             flush_drive(self.path / "data.mdb")
         except OSError as error:  # the commit cannot be taken back
-            raise Fault(self._explain(error)) from error
+            raise FatalError(self._explain(error)) from error
         if self._write_ahead:
             self._mark.write(wal.identity, checkpoint)
 
@@ -678,14 +682,14 @@ class Journal:
             return
         first = persist.entries[0].index
         if first > self.last_index + 1 or first < self.first_index:
-            raise Fault(f"entries from {first} do not join the journal, which ends at {self.last_index}")
+            raise FatalError(f"entries from {first} do not join the journal, which ends at {self.last_index}")
         if first <= self.last_index:
             self._truncate(txn, first)
         chain = self._chain
         for entry in persist.entries:
             record, chain = codec.encode_entry(entry, chain)
             if not txn.put(codec.key_of(entry.index), record, db=self._entries, append=True):
-                raise Fault(f"journal {self.path} holds entries behind {entry.index} that it should not")
+                raise FatalError(f"journal {self.path} holds entries behind {entry.index} that it should not")
         self._chain = chain
         self.last_index = persist.entries[-1].index
 
@@ -714,9 +718,9 @@ class Journal:
         return self._gone < self._base.index
 
     def trim(self, maximum: int = TRIM_ALONE) -> None:
-        """Remove up to `maximum` old entries in a separate transaction. Raises DiskFull or Fault."""
+        """Remove up to `maximum` old entries in a separate transaction. Raises DiskFull or FatalError."""
         if self._failed:
-            raise Fault("the journal failed before: no write may follow")
+            raise FatalError("the journal failed before: no write may follow")
         self._commit(None, maximum)
 
     def _drop_old(self, txn: lmdb.Transaction, maximum: int) -> None:
@@ -747,12 +751,12 @@ class Journal:
             with self._transaction() as txn:
                 txn.put(HARD_KEY, codec.encode_hard(hard), db=self._node)
         except (lmdb.Error, OSError) as error:
-            raise Fault(self._explain(error)) from error
+            raise FatalError(self._explain(error)) from error
 
     def reset(self, index: int, term: int, *, recovering: bool) -> None:
         """Remove all entries at start, and continue after a snapshot that ends with entry (`index`, `term`).
 
-        `recovering`: this node may have forgotten promises (`raft.voters`). Raises Fault.
+        `recovering`: this node may have forgotten promises (`raft.voters`). Raises FatalError.
         """
         hard = self.hard or codec.Hard()
         # This node has voted in no later term than `hard.term`, so it may adopt the snapshot's term if that
@@ -768,10 +772,10 @@ class Journal:
                 self._begin_anew(txn, index, term)
                 txn.put(HARD_KEY, codec.encode_hard(self.hard), db=self._node)
         except (lmdb.Error, OSError) as error:
-            raise Fault(self._explain(error)) from error
+            raise FatalError(self._explain(error)) from error
 
     def replace(self, new: Entry) -> None:
-        """Replace the entry of a stopped node that has the index of `new`. Raises Fault."""
+        """Replace the entry of a stopped node that has the index of `new`. Raises FatalError."""
         try:
             with self._transaction() as txn:
                 before = txn.get(codec.key_of(new.index - 1), db=self._entries)
@@ -784,7 +788,7 @@ class Journal:
                     txn.put(codec.key_of(index), record, db=self._entries)
                 self._chain = chain
         except (lmdb.Error, OSError) as error:
-            raise Fault(self._explain(error)) from error
+            raise FatalError(self._explain(error)) from error
 
     def _begin_anew(self, txn: lmdb.Transaction, index: int, term: int) -> None:
         txn.drop(self._entries, delete=False)
@@ -796,7 +800,7 @@ class Journal:
         self._chain = 0
 
     def _take_back(self, error: Exception) -> NoReturn:
-        """Raise DiskFull if a write failed on a full disk and changed nothing, else Fault (J5).
+        """Raise DiskFull if a write failed on a full disk and changed nothing, else FatalError (J5).
 
         On a full disk the transaction was aborted, and the files hold what they held before: no page that an
         older transaction needs was touched. A retry writes all its pages again. So it does not depend on
@@ -805,12 +809,12 @@ class Journal:
         """
         if isinstance(error, lmdb.PanicError | lmdb.CorruptedError) or not is_full(self.path):
             self._failed = True
-            raise Fault(self._explain(error)) from error
+            raise FatalError(self._explain(error)) from error
         try:
             self._read_bounds()
         except lmdb.Error as doubt:
             self._failed = True
-            raise Fault(self._explain(doubt)) from error
+            raise FatalError(self._explain(doubt)) from error
         self._promise = None
         raise DiskFull(
             f"the disk under {self.path} is full: nothing is written until there is space again"

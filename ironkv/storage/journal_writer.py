@@ -121,7 +121,7 @@ class JournalWriter:
         """Return whether the write in progress is durable. If so, its `done` is not called any more.
 
         Wait for the disk while it is fast. Then the event loop need not come back for the write. Raises
-        Fault.
+        FatalError.
         """
         writer = self._async
         if writer is None or self._started is None:
@@ -157,7 +157,7 @@ class JournalWriter:
         done(failure)
 
     def _finish(self, writer: AsyncWriter, order: tuple[Persist, Done]) -> bool:
-        """Finish the asynchronous write. Return False if the thread must repeat it. Raises Fault."""
+        """Finish the asynchronous write. Return False if the thread must repeat it. Raises FatalError."""
         self._started = None
         try:
             self._journal.end(writer)

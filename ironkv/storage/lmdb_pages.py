@@ -27,7 +27,7 @@ from typing import Final
 
 import lmdb
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 
 GAP: Final = (b"", b"")
 """Stand-in for an unknown number of lost records. No real key is empty."""
@@ -48,20 +48,20 @@ _LARGE: Final = 1
 def read_table(file: Path, name: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield the keys and records of a table in their stored order, and GAP where some are lost.
 
-    Raises Fault if the table cannot be found.
+    Raises FatalError if the table cannot be found.
     """
     with file.open("rb", buffering=0) as opened:
         reader = _TreeReader(opened.fileno())
         tree = dict(reader.records(reader.tables)).get(name, b"") if reader.tables else b""
         if len(tree) != _TREE.size:
-            raise Fault(f"{file} has lost the list of its tables")
+            raise FatalError(f"{file} has lost the list of its tables")
         yield from reader.records(tree)
 
 
 def copy_readable(file: Path, tables: tuple[bytes, ...], into: Path) -> None:
     """Put what is left of some tables into a new environment, which is not durable.
 
-    Raises Fault as `read_table` does, and lmdb.Error if the copy cannot be written.
+    Raises FatalError as `read_table` does, and lmdb.Error if the copy cannot be written.
     """
     map_size = 4 * file.stat().st_size + (1 << 20)
     with lmdb.open(str(into), map_size=map_size, max_dbs=len(tables), sync=False, lock=False) as copy:

@@ -12,7 +12,7 @@ import json
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.configuration import Address, addresses_of
 from ironkv.storage.directory import replacing
 from ironkv.storage.flush import sync_directory
@@ -28,15 +28,15 @@ class RelocationRecord(NamedTuple):
 
 
 def read_relocation(directory: Path) -> RelocationRecord | None:
-    """Return the record, or None if there is none. Raises Fault if it is damaged."""
+    """Return the record, or None if there is none. Raises FatalError if it is damaged."""
     file = directory / FILE
     try:
         content = json.loads(file.read_bytes())
         return RelocationRecord(Address(*content["own"]), addresses_of(content["old"]))
     except FileNotFoundError:
         return None
-    except (ValueError, KeyError, TypeError, Fault) as error:
-        raise Fault(f"{file} cannot be read: {error}. Run `ironkv relocate` again") from None
+    except (ValueError, KeyError, TypeError, FatalError) as error:
+        raise FatalError(f"{file} cannot be read: {error}. Run `ironkv relocate` again") from None
 
 
 def write_relocation(directory: Path, record: RelocationRecord) -> None:

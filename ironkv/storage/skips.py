@@ -61,7 +61,7 @@ class Skip(NamedTuple):
     def applied(self, entry: Entry) -> Entry:
         """Return the entry after the skip. The result is the same on every node.
 
-        Raises IndexError if the entry has no such item, and Fault if its items cannot be decoded.
+        Raises IndexError if the entry has no such item, and FatalError if its items cannot be decoded.
         """
         if not self.item:
             return Entry(entry.index, entry.term, EntryKind.NOOP, SKIPPED + self.checksum.encode())

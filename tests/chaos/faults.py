@@ -9,7 +9,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from ironkv.admin.client.connection import ErrorReply, ProtocolFault, maps
+from ironkv.admin.client.connection import ErrorReply, InvalidReply, maps
 from ironkv.testing import NeverHappened, wait_for
 from tests import leader_loss
 from tests.chaos.hosts import FIRST, TIMEOUT_MS, Host, Hosts
@@ -55,7 +55,7 @@ class Faults:
         kind = self._possible(self._chance.choice(self._kinds))
         try:
             undo = kind()
-        except (OSError, ErrorReply, ProtocolFault) as error:
+        except (OSError, ErrorReply, InvalidReply) as error:
             self._say(f"{kind.__name__}: {error}")
             return nothing
         self.counts[kind.__name__.replace("_", " ")] += 1
@@ -220,9 +220,9 @@ class Faults:
         def removed() -> bool:
             for host in others:
                 host.ensure_up()
-            with contextlib.suppress(OSError, ErrorReply, ProtocolFault):
+            with contextlib.suppress(OSError, ErrorReply, InvalidReply):
                 return self._chance.choice(others).raft("REMOVE", leaves.id) == "OK"
-            with contextlib.suppress(OSError, ErrorReply, ProtocolFault):
+            with contextlib.suppress(OSError, ErrorReply, InvalidReply):
                 leader = hosts.leader()
                 return leader is not None and gone_from(leader, leaves.id)
             return False
@@ -241,13 +241,13 @@ class Faults:
 
 
 def voters_of(leader: Host) -> int:
-    """Return the number of voters. Raise OSError, ErrorReply or ProtocolFault."""
+    """Return the number of voters. Raise OSError, ErrorReply or InvalidReply."""
     with leader.connect(2.0) as client:
         return sum(member["vote"] == "voter" for member in maps(client.call("RAFT", "MEMBERS")))
 
 
 def gone_from(leader: Host, name: str) -> bool:
-    """Return whether a node is certainly not a member any more. Raise OSError, ErrorReply or ProtocolFault.
+    """Return whether a node is certainly not a member any more. Raise OSError, ErrorReply or InvalidReply.
 
     The leader's member list may be uncommitted and be rolled back. A later acknowledged write proves that the
     list is committed.

@@ -24,7 +24,7 @@ from typing import Final
 
 import trustme
 
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, Reply, maps
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply, Reply, maps
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.nodes import Node, NodeFileSettings
 from ironkv.testing import wait_for
@@ -139,7 +139,7 @@ class SiteProxy(BackgroundProgram):
         try:
             with self.connect() as client:
                 client.call("INCR", "new clients")
-        except (OSError, ErrorReply, ProtocolFault) as error:
+        except (OSError, ErrorReply, InvalidReply) as error:
             return str(error) or repr(error)
         return ""
 

@@ -12,7 +12,7 @@ import pytest
 from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.modules.archive.cli.backups import opened
 from ironkv.modules.archive.store.backup_file import Writer
 from ironkv.modules.archive.store.objects import stamp_of
@@ -202,7 +202,7 @@ def test_every_flipped_or_missing_byte_is_detected(file: Path, tmp_path: Path) -
     for place in range(len(data)):
         for spoiled in (data[:place], data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :]):
             damaged.write_bytes(spoiled)
-            with pytest.raises(Fault), opened(damaged) as reader:
+            with pytest.raises(FatalError), opened(damaged) as reader:
                 list(reader.records())
     for place in range(len(data.rstrip(b"\0"))):  # the last checksum may end in zeros by itself
         damaged.write_bytes(data[:place] + bytes(len(data) - place))

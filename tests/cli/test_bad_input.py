@@ -243,7 +243,7 @@ def test_invalid_file_of_a_local_node(text: str, run: Run) -> None:
 
 def test_a_bug_is_one_line_too(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr("ironkv.cli.online.status.run", lambda options: 1 // 0)
-    assert main(["status"]) == exit_status.FAULT
+    assert main(["status"]) == exit_status.FATAL_ERROR
     assert "internal error, please report it: ZeroDivisionError" in capsys.readouterr().err
 
 

@@ -18,7 +18,7 @@ from ironkv.cli.__main__ import main
 from ironkv.cli.offline import compact
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import size
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.message_pack import pack
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage import archive_marks
@@ -173,7 +173,7 @@ def test_empty_log_has_nothing_to_fold(builder: Builder, capsys: pytest.CaptureF
 def can_start(path: Path) -> bool:
     try:
         DataDirectory(path, "n1", "c").close()
-    except Fault:
+    except FatalError:
         return False
     return True
 

@@ -11,7 +11,7 @@ import pytest
 
 from ironkv.cli.offline import create
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.storage.directory import DataDirectory
 from tests.cli.conftest import Builder, fill
 
@@ -59,9 +59,9 @@ def test_directory_after_a_crash_is_complete_or_refused(
                 assert node.state().applied == builder.machine.applied
             whole += 1
         else:
-            with pytest.raises(Fault, match="no identity"):
+            with pytest.raises(FatalError, match="no identity"):
                 OfflineNode(path)
-            with pytest.raises(Fault, match="no identity file: it was not finished"):
+            with pytest.raises(FatalError, match="no identity file: it was not finished"):
                 DataDirectory(path, name, "c2")
     assert whole == (step == "write_identity")
 
@@ -110,6 +110,6 @@ def test_written_snapshots_are_verified(
         environment.close()
 
     monkeypatch.setattr(create, "_write_parts", carelessly)
-    with pytest.raises(Fault, match="not whole"):
+    with pytest.raises(FatalError, match="not whole"):
         build(builder.machine, {"a": tmp_path / "new"})
     assert not (tmp_path / "new").exists()

@@ -10,7 +10,7 @@ import pytest
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import create
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.testing import Cluster, wait_for
 from ironkv.testing.workspace import wait_until_loaded
 from tests.cli.conftest import Builder, fill
@@ -135,7 +135,7 @@ def test_failed_verification_removes_the_new_directory(
     builder.crash()
 
     def forgetful(path: Path, *others: object) -> None:
-        raise Fault("the new snapshot holds another state")
+        raise FatalError("the new snapshot holds another state")
 
     monkeypatch.setattr(create, "verify_parts", forgetful)
     words = [str(tmp_path / "old"), "--into", str(tmp_path / "new"), "--cluster", "c2", "--yes"]

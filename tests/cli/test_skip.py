@@ -15,7 +15,7 @@ import pytest
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import key_listing, skip
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.state.keyspace.database import Database
 from ironkv.state.machine import entry_codec
@@ -282,7 +282,7 @@ def test_a_stalled_node_ends_on_sigterm_and_names_a_way_out(
 def test_damaged_directory_is_an_error_and_not_a_failing_entry(builder: Builder) -> None:
     builder.crash()
     (builder.path / "identity").write_text("{}")
-    with pytest.raises(Fault, match="not an identity file of an IronKV node"):
+    with pytest.raises(FatalError, match="not an identity file of an IronKV node"):
         skip.first_failure(builder.path, 1.0)
 
 

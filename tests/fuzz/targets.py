@@ -20,7 +20,7 @@ from zlib import crc32
 
 from ironkv.config import settings as config
 from ironkv.config import sources
-from ironkv.errors import CommandError, Fault
+from ironkv.errors import CommandError, FatalError
 from ironkv.modules.json.state import cbor
 from ironkv.modules.json.state.document import JsonDocument
 from ironkv.modules.json.state.effort import Effort
@@ -103,26 +103,26 @@ def _parse(body: bytes) -> None:
 
 def journal(data: bytes) -> None:
     """Decode records of the journal."""
-    with contextlib.suppress(Fault):
+    with contextlib.suppress(FatalError):
         codec.verify_entry(7, data, 1)
     body = data
     for decode in (codec.decode_hard, codec.decode_base):
         for record in (data, crc32(body).to_bytes(4, "little") + body):
-            with contextlib.suppress(Fault):
+            with contextlib.suppress(FatalError):
                 decode(record)
     right = crc32(body, crc32(codec.key_of(7), 1)).to_bytes(4, "little") + body
-    with contextlib.suppress(Fault):
+    with contextlib.suppress(FatalError):
         codec.verify_entry(7, right, 1)
         entry = codec.decode_entry(7, right)
-        with contextlib.suppress(Fault):
+        with contextlib.suppress(FatalError):
             entry_codec.decode(entry.data)
-    with contextlib.suppress(Fault):
+    with contextlib.suppress(FatalError):
         codec.index_of(data)
 
 
 def entries(data: bytes) -> None:
     """Decode the data of an entry, a batch of commands."""
-    with contextlib.suppress(Fault):
+    with contextlib.suppress(FatalError):
         entry_codec.decode(data)
 
 
@@ -130,19 +130,19 @@ def snapshot_images(data: bytes) -> None:
     """Decode snapshot records, as they come from the disk or from a leader."""
     key = bytes(store.EXTRAS[0:1]) + bytes(14)
     for record in (data, _sealed(key, data)):
-        with contextlib.suppress(Fault):
+        with contextlib.suppress(FatalError):
             store.open_record(HERE, key, record)
-        with contextlib.suppress(Fault):
+        with contextlib.suppress(FatalError):
             store.unsealed(HERE, [key, record], 0)
-        with contextlib.suppress(Fault):
+        with contextlib.suppress(FatalError):
             store.rekeyed(HERE, key, record, 9)
     for record in (data, _sealed_manifest(data)):
-        with contextlib.suppress(Fault):
+        with contextlib.suppress(FatalError):
             store.Manifest.unpacked(record)
-    with contextlib.suppress(Fault):
+    with contextlib.suppress(FatalError):
         KEYSPACE.database(0).values[0] = {}
         slot_codec.decode_slot(KEYSPACE.database(0), 0, [data])
-    with contextlib.suppress(Fault):
+    with contextlib.suppress(FatalError):
         slot_codec.decode_globals(KEYSPACE, data)
 
 

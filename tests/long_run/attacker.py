@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
-from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, encode
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, InvalidReply, encode
 from tests.long_run.clients import LIMIT_S, InDoubt, failure_of
 from tests.sim.checks import Violation, must
 
@@ -119,5 +119,5 @@ def _meeting_faults() -> Iterator[None]:
         yield
     except TimeoutError:
         raise Violation(f"a request has had no reply for {LIMIT_S:g} s") from None
-    except (OSError, ProtocolFault, ErrorReply) as error:
+    except (OSError, InvalidReply, ErrorReply) as error:
         raise failure_of([error]) from None

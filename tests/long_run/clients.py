@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply
 from ironkv.admin.client.outcomes import Outcome, has_cost_two_leaders, outcome_of
 from ironkv.modules.feeds.client import FeedInfo, FeedReader, FeedRecord, Gap, list_feeds
 from ironkv.testing import wait_for
@@ -73,7 +73,7 @@ def failure_of(errors: Sequence[Exception]) -> Exception:
             outcomes.add(Outcome.NOTHING_DONE)
         else:
             outcomes.add(outcome_of(error))
-    if Outcome.FINAL in outcomes or any(isinstance(error, ProtocolFault) for error in errors):
+    if Outcome.FINAL in outcomes or any(isinstance(error, InvalidReply) for error in errors):
         return Violation(f"no fault explains the error {text}")
     if Outcome.UNKNOWN in outcomes:
         return InDoubt(text)
@@ -130,7 +130,7 @@ class Connections:
             if endpoint not in self._open:
                 self._open[endpoint] = endpoint.connect(self._access)
             return self._open[endpoint].pipeline(commands)
-        except (OSError, ProtocolFault) as error:
+        except (OSError, InvalidReply) as error:
             self._disconnect(endpoint)
             self._avoided_until[endpoint] = time.monotonic() + AVOID_S
             raise failure_of([error]) from None

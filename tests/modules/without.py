@@ -55,12 +55,12 @@ def serve(cluster: Cluster) -> None:
 
 def refuse(cluster: Cluster) -> None:
     """Print why the node does not start."""
-    from ironkv.errors import Fault
+    from ironkv.errors import FatalError
 
     try:
         cluster.boot().elect()
         print("it serves")
-    except Fault as fault:
+    except FatalError as fault:
         print(fault)
 
 

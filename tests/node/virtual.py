@@ -30,7 +30,7 @@ import hiredis
 
 from ironkv.admin.client.connection import encode
 from ironkv.config.settings import Settings, validate
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.features.memory.cycles import CycleCollector
 from ironkv.features.memory.huge_pages import HugePages
 from ironkv.node.node import Node
@@ -174,7 +174,7 @@ class VirtualNode(OpenNode):
         self.level = cluster.levels.get(settings.node.id, versions.OLD)
         """Feature level that the node's version supports."""
         self.writing: Persist | None = None
-        self.faults: list[Fault] = []
+        self.faults: list[FatalError] = []
         self._held: list[Callable[[], None]] | None = None
         super().__init__(settings)
         self.process_bytes = 0
@@ -189,7 +189,7 @@ class VirtualNode(OpenNode):
         self.group.time = ClusterClock(cluster.now, self.wall_ms())
         try:
             asyncio.run(recover(self.group, lambda: False))
-        except Fault:
+        except FatalError:
             self.persistence.close()  # a real process would exit
             raise
         random.seed(7)
@@ -265,7 +265,7 @@ class VirtualNode(OpenNode):
     def wall_ms(self) -> float:
         return WALL_MS + self.wall_off_ms + self.cluster.now - STARTED_MS
 
-    def fail(self, fault: Fault) -> None:
+    def fail(self, fault: FatalError) -> None:
         self.faults.append(fault)
         raise fault
 

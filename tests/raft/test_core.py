@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.config import HardState, RaftConfig
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
@@ -136,7 +136,7 @@ def test_two_leaders_in_a_term_are_a_fault() -> None:
     other._lead = core._lead
     other.leader = "a"
     other._hard.set(1, "a")
-    with pytest.raises(Fault, match="two leaders"):
+    with pytest.raises(FatalError, match="two leaders"):
         other.step(Append("b", "a", 1, 0, 0, 0, 1, ()), 1.0)
 
 
@@ -144,7 +144,7 @@ def test_an_append_that_conflicts_with_committed_entries_is_a_fault() -> None:
     disk = Disk()
     disk.log = [Entry(1, 1, EntryKind.BATCH, b""), Entry(2, 1, EntryKind.BATCH, b"")]
     core = RaftCore(RaftConfig("a", THREE), HardState(1, None, 2), disk, random.Random(1), 0.0)
-    with pytest.raises(Fault, match="committed"):
+    with pytest.raises(FatalError, match="committed"):
         core.step(Append("b", "a", 2, 2, 9, 0, 1, ()), 1.0)
 
 

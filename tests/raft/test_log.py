@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.log import ENTRY_OVERHEAD, Log
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from tests.sim.disk import Disk
@@ -41,7 +41,7 @@ def test_the_commit_hint_is_limited_to_the_log() -> None:
 
 @pytest.mark.parametrize("applied", [3, -1])
 def test_an_applied_index_outside_the_journal_is_a_fault(applied: int) -> None:
-    with pytest.raises(Fault, match="do not belong together"):
+    with pytest.raises(FatalError, match="do not belong together"):
         Log(stored(1, 1), commit=0, applied=applied)
 
 
@@ -119,7 +119,7 @@ def test_the_last_match_may_be_below_the_first_index() -> None:
 
 def test_a_committed_entry_is_never_replaced() -> None:
     log = Log(stored(1, 1, 1), commit=2, applied=0)
-    with pytest.raises(Fault, match="committed"):
+    with pytest.raises(FatalError, match="committed"):
         log.merge(entries(2, 2))
 
 

@@ -18,7 +18,7 @@ from dataclasses import replace
 
 import msgspec
 
-from ironkv.errors import Fault, NotAvailable
+from ironkv.errors import FatalError, NotAvailable
 from ironkv.raft import messages as raft_messages
 from ironkv.raft.config import HardState, RaftConfig
 from ironkv.raft.configuration import Configuration
@@ -120,7 +120,7 @@ class World:
                 getattr(self, f"do_{name}")(*args)
             except NotAvailable as error:
                 self.tell(f"refused: {error}")
-            except Fault as error:
+            except FatalError as error:
                 self.tell(f"fault: {error}")
             if quietly:
                 self.trace = []

@@ -20,7 +20,7 @@ import pytest
 
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage import integrity_check
 from ironkv.storage.wal_format import PAGE
@@ -176,7 +176,7 @@ def start(history: History) -> str:
     try:
         integrity_check.check_files(history.path)
         node = cluster.boot(NODE).nodes[NODE]
-    except (Fault, lmdb.Error):
+    except (FatalError, lmdb.Error):
         return "stops"
     try:
         if node.core.recovering:
@@ -195,7 +195,7 @@ def check_tools(history: History, files: Files, scratch: Path) -> None:
         with OfflineNode(path) as node:
             digest = slot_codec.digest_of_keyspace(node.state(node.last).keyspace)
             found = Promises(node.journal.term_now, node.journal.voted_for, node.last, digest)
-    except (Fault, lmdb.Error):
+    except (FatalError, lmdb.Error):
         assert main(["verify", str(path)]), "verify"
         assert main(["dump", str(path)]), "dump"
         assert main(["export", str(path), str(scratch / "dump.rdb")]), "export"
@@ -298,7 +298,7 @@ def test_node_that_is_told_to_continue_from_its_snapshot_gives_up_its_vote(
     history = live(make_cluster(size, snapshot=TAIL), "killed")
     cluster = history.cluster
     history.restore(history.files | {WAL: b""})
-    with pytest.raises(Fault, match=r"wal is cut short.*copy the directory") as refusal:
+    with pytest.raises(FatalError, match=r"wal is cut short.*copy the directory") as refusal:
         cluster.boot(NODE)
     assert ("other node" in str(refusal.value)) == ("start it empty" in str(refusal.value)) == (size > 1)
     cluster.snapshot["load_index"] = int(str(refusal.value).rpartition("--recover-snapshot ")[2])

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.replication.comparison import SUSPECT_MS
 from ironkv.state.commands.scripting.redis_call import Context
 from tests import versions
@@ -203,7 +203,7 @@ def test_failed_effect_stops_a_node_while_members_have_other_feature_levels(make
     cluster.boot("node3").advance(500)
     plant(cluster.nodes["node2"])
     send_script(cluster.leader().client(), INCR)
-    with pytest.raises(Fault, match="node3 runs another version"):
+    with pytest.raises(FatalError, match="node3 runs another version"):
         cluster.advance(500)
 
 
@@ -220,5 +220,5 @@ def test_failed_effect_stops_a_node_while_members_run_other_releases(make_cluste
     cluster.nodes["node3"].group.events.snapshot_part.callbacks = (as_another_release,)
     plant(cluster.nodes["node2"])
     send_script(cluster.leader().client(), INCR)
-    with pytest.raises(Fault, match="node3 runs another version"):
+    with pytest.raises(FatalError, match="node3 runs another version"):
         cluster.advance(500)

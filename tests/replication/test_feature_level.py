@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.tables.feature_level import INITIAL
@@ -119,7 +119,7 @@ def test_node_downgraded_below_the_feature_level_stops(make_cluster: Maker) -> N
     cluster.crash("node3")
     cluster.levels["node3"] = OLD
     with pytest.raises(
-        Fault, match=f"uses feature level {NEW}, this version of IronKV supports {OLD}: upgrade"
+        FatalError, match=f"uses feature level {NEW}, this version of IronKV supports {OLD}: upgrade"
     ):
         cluster.boot("node3").advance(1_000)
 
@@ -136,7 +136,7 @@ def test_snapshots_keep_the_feature_level() -> None:
         assert other.feature_level == NEW
         slot_codec.decode_globals(other, usual)
         assert other.feature_level == INITIAL
-    with pytest.raises(Fault, match="upgrade this node"):
+    with pytest.raises(FatalError, match="upgrade this node"):
         slot_codec.decode_globals(Keyspace(), image)
 
 

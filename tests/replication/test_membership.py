@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.node.join import check_duplicate_id
 from tests.node.virtual import Maker
 
@@ -216,7 +216,7 @@ def test_restarted_node_is_not_taken_for_a_duplicate() -> None:
     member = {"id": "node1", "host": "node.example", "port": 6379, "online": 1}
     check_duplicate_id("node1", mine, [member])
     check_duplicate_id("node1", mine, [{**member, "port": 6380, "online": 0}])
-    with pytest.raises(Fault, match=r"node1 is already a member and runs at node\.example:6380"):
+    with pytest.raises(FatalError, match=r"node1 is already a member and runs at node\.example:6380"):
         check_duplicate_id("node1", mine, [{**member, "port": 6380}])
 
 
@@ -262,7 +262,7 @@ def test_standalone_node_cannot_bring_its_data_into_a_cluster(make_cluster: Make
         cluster.advance(500)
         cluster.crash("node1")
     cluster.names += ["node2", "node3"]
-    with pytest.raises(Fault, match=r"belongs to members \[\], but the settings name .* --joinable"):
+    with pytest.raises(FatalError, match=r"belongs to members \[\], but the settings name .* --joinable"):
         cluster.boot("node1")
 
 

@@ -16,7 +16,7 @@ import pytest
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline.compact import compact
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.node.node import Node
 from ironkv.raft.messages import Role
 from ironkv.replication.persistence import RECEIVING
@@ -299,7 +299,7 @@ def test_single_node_without_its_journal_refuses_to_start(make_cluster: Maker) -
     assert newest is not None
     lose_journal(cluster, node)
     for _ in range(2):
-        with pytest.raises(Fault, match=f"journal is missing.*--recover-snapshot {newest.index}"):
+        with pytest.raises(FatalError, match=f"journal is missing.*--recover-snapshot {newest.index}"):
             cluster.boot("node1")
     cluster.snapshot["load_index"] = newest.index
     cluster.boot("node1").advance(1_000)
@@ -331,9 +331,9 @@ def test_node_with_an_older_copy_of_its_journal_refuses_to_start(make_cluster: M
     shutil.rmtree(journal)
     shutil.copytree(yesterday, journal)
     for _ in range(2):
-        with pytest.raises(Fault, match=f"older copy.*--recover-snapshot {newest.index}"):
+        with pytest.raises(FatalError, match=f"older copy.*--recover-snapshot {newest.index}"):
             cluster.boot(leader.id)
-    with pytest.raises(Fault, match="older copy"), OfflineNode(cluster.path / leader.id) as node:
+    with pytest.raises(FatalError, match="older copy"), OfflineNode(cluster.path / leader.id) as node:
         compact(node, lambda doing, done: None)
     assert main(["verify", str(cluster.path / leader.id)]) == 1
     cluster.snapshot["load_index"] = newest.index
@@ -363,7 +363,7 @@ def test_gap_between_snapshot_and_journal_stops_the_node(make_cluster: Maker) ->
     assert node.journal.first_index > 20
     node.persistence.snapshots.forget_above(0)
     cluster.crash("node1")
-    with pytest.raises(Fault, match="the entries in between are missing"):
+    with pytest.raises(FatalError, match="the entries in between are missing"):
         cluster.boot("node1")
 
 
@@ -397,7 +397,9 @@ def test_damaged_snapshot_stops_the_node_with_instructions(make_cluster: Maker) 
     applied = node.state_machine.applied
     damage(node, indexes[1])
     cluster.crash("node1")
-    with pytest.raises(Fault, match=rf"group \d+, of snapshot {indexes[1]} is damaged.*copy the directory"):
+    with pytest.raises(
+        FatalError, match=rf"group \d+, of snapshot {indexes[1]} is damaged.*copy the directory"
+    ):
         cluster.boot("node1")
     # With the operator's permission: the previous snapshot, and the journal after it.
     cluster.snapshot["load_index"] = indexes[0]

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import pytest
 
 from ironkv.cli.offline.create import build, founders
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.state.machine.state_machine import StateMachine
 from tests.node.virtual import Cluster, Maker
 
@@ -54,5 +54,5 @@ def test_settings_must_name_the_restored_members(make_cluster: Maker) -> None:
     """Otherwise the operator would take a cluster of two for one of three."""
     cluster = make_cluster()
     _restore(cluster, "run", 20, ["node1", "node2"])
-    with pytest.raises(Fault, match="belongs to members"):
+    with pytest.raises(FatalError, match="belongs to members"):
         _replace(cluster, "node1", "run")

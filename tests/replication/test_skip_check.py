@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.replication.skip_check import SkipCheck
 from ironkv.storage.codec import checksum_of
 from ironkv.storage.journal import Journal
@@ -58,7 +58,7 @@ def served(cluster: Cluster, seconds: int = 3) -> dict[str, set[bytes]]:
         readers += [node.client().send("GET k") for node in cluster.nodes.values()]
         try:
             cluster.advance(100)
-        except Fault:
+        except FatalError:
             (stopped,) = (node for node in cluster.nodes.values() if node.faults)
             assert "another form of entry" in str(stopped.faults[0])
             cluster.crash(stopped.id)

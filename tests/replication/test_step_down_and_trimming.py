@@ -9,7 +9,7 @@ import lmdb
 import pytest
 
 from ironkv.config.settings import SnapshotSection
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.config import Overloaded
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication.events import GroupEvents
@@ -99,7 +99,7 @@ def test_failed_lmdb_environment_stops_the_node(make_cluster: Maker) -> None:
     told: list[object] = []
 
     def fail() -> None:
-        raise Fault("snapshots could not be written") from lmdb.PanicError("MDB_PANIC")
+        raise FatalError("snapshots could not be written") from lmdb.PanicError("MDB_PANIC")
 
     class Now:
         """Snapshot thread that runs its work at once."""
@@ -108,14 +108,14 @@ def test_failed_lmdb_environment_stops_the_node(make_cluster: Maker) -> None:
         def do(work: Callable[[], object], done: Callable[[BaseException | None], None]) -> None:
             try:
                 work()
-            except Fault as fault:
+            except FatalError as fault:
                 done(fault)
 
     storage = node.persistence
     storage._worker, worker = Now(), storage._worker  # type: ignore[assignment]
     Persistence.in_thread(storage, fail, told.append)
     storage._worker = worker
-    with pytest.raises(Fault, match="Check the disk"):
+    with pytest.raises(FatalError, match="Check the disk"):
         node.cluster.turn()
     assert node.faults
     assert not told

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.storage.io_thread import Done
@@ -43,7 +43,7 @@ class World:
     def in_thread(self, work: Callable[[], object], done: Done) -> None:
         try:
             work()
-        except Fault as fault:
+        except FatalError as fault:
             self.timers.append(lambda fault=fault: done(fault))  # type: ignore[misc]
         else:
             self.timers.append(lambda: done(None))
@@ -295,7 +295,7 @@ def test_fetch_of_a_deleted_snapshot_sends_nothing(pair: Pair) -> None:
     for work, done in held:
         try:
             work()
-        except Fault as fault:
+        except FatalError as fault:
             done(fault)
         else:
             done(None)
@@ -337,7 +337,7 @@ def test_follower_without_memory_for_two_states_restarts_with_the_new_one(
         raise MemoryError
 
     monkeypatch.setattr(slot_codec.SlotLoader, "add", full)
-    with pytest.raises(Fault, match="Start the node again"):
+    with pytest.raises(FatalError, match="Start the node again"):
         pair.turn()
     monkeypatch.undo()
     pair.follower = pair.follower.recovered()
@@ -362,7 +362,7 @@ def test_follower_that_has_freed_its_keys_in_vain_restarts_with_them(
 
     monkeypatch.setattr(pair.follower.snapshots, "load", load)
     pair.receiving.has_room = lambda size: False
-    with pytest.raises(Fault, match="has freed its old keys"):
+    with pytest.raises(FatalError, match="has freed its old keys"):
         pair.turn()
     assert pair.follower.snapshots.newest is None
     assert not pair.installed
@@ -404,7 +404,7 @@ def test_damaged_offers_and_records_are_rejected(pair: Pair) -> None:
     assert offer[0] == OFFER
     damaged = bytearray(offer[2])
     damaged[9] ^= 1
-    with pytest.raises(Fault):
+    with pytest.raises(FatalError):
         pair.receiving.offered("l", offer[1], bytes(damaged), applied=0, term=1)
     pair.at_follower(offer)
     pair.at_leader(pair.down.sent.popleft())
@@ -435,7 +435,7 @@ def test_transfer_can_restart_after_a_disk_error(
     pair: Pair, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     def full(*_: Any, **__: Any) -> int:
-        raise Fault("no room")
+        raise FatalError("no room")
 
     monkeypatch.setattr(pair.follower.snapshots, step, full)
     pair.turn()

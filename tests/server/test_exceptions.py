@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import ironkv
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.features.forwarding import forwarder
 from ironkv.features.memory import machine_memory
 from ironkv.replication import channel
@@ -254,7 +254,7 @@ def test_failure_of_apply_stops_the_node_also_below_a_command(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader = cluster.leader()
-    monkeypatch.setattr(leader.driver, "_process_ready", failing(Fault("half applied")))
+    monkeypatch.setattr(leader.driver, "_process_ready", failing(FatalError("half applied")))
     leader.client().send("FAILOVER")
     assert [str(fault) for fault in leader.faults] == ["half applied"]
 

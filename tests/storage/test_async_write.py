@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.storage import journal as journal_module
 from ironkv.storage.async_write import AsyncWriter
@@ -195,10 +195,10 @@ def test_failed_asynchronous_write_is_the_last(tmp_path: Path, monkeypatch: pyte
         for index in (1, 2):
             assert await write(writer, persist(index)) is None
         monkeypatch.setattr(AsyncWriter, "end", fail)
-        assert isinstance(await write(writer, persist(3)), Fault)
+        assert isinstance(await write(writer, persist(3)), FatalError)
         assert journal.last_index == 2
         monkeypatch.setattr(AsyncWriter, "end", end)
-        assert isinstance(await write(writer, persist(3)), Fault)
+        assert isinstance(await write(writer, persist(3)), FatalError)
         writer.close()
         journal.close()
 

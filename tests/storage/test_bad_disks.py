@@ -44,7 +44,7 @@ def test_a_write_waits_for_a_slow_disk_and_is_not_acknowledged_on_a_failing_one(
         write_weather(weather, sync_fails=True)
         with pytest.raises((OSError, ErrorReply)):
             client.call("SET", "failed", value)
-        assert server.exit_status() == exit_status.FAULT
+        assert server.exit_status() == exit_status.FATAL_ERROR
 
         write_weather(weather)
         server.start()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.configuration import Address, Configuration
 from ironkv.storage.directory import DataDirectory
 
@@ -29,9 +29,9 @@ def test_a_directory_opens_again_for_the_same_node(tmp_path: Path) -> None:
 
 def test_a_directory_of_another_node_or_cluster_is_rejected(tmp_path: Path) -> None:
     DataDirectory(tmp_path, "node1", "c").close()
-    with pytest.raises(Fault, match="belongs to node 'node1', this is node 'node2'"):
+    with pytest.raises(FatalError, match="belongs to node 'node1', this is node 'node2'"):
         DataDirectory(tmp_path, "node2", "c")
-    with pytest.raises(Fault, match="belongs to cluster 'c', this is cluster 'd'"):
+    with pytest.raises(FatalError, match="belongs to cluster 'c', this is cluster 'd'"):
         DataDirectory(tmp_path, "node1", "d")
     DataDirectory(tmp_path, "node1", "c").close()
 
@@ -43,7 +43,7 @@ def test_only_one_process_can_open_a_directory(tmp_path: Path) -> None:
     ) as holder:
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"held\n"
-        with pytest.raises(Fault, match="in use by another process"):
+        with pytest.raises(FatalError, match="in use by another process"):
             DataDirectory(tmp_path, "node1", "c")
         holder.kill()
         holder.wait()
@@ -52,7 +52,7 @@ def test_only_one_process_can_open_a_directory(tmp_path: Path) -> None:
 
 def test_a_process_cannot_open_a_directory_twice(tmp_path: Path) -> None:
     first = DataDirectory(tmp_path, "node1", "c")
-    with pytest.raises(Fault, match="in use"):
+    with pytest.raises(FatalError, match="in use"):
         DataDirectory(tmp_path, "node1", "c")
     first.close()
 
@@ -81,20 +81,20 @@ def test_a_directory_that_all_users_can_read_logs_a_warning(
 @pytest.mark.parametrize("content", [b"", b"{", b"[]", b"7", b"null", b'"node1"', b"\xff\xfe", b"{}"])
 def test_a_malformed_identity_is_rejected(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "identity").write_bytes(content)
-    with pytest.raises(Fault):
+    with pytest.raises(FatalError):
         DataDirectory(tmp_path, "node1", "c")
     assert (tmp_path / "identity").read_bytes() == content, "evidence is kept"
 
 
 def test_a_journal_without_an_identity_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "journal").mkdir()
-    with pytest.raises(Fault, match="no identity"):
+    with pytest.raises(FatalError, match="no identity"):
         DataDirectory(tmp_path, "node1", "c")
 
 
 def test_a_directory_that_cannot_be_created(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
-    with pytest.raises(Fault, match="file"):
+    with pytest.raises(FatalError, match="file"):
         DataDirectory(tmp_path / "file" / "data", "node1", "c")
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.storage import disk_space
 from ironkv.storage.disk_space import DiskSpace, DiskUsage, preallocated_bytes
 from ironkv.storage.snapshots.store import Chunk, Manifest, SnapshotStore
@@ -130,7 +130,7 @@ def test_repeated_failures_of_a_snapshot_leave_the_reserve(
             assert 200 * 10_000 < store.room.newest_bytes <= 200 * 16_384
         for index in range(3, 9):
             store.clear_leftovers()
-            with suppress(Fault):
+            with suppress(FatalError):
                 for chunk in images(40, 200_000):
                     store.put(index, [chunk])
             assert store.room.refused_bytes > MB, "each attempt reuses the pages of the last one"
@@ -166,7 +166,7 @@ def test_preallocated_bytes_of_a_file(tmp_path: Path) -> None:
 
 def test_deleted_directory_is_a_fault_that_says_what_to_do(disk: DiskSpace, tmp_path: Path) -> None:
     tmp_path.rmdir()
-    with pytest.raises(Fault, match="was deleted or moved while the node ran"):
+    with pytest.raises(FatalError, match="was deleted or moved while the node ran"):
         disk.for_snapshot(0, 0, is_last=False)
     assert not disk_space.is_full(tmp_path)
 

@@ -1,4 +1,4 @@
-"""Damaged LMDB files: the integrity check reports a Fault where LMDB itself would end the process."""
+"""Damaged LMDB files: the integrity check reports a FatalError where LMDB itself would end the process."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage.directory import DataDirectory
 from ironkv.storage.integrity_check import check_unlocked
@@ -60,7 +60,7 @@ def test_a_truncated_file_or_an_empty_page_is_noticed_or_harmless(
             file.write_bytes(data[:at] if cut else data[:at] + bytes(PAGE) + data[at + PAGE :])
             try:
                 assert digest(path) == expected
-            except Fault:
+            except FatalError:
                 found.add((page, cut))
     assert {(page, True) for page in range(4)} <= found
     assert len([page for page, cut in found if not cut]) > 2
@@ -76,7 +76,7 @@ def test_a_damaged_newest_meta_page_is_noticed(whole: Path, tmp_path: Path) -> N
     def older(data: bytes) -> bytes:
         return data[:newest] + bytes(8) + data[newest + 8 :]
 
-    with pytest.raises(Fault, match="contradict each other"):
+    with pytest.raises(FatalError, match="contradict each other"):
         OfflineNode(damaged(whole, tmp_path / "a", "journal", older))
 
 
@@ -106,7 +106,7 @@ def test_a_directory_in_use_is_not_checked(whole: Path, tmp_path: Path) -> None:
     holder = DataDirectory(path, "n1", "c")
     check_unlocked(path)
     holder.close()
-    with pytest.raises(Fault):
+    with pytest.raises(FatalError):
         check_unlocked(path)
     check_unlocked(tmp_path / "none")
 

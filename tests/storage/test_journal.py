@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.storage import codec
 from ironkv.storage.journal import Journal
@@ -121,9 +121,9 @@ def test_a_shorter_log_may_replace_a_longer_one(journal: Journal) -> None:
 
 def test_entries_after_a_gap_are_refused_and_stop_all_writes(journal: Journal) -> None:
     journal.write(persist(*entries(1, 2)))
-    with pytest.raises(Fault, match="do not join"):
+    with pytest.raises(FatalError, match="do not join"):
         journal.write(persist(*entries(4, 4)))
-    with pytest.raises(Fault, match="failed before"):
+    with pytest.raises(FatalError, match="failed before"):
         journal.write(persist(*entries(3, 3)))
     reopen(journal)
     assert held(journal) == list(entries(1, 2))
@@ -131,7 +131,7 @@ def test_entries_after_a_gap_are_refused_and_stop_all_writes(journal: Journal) -
 
 def test_entries_out_of_order_are_not_reported_durable(journal: Journal) -> None:
     one, two, three = entries(1, 3)
-    with pytest.raises(Fault):
+    with pytest.raises(FatalError):
         journal.write(persist(one, three, two))
     reopen(journal)
     assert held(journal) == []
@@ -140,7 +140,7 @@ def test_entries_out_of_order_are_not_reported_durable(journal: Journal) -> None
 def test_term_vote_and_entries_are_written_atomically(journal: Journal) -> None:
     """A write that fails at its last entry changes nothing (J3)."""
     journal.write(persist(*entries(1, 2), term=1, vote="node1"))
-    with pytest.raises(Fault):
+    with pytest.raises(FatalError):
         journal.write(persist(*entries(2, 3, term=2), entries(2, 2)[0], term=2, vote="node2"))
     reopen(journal)
     assert (journal.term_now, journal.voted_for) == (1, "node1")
@@ -248,7 +248,7 @@ def test_a_journal_of_a_later_format_is_refused(journal: Journal, path: Path) ->
     journal.close()
     hard = b"\x05" + bytes(17)
     change(path, b"node", b"hard", codec._CRC.pack(codec.crc32(hard)) + hard)
-    with pytest.raises(Fault, match="format 5"):
+    with pytest.raises(FatalError, match="format 5"):
         Journal(path, MAP)
     change(path, b"node", b"hard", codec.encode_hard(codec.Hard(1)))
     reopen(journal)
@@ -257,12 +257,12 @@ def test_a_journal_of_a_later_format_is_refused(journal: Journal, path: Path) ->
 def test_a_file_that_is_not_a_journal_is_refused(path: Path) -> None:
     path.mkdir()
     (path / "data.mdb").write_bytes(b"not a database" * 1000)
-    with pytest.raises(Fault, match="cannot be opened"):
+    with pytest.raises(FatalError, match="cannot be opened"):
         Journal(path, MAP)
 
 
 def _must_not_be_believed(path: Path) -> None:
-    with pytest.raises(Fault, match=r".{20}"):
+    with pytest.raises(FatalError, match=r".{20}"):
         _read_all(path)
 
 
@@ -320,11 +320,11 @@ def test_a_full_journal_refuses_writes_and_keeps_its_entries(tmp_path: Path) -> 
         try:
             journal.write(persist(Entry(last + 1, 1, EntryKind.BATCH, bytes(100_000))))
             last += 1
-        except Fault as error:
+        except FatalError as error:
             fault = str(error)
     assert "map size" in fault
     assert "journal.map_size" in fault
-    with pytest.raises(Fault, match="no write may follow"):
+    with pytest.raises(FatalError, match="no write may follow"):
         journal.write(persist(term=1))
     journal.close()
     larger = Journal(tmp_path / "small", 4 << 20)
@@ -383,7 +383,7 @@ def test_after_a_failed_write_the_writer_refuses_all_others(journal: Journal) ->
     writer.write(persist(), lambda error: (errors.append(error), done.set())[0])
     assert done.wait(30)
     writer.close()
-    assert [type(error) for error in errors] == [Fault] * 3
+    assert [type(error) for error in errors] == [FatalError] * 3
     reopen(journal)
     assert journal.last_index == 0
 
@@ -511,7 +511,7 @@ def test_missing_entries_at_the_beginning_are_noticed(journal: Journal, path: Pa
     journal.write(persist(*entries(1, 5)))
     journal.close()
     change(path, b"entries", codec.key_of(1), None)
-    with pytest.raises(Fault, match="begins at entry 2"):
+    with pytest.raises(FatalError, match="begins at entry 2"):
         Journal(path, MAP)
 
 
@@ -534,7 +534,7 @@ def test_a_missing_entry_is_noticed_on_opening(journal: Journal, path: Path) -> 
     journal.write(persist(*entries(1, 100)))
     journal.close()
     change(path, b"entries", codec.key_of(50), None)
-    with pytest.raises(Fault, match="holds 99 entries"):
+    with pytest.raises(FatalError, match="holds 99 entries"):
         Journal(path, MAP)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import lmdb
 import pytest
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.storage import codec, wal
 from ironkv.storage.journal import DiskFull, Journal
@@ -278,7 +278,7 @@ def test_random_writes_trims_and_restarts(tmp_path: Path, seed: int) -> None:
 def test_missing_file_is_a_fault(journal: Journal, tmp_path: Path) -> None:
     journal.close()
     (tmp_path / "journal" / "wal").unlink()
-    with pytest.raises(Fault, match="wal is missing"):
+    with pytest.raises(FatalError, match="wal is missing"):
         Journal(tmp_path / "journal", MAP, write_ahead=True)
 
 
@@ -343,5 +343,5 @@ def test_nodes_with_equal_records_move_them_at_different_times(tmp_path: Path) -
 
 
 def test_a_journal_with_the_log_of_an_unsupported_version_is_refused() -> None:
-    with pytest.raises(Fault, match=r"has format 3.*Run version 0\.6\.0"):
+    with pytest.raises(FatalError, match=r"has format 3.*Run version 0\.6\.0"):
         codec.decode_hard(codec.encode_hard(codec.Hard(1, "n1"), 3))

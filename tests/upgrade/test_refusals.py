@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.message_pack import pack
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
@@ -45,7 +45,7 @@ def test_writes_behind_the_first_feature_level_are_applied() -> None:
 def test_a_first_batch_without_a_supported_level_changes_nothing(items: list[Any]) -> None:
     machine = StateMachine()
     before = digest_of_keyspace(machine.keyspace)
-    with pytest.raises(Fault, match=REMEDY):
+    with pytest.raises(FatalError, match=REMEDY):
         machine.apply(entry(*items))
     assert (machine.applied, digest_of_keyspace(machine.keyspace)) == (0, before)
 
@@ -64,7 +64,7 @@ def test_an_uncommitted_entry_is_refused_before_the_node_takes_part_in_raft(make
     leader = cluster.boot().elect()
     assert leader.journal.commit < leader.group.machine.applied == 2  # entry 2 raises the level
     crash_with_an_early_write(cluster)
-    with pytest.raises(Fault, match=REMEDY):
+    with pytest.raises(FatalError, match=REMEDY):
         cluster.boot(leader.id)
 
 
@@ -114,9 +114,9 @@ def test_a_directory_of_version_0_4_0_is_refused(tmp_path: Path, make_cluster: M
     unpack_recording(TOO_OLD_RECORDING, tmp_path / "recorded")
     cluster = make_cluster()
     shutil.copytree(tmp_path / "recorded" / name, cluster.path / name)
-    with pytest.raises(Fault, match=REMEDY) as refusal:
+    with pytest.raises(FatalError, match=REMEDY) as refusal:
         cluster.boot(name)
     assert "ironkv skip" not in str(refusal.value)
     assert "start it empty" not in str(refusal.value)
-    with OfflineNode(tmp_path / "recorded" / name) as node, pytest.raises(Fault, match=REMEDY):
+    with OfflineNode(tmp_path / "recorded" / name) as node, pytest.raises(FatalError, match=REMEDY):
         node.state(2)

@@ -6,7 +6,7 @@ import ssl
 from dataclasses import dataclass, replace
 from typing import Final
 
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply
 from ironkv.system import tls
 
 CONNECT_S: Final = 10.0
@@ -61,7 +61,7 @@ class Access:
             if self.password is not None:
                 client.authenticate(self.password, self.user)
             client.set_timeout(timeout)
-        except (OSError, ErrorReply, ProtocolFault) as error:
+        except (OSError, ErrorReply, InvalidReply) as error:
             if client is not None:
                 client.close()
             message = f"{where}: {getattr(error, 'strerror', None) or error}"

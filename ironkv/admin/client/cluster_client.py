@@ -20,7 +20,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final, Self, TypeAlias
 
 from ironkv.admin.client.access import Access, StillLoading, Unreachable
-from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, Reply, mapped, maps
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, InvalidReply, Reply, mapped, maps
 from ironkv.admin.client.outcomes import GIVEN_UP, Outcome, has_cost_two_leaders, outcome_of
 from ironkv.retry_limit import NO_TERMS, is_exhausted
 
@@ -164,7 +164,7 @@ class ClusterClient:
         the same `attempts`, so that the lost leaders are still counted.
 
         Raises NoLeader after `patience_s`, and ErrorReply if two leaders were lost or a node refuses
-        RAFT STATUS or SELECT. Raises OSError or ProtocolFault if the first node of all cannot be used.
+        RAFT STATUS or SELECT. Raises OSError or InvalidReply if the first node of all cannot be used.
         """
         attempts = attempts or CommandAttempts()
         search = _LeaderSearch(self.patience_s)
@@ -199,7 +199,7 @@ class ClusterClient:
             try:
                 if (client := self._try_node(db, needs_leader=needs_leader)) is not None:
                     return client
-            except (OSError, ErrorReply, ProtocolFault) as error:
+            except (OSError, ErrorReply, InvalidReply) as error:
                 if not self._may_pass_over(error):
                     self.close()
                     raise
@@ -301,7 +301,7 @@ def _send(
     """
     try:
         answers = client.pipeline([commands[place] for place in places])
-    except (OSError, ProtocolFault) as error:
+    except (OSError, InvalidReply) as error:
         return dict.fromkeys(places, error)
     failures: dict[int, Exception] = {}
     for place, answer in zip(places, answers, strict=True):

@@ -31,7 +31,7 @@ PASSWORDS = ("IRONKV_PASSWORD", "REDISCLI_AUTH")
 """Environment variables for the password. The first one that is set counts."""
 
 
-class ProtocolFault(Exception):
+class InvalidReply(Exception):
     """Received data that is not valid RESP."""
 
 
@@ -65,12 +65,12 @@ class ReplyReader(ABC):
         """Offset of the first byte in the buffer that has not been decoded."""
 
     def read(self) -> Reply:
-        """Read one reply. Error replies are returned, not raised. Raises ProtocolFault, OSError."""
+        """Read one reply. Error replies are returned, not raised. Raises InvalidReply, OSError."""
         line = self._line()
         try:
             return self._reply(line)
         except ValueError:
-            raise ProtocolFault(f"not a RESP reply: {line[:80]!r}") from None
+            raise InvalidReply(f"not a RESP reply: {line[:80]!r}") from None
 
     def _reply(self, line: bytes) -> Reply:
         kind = line[:1]
@@ -277,7 +277,7 @@ class Client(ReplyReader):
 def mapped(reply: Any) -> dict[str, Any]:
     """Decode a map reply into strings. RESP2 sends a map as a flat list of keys and values."""
     if not (isinstance(reply, dict) or (isinstance(reply, list) and len(reply) % 2 == 0)):
-        raise ProtocolFault(f"not a map: {reply!r:.80}")
+        raise InvalidReply(f"not a map: {reply!r:.80}")
     pairs = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=True)
     return {_text(key): _text(value) for key, value in pairs}
 
@@ -285,7 +285,7 @@ def mapped(reply: Any) -> dict[str, Any]:
 def maps(reply: Any) -> list[dict[str, Any]]:
     """Decode a list of map replies."""
     if not isinstance(reply, list):
-        raise ProtocolFault(f"not a list: {reply!r:.80}")
+        raise InvalidReply(f"not a list: {reply!r:.80}")
     return [mapped(each) for each in reply]
 
 

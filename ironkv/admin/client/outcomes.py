@@ -15,7 +15,7 @@ from enum import Enum
 from typing import Final
 
 from ironkv.admin.client.access import Unreachable
-from ironkv.admin.client.connection import ErrorReply, ProtocolFault
+from ironkv.admin.client.connection import ErrorReply, InvalidReply
 from ironkv.retry_limit import NOT_REPEATED
 
 GIVEN_UP: Final = (
@@ -57,7 +57,7 @@ def outcome_of(error: BaseException) -> Outcome:
         if error.login_reply is not None:
             return outcome_of(error.login_reply)
         return Outcome.NOTHING_DONE
-    if isinstance(error, OSError | ProtocolFault):
+    if isinstance(error, OSError | InvalidReply):
         return Outcome.UNKNOWN
     return Outcome.FINAL
 

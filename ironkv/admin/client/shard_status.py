@@ -89,7 +89,7 @@ class ShardingStatus:
 
     @classmethod
     def of(cls, reply: Any) -> ShardingStatus:
-        """Decode a reply. Raises ProtocolFault."""
+        """Decode a reply. Raises InvalidReply."""
         fields = mapped(reply)
         token = reply[b"token"] if isinstance(reply, dict) else reply[reply.index(b"token") + 1]
         shards = tuple(map(_shard, maps(fields["shards"])))

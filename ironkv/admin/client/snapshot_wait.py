@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, Reply, info
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, InvalidReply, Reply, info
 
 STALLED_S: Final = 600.0
 """Seconds without any visible progress after which the wait ends."""
@@ -55,6 +55,6 @@ class SnapshotWait:
                 return info(client.call("INFO", "persistence"))
         except ErrorReply as error:
             self._may_ask = error.code != "NOPERM"
-        except (OSError, ProtocolFault):
+        except (OSError, InvalidReply):
             pass  # the node may only refuse further connections
         return {}

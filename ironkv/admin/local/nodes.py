@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import quote
 
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.connection import PASSWORDS, Client, ErrorReply, ProtocolFault, info, info_of_loading
+from ironkv.admin.client.connection import PASSWORDS, Client, ErrorReply, InvalidReply, info, info_of_loading
 from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.system.progress import progress_of
@@ -254,12 +254,12 @@ class Node(BackgroundProgram):
             if error.code == "LOADING":
                 return self._loading_facts(timeout)
             return Facts.locked() if is_rejected_login(error) else None
-        except (OSError, ProtocolFault):
+        except (OSError, InvalidReply):
             return None
 
     def _loading_facts(self, timeout: float) -> Facts | None:
         try:
             with Client(self.settings.host, self.settings.port, timeout, self._context()) as client:
                 return Facts.of(info_of_loading(client))
-        except (OSError, ProtocolFault):
+        except (OSError, InvalidReply):
             return None

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.nodes import Node
 
@@ -34,7 +34,7 @@ class LocalProxy(BackgroundProgram):
                 client.call("PING")
         except ErrorReply as error:
             return error.code != "CLUSTERDOWN"
-        except (OSError, ProtocolFault):
+        except (OSError, InvalidReply):
             return False
         return True
 

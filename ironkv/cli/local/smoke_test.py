@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply
 from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
 from ironkv.admin.local.nodes import Node
 from ironkv.state.slots import slot_of
@@ -207,7 +207,7 @@ def run(cluster: NodeSet, shard: str = "") -> dict[str, str]:
 def _problem(check: Callable[[Subject], None], on: Subject) -> str:
     try:
         check(on)
-    except (CheckFailed, NeverHappened, OSError, ErrorReply, ProtocolFault) as error:
+    except (CheckFailed, NeverHappened, OSError, ErrorReply, InvalidReply) as error:
         return f"{type(error).__name__}: {error}"
     return ""
 
@@ -233,6 +233,6 @@ def _prepared(cluster: NodeSet, leader: Node, prefix: str) -> Iterator[Subject]:
         try:
             yield Subject(cluster, leader, client, prefix)
         finally:
-            with contextlib.suppress(OSError, ErrorReply, ProtocolFault):
+            with contextlib.suppress(OSError, ErrorReply, InvalidReply):
                 names = ("a", "n", "ttl", "brief", "copy", "text", "followers")
                 client.call("DEL", *(prefix + n for n in names), prefix.encode() + b"\0\r\n\xff")

@@ -203,7 +203,7 @@ def compact(node: OfflineNode, report: Report, step: Callable[[str], None] = lam
 def compact_into(
     node: OfflineNode, new: Path, report: Report, step: Callable[[str], None] = lambda name: None
 ) -> str:
-    """Do the same in an empty directory, which then replaces that of the node. Raises Fault, OSError."""
+    """Do the same in an empty directory, which then replaces that of the node. Raises FatalError, OSError."""
     node.must_be_owner()
     new.mkdir(parents=True, exist_ok=True)
     locks = locked(new, make=False)

@@ -21,7 +21,7 @@ from typing import Final
 import lmdb
 
 from ironkv.cli.output import Report
-from ironkv.errors import Fault, IronKVError
+from ironkv.errors import FatalError, IronKVError
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.state.commands.scripting.function_libraries import function_load
 from ironkv.state.commands.scripting.redis_call import Context
@@ -126,7 +126,7 @@ def build(
     beside: Path | None = None,
     source: Ancestry | None = None,
 ) -> Manifest:
-    """Make the directories of a new cluster whose state is that of `machine`. Raises OSError, Fault.
+    """Make the directories of a new cluster whose state is that of `machine`. Raises OSError, FatalError.
 
     The directory of the file `beside` need not be empty: a node may take over the `dir` of Redis. `source` is
     the cluster that had the state, if any had it.
@@ -155,7 +155,7 @@ def lay_out(
 ) -> None:
     """Make the directories from the snapshot in the LMDB environment `source`.
 
-    If one fails, all of them are removed. Raises Fault, OSError, lmdb.Error.
+    If one fails, all of them are removed. Raises FatalError, OSError, lmdb.Error.
     """
     held: list[int] = []
     begun: list[Path] = []
@@ -231,7 +231,10 @@ def load_libraries(machine: StateMachine, texts: Iterable[bytes]) -> None:
 def write_snapshot(
     path: Path, machine: StateMachine, term: int, report: Report, *, received: bool = False
 ) -> Manifest:
-    """Write the machine's whole state as the only snapshot of a new environment in `path`. Raises Fault."""
+    """Write the machine's whole state as the only snapshot of a new environment in `path`.
+
+    Raises FatalError.
+    """
     path.mkdir(parents=True)
     snapshots = SnapshotStore(path)
     try:
@@ -266,7 +269,9 @@ def write_snapshot(
 
 
 def verify_parts(path: Path, index: int, digest: bytes, report: Report, backlog: int = 0) -> None:
-    """Open the new snapshot and journal in `path`, and compare them with the expected state. Raises Fault.
+    """Open the new snapshot and journal in `path`, and compare them with the expected state.
+
+    Raises FatalError.
 
     `backlog` is the number of entries up to `index` that the journal must hold.
     """
@@ -275,13 +280,15 @@ def verify_parts(path: Path, index: int, digest: bytes, report: Report, backlog:
     try:
         newest = snapshots.newest
         if newest is None or newest.index != index:
-            raise Fault(f"{path}: the new snapshot is missing; nothing was changed")
+            raise FatalError(f"{path}: the new snapshot is missing; nothing was changed")
         for done in snapshots.verify_decoded(newest):
             report(f"verifying {path}", done)
         if newest.digest != digest:
-            raise Fault(f"{path}: the new snapshot holds another state; nothing was changed")
+            raise FatalError(f"{path}: the new snapshot holds another state; nothing was changed")
         if journal.first_index != index + 1 - backlog:
-            raise Fault(f"{path}: the new journal begins at entry {journal.first_index}; nothing was changed")
+            raise FatalError(
+                f"{path}: the new journal begins at entry {journal.first_index}; nothing was changed"
+            )
         for _ in journal.replay():
             pass
     finally:

@@ -22,7 +22,7 @@ from ironkv.cli.failure import Refused
 from ironkv.cli.files import must_exist
 from ironkv.cli.offline.one_key import NeedsAllKeys, apply_to_key
 from ironkv.cli.output import Report, note, warn
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import TooOld
@@ -39,7 +39,7 @@ def silent(doing: str, done: float | None) -> None:
     pass
 
 
-class CannotApply(Fault):
+class CannotApply(FatalError):
     """Error: the entry with this `index` is intact, but the state machine fails on it."""
 
     def __init__(self, index: int, reason: Exception) -> None:
@@ -50,8 +50,8 @@ class CannotApply(Fault):
 class OfflineNode:
     """Data directory of a stopped node: journal, snapshots and identity.
 
-    The constructor raises Refused if the path is not a data directory or is in use, and Fault for damage.
-    With `accept_loss`, a journal that has lost its last writes is opened all the same (`loss`).
+    The constructor raises Refused if the path is not a data directory or is in use, and FatalError for
+    damage. With `accept_loss`, a journal that has lost its last writes is opened all the same (`loss`).
     """
 
     def __init__(self, path: Path, *, writable: bool = False, accept_loss: bool = False) -> None:
@@ -60,7 +60,7 @@ class OfflineNode:
             refuse_if_moved(path)
             why = f"{path} is not the data directory of an IronKV node: it has no identity file"
             if (path / "journal").exists() or (path / "snapshots").exists():
-                raise Fault(why)
+                raise FatalError(why)
             if inner := sorted([*path.glob("*/identity"), *path.glob("data/*/identity")]):
                 why += f". Try {' or '.join(str(each.parent) for each in inner[:3])}"
             raise Refused(why, exit_status.NO_INPUT)
@@ -79,7 +79,7 @@ class OfflineNode:
             self._opened = opened.pop_all()
         if self.loss is not None and not accept_loss:
             self.close()
-            raise Fault(f"{self.loss}. Acknowledged writes may be missing. {after_damage(path)}")
+            raise FatalError(f"{self.loss}. Acknowledged writes may be missing. {after_damage(path)}")
 
     def __enter__(self) -> Self:
         return self
@@ -223,14 +223,14 @@ class OfflineNode:
         yield from islice(self.journal.replay(first), count)
 
     def state(self, index: int | None = None, progress: Report = silent) -> StateMachine:
-        """Return the state machine as of entry `index` (default: `committed`). Raises Fault."""
+        """Return the state machine as of entry `index` (default: `committed`). Raises FatalError."""
         index = self.committed if index is None else index
         return self._replay(self._load(self._snapshot_before(index), progress), index, progress)
 
     def states(self, indexes: Iterable[int], progress: Report = silent) -> Iterator[StateMachine]:
         """Yield the states as of these entries in ascending order. Each is valid only until the next one.
 
-        No snapshot is loaded twice. Raises Fault.
+        No snapshot is loaded twice. Raises FatalError.
         """
         for begin, following in groupby(sorted(indexes), self._snapshot_before):
             machine = self._load(begin, progress)
@@ -286,12 +286,12 @@ class OfflineNode:
                     apply_to_key(machine, entry, key)
             except TooOld:
                 raise
-            except (Fault, MemoryError) as error:
+            except (FatalError, MemoryError) as error:
                 machine.keyspace.close()
                 raise CannotApply(entry.index, error) from error
             progress("replaying the journal", (entry.index + 1 - first) / max(index + 1 - first, 1))
         if machine.applied != index:
-            raise Fault(f"{self.path} ends at entry {machine.applied}: entry {index} does not exist")
+            raise FatalError(f"{self.path} ends at entry {machine.applied}: entry {index} does not exist")
         return machine
 
     def _snapshot_before(self, index: int) -> Manifest | None:
@@ -304,7 +304,7 @@ class OfflineNode:
             return found[-1]
         if self.journal.first_index > 1:
             first, last = self.reach
-            raise Fault(f"{self.path} can show entries {first} to {last}: entry {index} is out of reach")
+            raise FatalError(f"{self.path} can show entries {first} to {last}: entry {index} is out of reach")
         return None
 
 
@@ -312,11 +312,11 @@ def _identity(file: Path) -> dict[str, Any]:
     try:
         found = json.loads(file.read_bytes())
     except (OSError, ValueError) as error:
-        raise Fault(f"{file} cannot be read: {error}") from error
+        raise FatalError(f"{file} cannot be read: {error}") from error
     if not isinstance(found, dict) or "node" not in found:
-        raise Fault(f"{file} is not an identity file of an IronKV node")
+        raise FatalError(f"{file} is not an identity file of an IronKV node")
     if found.get("format") != FORMAT:
-        raise Fault(f"{file} has format {found.get('format')!r}, this ironkv reads {FORMAT}")
+        raise FatalError(f"{file} has format {found.get('format')!r}, this ironkv reads {FORMAT}")
     return found
 
 
@@ -326,4 +326,4 @@ def _taken(path: Path) -> list[int]:
     except BlockingIOError as error:
         raise Refused(f"{path} is in use: stop its node first", exit_status.UNAVAILABLE) from error
     except OSError as error:
-        raise Fault(f"{path}: {error.strerror}") from error
+        raise FatalError(f"{path}: {error.strerror}") from error

@@ -24,7 +24,7 @@ from ironkv.cli.offline.key_listing import Key
 from ironkv.cli.offline.salvage import SalvagedNode, open_node
 from ironkv.cli.offline.state_listing import StateListing
 from ironkv.cli.output import as_json, counted, out, quoted, shown, styled, table
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.modules.registry import provided
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind
@@ -199,7 +199,7 @@ def _chosen_state(node: OfflineNode, key: bytes | None, options: argparse.Namesp
         except CannotApply as failure:
             before = failure.index - 1
             if options.at is not None or failure.index <= node.committed:
-                raise Fault(f"{failure}. --at {before} shows the state before it") from failure
+                raise FatalError(f"{failure}. --at {before} shows the state before it") from failure
             output.warn(f"{failure}. The dump stops before it, although the log ends at entry {node.last}")
         return state_at(before, report)  # from the start, because the entry may be applied in part
 

@@ -42,7 +42,7 @@ class NeedsAllKeys(Exception):
 
 
 def apply_to_key(machine: StateMachine, entry: Entry, key: bytes) -> None:
-    """Apply what the next entry does to the keys with this name. Raises NeedsAllKeys, Fault."""
+    """Apply what the next entry does to the keys with this name. Raises NeedsAllKeys, FatalError."""
     if entry.kind is not BATCH:
         machine.apply(entry)
         return

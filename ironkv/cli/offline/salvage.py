@@ -21,7 +21,7 @@ import lmdb
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.data_dir import CannotApply, OfflineNode, silent
 from ironkv.cli.output import Report, warn
-from ironkv.errors import DamagedEntry, Fault
+from ironkv.errors import DamagedEntry, FatalError
 from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slot_ranges import format_slots
@@ -66,7 +66,7 @@ class SalvagedNode(OfflineNode):
             return DamagedJournal(self.path / "journal", self._readable("journal", JOURNAL_TABLES, opened))
         except TooOld:
             raise
-        except (Fault, lmdb.Error) as failure:
+        except (FatalError, lmdb.Error) as failure:
             self._journal_failure = str(failure)
         return Journal(Path(opened.enter_context(TemporaryDirectory())) / "journal")
 
@@ -75,13 +75,13 @@ class SalvagedNode(OfflineNode):
         try:
             path = self._readable("snapshots", SNAPSHOT_TABLES, opened)
             return SnapshotStore(path, readonly=True, accept_loss=True)
-        except (Fault, lmdb.Error) as failure:
+        except (FatalError, lmdb.Error) as failure:
             self._snapshots_failure = str(failure)
             return None
 
     def _readable(self, part: str, tables: tuple[bytes, ...], opened: ExitStack) -> Path:
         """Return the path of an LMDB environment, or of a temporary copy without its damaged pages."""
-        with suppress(Fault):
+        with suppress(FatalError):
             check_files(self.path, [part])
             return self.path / part
         copy = Path(opened.enter_context(TemporaryDirectory()))
@@ -140,7 +140,7 @@ class SalvagedNode(OfflineNode):
             reasons = "".join(
                 f"{each}. " for each in (self._snapshots_failure, self._journal_failure) if each
             )
-            raise Fault(
+            raise FatalError(
                 f"{reasons}{self.path} has no usable snapshot, and its journal lacks entry 1: restore a "
                 "backup. `ironkv dump --accept-loss --log` shows the writes that are left"
             )

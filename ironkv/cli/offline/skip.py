@@ -23,7 +23,7 @@ from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.dump import commands_in
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import Deferred
@@ -183,7 +183,7 @@ def _print_entry(options: argparse.Namespace, heading: str, entry: Entry, item: 
 
 
 def first_failure(directory: Path, timeout_s: float, quiet: bool = True) -> Failure | None:
-    """Return the first entry that cannot be applied, or None. Raises Fault.
+    """Return the first entry that cannot be applied, or None. Raises FatalError.
 
     The first replay applies the log as a node does. If an entry fails, a second replay finds the item.
     """
@@ -223,7 +223,7 @@ def _replay_in_child(directory: Path, timeout_s: float, quiet: bool, examined: i
         why = f"the process ends by {signal.Signals(number).name}" if number > 0 else "the process ends"
     child.join()
     if why is not None and not applying.index:
-        raise Fault(why)
+        raise FatalError(why)
     return Failure(applying.index, applying.item, why) if why is not None else None
 
 
@@ -272,7 +272,7 @@ def _contents(entry: Entry, only: int) -> list[str]:
     """
     try:
         _, items = entry_codec.decode(entry.data)
-    except Fault:
+    except FatalError:
         return [f"data {output.shown(entry.data, SHOWN_BYTES)}"]
     commands: list[tuple[int, int | None, list[bytes]]] = []
     selected = 0
@@ -360,7 +360,7 @@ def _repaired(node: OfflineNode, skip: Skip, options: argparse.Namespace) -> Ent
         raise Refused(f"entry {index} holds no commands: it belongs to Raft and cannot be skipped")
     try:
         return skip.applied(entry)
-    except (IndexError, Fault):
+    except (IndexError, FatalError):
         raise Refused(f"entry {index} has no item {skip.item} that this version can read") from None
 
 

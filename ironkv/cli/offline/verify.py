@@ -17,7 +17,7 @@ from ironkv.cli.failure import WrongUsage
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.skip import skipped_checksum
 from ironkv.cli.output import Report, as_json, counted, out, styled
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage.skips import read_skips
 
@@ -110,7 +110,7 @@ def _print(found: Sequence[Findings], differences: Sequence[str], behind: Sequen
 
 def _committed(directory: Path) -> int:
     """Return the last entry that a directory knows to be committed; -1 if it is damaged."""
-    with suppress(Fault), OfflineNode(directory, accept_loss=True) as node:
+    with suppress(FatalError), OfflineNode(directory, accept_loss=True) as node:
         return node.committed
     return -1
 
@@ -123,7 +123,7 @@ def check(directory: Path, report: Report, compared_at: Iterable[int] = ()) -> F
     found = Findings(str(directory))
     try:
         node = OfflineNode(directory, accept_loss=True)
-    except Fault as fault:
+    except FatalError as fault:
         found.problems.append(str(fault))
         return found
     with node:
@@ -152,7 +152,7 @@ def _check_states(node: OfflineNode, found: Findings, report: Report, compared_a
                 found.checked_snapshots += 1
                 if digest != expected[index]:
                     found.problems.append(f"snapshot {index}: its state does not match its digest")
-    except Fault as fault:
+    except FatalError as fault:
         found.problems.append(str(fault))
     if not found.problems:
         found.digest = found.digests[node.committed]
@@ -183,7 +183,7 @@ def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
                 found.notes.append(f"entry {entry.index} was skipped by ironkv skip (checksum {skipped})")
             term = entry.term
             report(f"journal of {found.node}", found.checked_entries / count)
-    except Fault as fault:
+    except FatalError as fault:
         found.problems.append(str(fault))
     if journal.hard is None:
         found.notes.append("no term or vote is recorded: the node never took part in a cluster")
@@ -208,13 +208,13 @@ def _check_older_snapshots(node: OfflineNode, found: Findings, report: Report) -
             for done in node.snapshots.verify_decoded(manifest):
                 report(f"snapshot {manifest.index} of {found.node}", done)
             found.checked_snapshots += 1
-        except Fault as fault:
+        except FatalError as fault:
             found.problems.append(str(fault))
     if node.snapshots is not None:
         above = node.manifests[-1].index if node.manifests else -1
         try:
             left = sum(1 for index in node.snapshots.image_indexes() if index > above)
-        except Fault as fault:
+        except FatalError as fault:
             found.problems.append(str(fault))
             return
         if left:

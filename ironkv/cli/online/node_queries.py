@@ -12,7 +12,7 @@ from ironkv.admin.client.access import Access, StillLoading, Unreachable
 from ironkv.admin.client.connection import (
     Client,
     ErrorReply,
-    ProtocolFault,
+    InvalidReply,
     info,
     info_of_loading,
     mapped,
@@ -57,7 +57,7 @@ def _is_indirect(access: Access, node: NodeStatus, listed: Mapping[str, Any]) ->
     try:
         with access.connect(timeout=ANSWER_S) as client:
             client.call("IRONKV", "LEADER")
-    except (OSError, ErrorReply, ProtocolFault) as error:
+    except (OSError, ErrorReply, InvalidReply) as error:
         return "not available through the proxy" in str(error)
     return False
 
@@ -81,7 +81,7 @@ def ask_node(
         return node
     except Unreachable as error:
         return NodeStatus(node_id, host, port, why=str(error), rejects_login=is_rejected_login(error))
-    except (OSError, ErrorReply, ProtocolFault) as error:
+    except (OSError, ErrorReply, InvalidReply) as error:
         why = f"{host}:{port}: {getattr(error, 'strerror', None) or error}"
         return NodeStatus(node_id, host, port, why=why, rejects_login=is_rejected_login(error))
     middle = (sent_us + back_us) // 2
@@ -96,7 +96,7 @@ def _ask_loading(access: Access, node_id: str, host: str, port: int) -> NodeStat
         with access.connect(host, port, node_id, ANSWER_S) as client:
             fields = info_of_loading(client)
             members = maps(client.call("RAFT", "MEMBERS")) if "ironkv_node_id" in fields else []
-    except (OSError, ProtocolFault) as error:
+    except (OSError, InvalidReply) as error:
         return NodeStatus(node_id, host, port, why=str(error))
     return NodeStatus(fields.get("ironkv_node_id", node_id), host, port, fields, members)
 

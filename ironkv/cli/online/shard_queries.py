@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from ironkv.admin.client.access import Access, Unreachable
-from ironkv.admin.client.connection import ErrorReply, ProtocolFault
+from ironkv.admin.client.connection import ErrorReply, InvalidReply
 from ironkv.admin.client.shard_status import ShardInfo, ShardingStatus, status_of
 from ironkv.admin.diagnosis.health_checks import AllShards
 from ironkv.admin.diagnosis.judgment import ClusterFacts
@@ -74,6 +74,6 @@ def _status(access: Access, nodes: Sequence[NodeStatus]) -> ShardingStatus:
             with access.connect(node.host, node.port, node.id, ANSWER_S) as client:
                 if (status := status_of(client)) is not None:
                     return status
-        except (OSError, ErrorReply, ProtocolFault) as error:
+        except (OSError, ErrorReply, InvalidReply) as error:
             why = str(error)
     raise Unreachable(f"cannot list the shards: {why}")

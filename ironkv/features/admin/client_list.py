@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.interruption import interruptible
 from ironkv.resp.quoting import decode_text
@@ -76,7 +76,7 @@ class ClientList(Feature):
             ids = [_client_id(text) for text in args[3:]]
             shown = [clients[number] for number in ids if number in clients]
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
         return _listing(shown, client, args)
 
     @serves("CLIENT|KILL")
@@ -97,7 +97,7 @@ class ClientList(Feature):
         for position in range(0, len(options), 2):
             pair = options[position : position + 2]
             if len(pair) < 2:
-                raise SyntaxFault
+                raise CommandSyntaxError
             found = self._with_option(found, pair[0].upper(), pair[1])
         return found
 
@@ -119,7 +119,7 @@ class ClientList(Feature):
                 return found._replace(age_s=_age(value))
             case b"SKIPME" if value.upper() in (b"YES", b"NO"):
                 return found._replace(skip_me=value.upper() == b"YES")
-        raise SyntaxFault
+        raise CommandSyntaxError
 
     def _kill(self, client: Client, wanted: _Filter) -> int:
         """Close the matching connections and return their number. This connection closes after its reply."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.admin.no_touch import NoTouch
 from ironkv.features.cluster.discovery import may_discover
@@ -188,7 +188,7 @@ class ConnectionCommands(Feature):
         elif mode == b"OFF":
             client.set_reply_mode(ReplyMode.OFF)
         elif mode != b"SKIP":
-            raise SyntaxFault
+            raise CommandSyntaxError
         elif client.reply_mode is not ReplyMode.OFF:
             client.set_reply_mode(ReplyMode.SKIP_TWO)
         return OK
@@ -264,8 +264,8 @@ def _protocol(text: bytes) -> int:
 
 
 def _switch(text: bytes) -> bool:
-    """Parse ON or OFF. Raises SyntaxFault."""
+    """Parse ON or OFF. Raises CommandSyntaxError."""
     word = text.upper()
     if word not in (b"ON", b"OFF"):
-        raise SyntaxFault
+        raise CommandSyntaxError
     return word == b"ON"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
 from ironkv.features.cluster.status import is_master, is_transferring, raft_status
 from ironkv.features.scripts.scripts import Scripts
 from ironkv.resp.quoting import decode_text
@@ -43,10 +43,10 @@ class Shutdown(Feature):
         """
         options = [word.upper() for word in args[1:]]
         if not SHUTDOWN_OPTIONS.issuperset(options) or {b"NOSAVE", b"SAVE"} <= set(options):
-            raise SyntaxFault
+            raise CommandSyntaxError
         if b"ABORT" in options:
             if len(options) > 1:
-                raise SyntaxFault
+                raise CommandSyntaxError
             raise CommandError("ERR No shutdown in progress.")
         if self._scripts.running is not None and b"NOSAVE" not in options:
             raise CommandError(self._scripts.running.busy_error)
@@ -112,7 +112,7 @@ def _parse_failover(args: Args) -> tuple[str | None, int, bool]:
             abort = True
             position += 1
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
     if force and not timeout_ms:
         raise CommandError("ERR FAILOVER with force option requires both a timeout and target HOST and IP.")
     return host, port, abort

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 
-from ironkv.errors import OUT_OF_MEMORY, CommandError, SyntaxFault
+from ironkv.errors import OUT_OF_MEMORY, CommandError, CommandSyntaxError
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.lineage import Lineage
 from ironkv.resp.replies import Reply, Status
@@ -44,7 +44,7 @@ class Snapshots(Feature):
         """Start a snapshot: BGSAVE [SCHEDULE]."""
         schedule = len(args) > 1
         if len(args) > 2 or (schedule and args[1].upper() != b"SCHEDULE"):
-            raise SyntaxFault
+            raise CommandSyntaxError
         return Status(b"Background saving " + self._begin(client, may_wait=schedule))
 
     @serves("BGREWRITEAOF")
@@ -87,7 +87,7 @@ class Snapshots(Feature):
         if len(args) == 2:
             return self.group.persistence.backup()
         if len(args) > 3 or args[2].upper() != b"WITHANCESTRY":
-            raise SyntaxFault
+            raise CommandSyntaxError
         future = ReplyFuture()
 
         def taken(reply: Reply) -> None:

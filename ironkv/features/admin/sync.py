@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.features.admin.rdb_transfer import RdbTransfer, SyncOptions
 from ironkv.resp.replies import OK, Pushes, Reply
 from ironkv.server.client import Client
@@ -31,7 +31,7 @@ class Sync(Feature):
     def replconf(self, client: Client, args: Args) -> Reply:
         """Set options for SYNC: REPLCONF [option value ...]. ACK and GETACK have no reply, as in Redis."""
         if len(args) % 2 == 0:
-            raise SyntaxFault
+            raise CommandSyntaxError
         options = client.state(SyncOptions) or SyncOptions()
         for name, value in zip(args[1::2], args[2::2], strict=True):
             match name.lower():

@@ -46,7 +46,7 @@ class Audit(Feature):
     """Audit log of this node. Without `audit.file`, it only reports to the nodes of forwarded clients."""
 
     def __init__(self, server: Server, authorizer: Authorizer, runner: Runner) -> None:
-        """Open the audit file, if the settings name one. Raises Fault."""
+        """Open the audit file, if the settings name one. Raises FatalError."""
         super().__init__(server)
         self._accounts = authorizer.accounts
         self._file: AuditFile | None = None

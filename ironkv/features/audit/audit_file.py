@@ -15,7 +15,7 @@ from collections.abc import Hashable
 from datetime import UTC, datetime
 from typing import Final
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.system import clock
 
 log = logging.getLogger(__name__)
@@ -30,7 +30,7 @@ class AuditFile:
     """The file `path`, and `path.1` with older records. Both together hold at most `max_bytes`."""
 
     def __init__(self, path: str, max_bytes: int) -> None:
-        """Create the file if it is missing. Raises Fault."""
+        """Create the file if it is missing. Raises FatalError."""
         self._path = path
         self._max_bytes = max_bytes
         self._lock = threading.Lock()
@@ -42,7 +42,7 @@ class AuditFile:
         try:
             self._append(b"")
         except OSError as error:
-            raise Fault(f"cannot open {path} (audit.file): {error.strerror}") from error
+            raise FatalError(f"cannot open {path} (audit.file): {error.strerror}") from error
 
     def write(self, record: dict[str, object]) -> None:
         with self._lock:

@@ -12,7 +12,7 @@ from collections.abc import Collection
 from itertools import chain, compress, islice
 from typing import Final
 
-from ironkv.errors import LOADING, CommandError, SyntaxFault
+from ironkv.errors import LOADING, CommandError, CommandSyntaxError
 from ironkv.features.cluster.peers import Peer, ShardView, node_id, shard_id
 from ironkv.features.cluster.topology import Topology
 from ironkv.resp.replies import OK, Reply
@@ -283,7 +283,7 @@ class ClusterCommands(Feature):
             # The sort is stable, so slots with the same number of keys stay in ascending order.
             found = sorted(owned, key=sizes.__getitem__, reverse=descending)[:maximum]
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
         return [[slot, {b"key-count": sizes[slot]}] for slot in found]
 
     @serves("CLUSTER|REPLICAS", "CLUSTER|SLAVES")
@@ -347,5 +347,5 @@ def _parse_order(words: Args) -> tuple[int, bool]:
         elif option in (b"ASC", b"DESC") and not order:
             order = option
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
     return maximum or SLOTS, order != b"ASC"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.features.cluster.status import MemberStatus, is_transferring, raft_status
 from ironkv.replication.group import Group
 from ironkv.resp.replies import Reply
@@ -57,7 +57,7 @@ class RaftCommands(Feature):
     def add(self, client: Client, args: Args) -> Reply:
         """RAFT ADD id host port cluster_port [STANDBY]: reply OK once the node is a member."""
         if len(args) > 7:
-            raise SyntaxFault
+            raise CommandSyntaxError
         return change_members(self.group, args[1:])
 
     @serves("RAFT|PROMOTE")

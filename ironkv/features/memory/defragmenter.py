@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.features.memory.buffers import drop_log_caches
 from ironkv.features.memory.pressure import holds_extra
 from ironkv.state.commands.admin.process_memory import SELDOM, process_memory
@@ -105,7 +105,9 @@ class Defragmenter:
         try:
             self._gather()
         except Exception as error:
-            raise Fault(f"the databases were left incomplete while memory was returned: {error!r}") from error
+            raise FatalError(
+                f"the databases were left incomplete while memory was returned: {error!r}"
+            ) from error
         process_memory.return_pages()
 
     def _gather(self) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, ReplyError, SyntaxFault
+from ironkv.errors import UNKNOWN, CommandError, CommandSyntaxError, OutcomeUnknown, ReplyError
 from ironkv.features.acl.authorization import NOAUTH
 from ironkv.features.health.proxies import ProxyReports
 from ironkv.features.sessions.sessions import SessionManager
@@ -60,7 +60,7 @@ class SessionCommands(Feature):
         names the map that the proxy has, and may be empty (`map_report`).
         """
         if len(args) > 5:
-            raise SyntaxFault
+            raise CommandSyntaxError
         if len(args) >= 3:
             self._sessions.keep_alive(args[2])
         if len(args) >= 4:

@@ -6,7 +6,7 @@ from collections.abc import Container
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.quoting import decode_text
 from ironkv.state.commands.arguments import integer
 
@@ -56,7 +56,7 @@ def parse_mode(options: list[bytes], client_ids: Container[int]) -> TrackingMode
             case b"PREFIX" if (value := next(rest, None)) is not None:
                 prefixes.append(value)
             case _:
-                raise SyntaxFault
+                raise CommandSyntaxError
     return mode._replace(prefixes=tuple(prefixes))
 
 

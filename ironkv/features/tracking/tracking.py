@@ -22,7 +22,7 @@ from collections.abc import Sequence
 from heapq import heappop, heappush
 from typing import Final
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.features.prefix_map import PrefixMap
 from ironkv.features.tracking.mode import TrackingMode, joined, parse_mode
 from ironkv.features.tracking.tracked_client import TrackedClient, memory_of_prefixes
@@ -110,7 +110,7 @@ class Tracking(Feature, Observer):
             case b"OFF":
                 client.leave(TrackedClient)
             case _:
-                raise SyntaxFault
+                raise CommandSyntaxError
         return OK
 
     @serves("CLIENT|CACHING")
@@ -134,7 +134,7 @@ class Tracking(Feature, Observer):
             case b"YES" | b"NO":
                 tracking.caching = not client.in_exec  # in a transaction, the server knows it already
             case _:
-                raise SyntaxFault
+                raise CommandSyntaxError
         return OK
 
     @serves("CLIENT|GETREDIR")

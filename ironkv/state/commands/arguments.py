@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
 from ironkv.state.keyspace.keyspace import DATABASES
 
 INT64_MIN: Final = -(2**63)
@@ -164,10 +164,10 @@ def cursor(text: bytes) -> int:
 
 
 def next_word(words: Iterator[bytes]) -> bytes:
-    """Return the argument of an option. Raises SyntaxFault if it is missing."""
+    """Return the argument of an option. Raises CommandSyntaxError if it is missing."""
     word = next(words, None)
     if word is None:
-        raise SyntaxFault
+        raise CommandSyntaxError
     return word
 
 

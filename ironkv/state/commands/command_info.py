@@ -12,7 +12,7 @@ from functools import cache
 from importlib.resources import files
 from typing import Any, Final
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.modules.registry import MODULES
 from ironkv.resp.replies import Members, Reply
 from ironkv.state.commands.containers import help_of
@@ -166,7 +166,7 @@ def _filter(words: Args) -> Callable[[Command], object]:
     if not words:
         return lambda command: True
     if len(words) != 3 or words[0].upper() != b"FILTERBY":
-        raise SyntaxFault
+        raise CommandSyntaxError
     kind = words[1].upper()
     text = words[2].lower()
     if kind == b"MODULE":  # no command comes from a module
@@ -176,7 +176,7 @@ def _filter(words: Args) -> Callable[[Command], object]:
     if kind == b"PATTERN":
         matches = matcher(text)
         return lambda command: matches(command.lower_name.encode())
-    raise SyntaxFault
+    raise CommandSyntaxError
 
 
 # -- COMMAND GETKEYS

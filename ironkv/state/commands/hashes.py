@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import chain
 
-from ironkv.errors import CommandError, NotInteger, SyntaxFault, WrongType
+from ironkv.errors import CommandError, CommandSyntaxError, NotInteger, WrongType
 from ironkv.resp.replies import OK, Pairs, Reply
 from ironkv.state.commands.arguments import (
     INT64_MAX,
@@ -262,7 +262,7 @@ def hrandfield(db: Database, args: Args, now_ms: int) -> Reply:
         return None if hash_ is None else next(hash_.random_pairs(1, db.keyspace.read_rng))[0]
     count = signed_count(args[2])
     if len(args) > 4 or (len(args) == 4 and args[3].upper() != b"WITHVALUES"):
-        raise SyntaxFault
+        raise CommandSyntaxError
     if len(args) == 4 and abs(count) > INT64_MAX // 2:
         raise CommandError("ERR value is out of range")
     hash_ = find_hash(db, args[1])

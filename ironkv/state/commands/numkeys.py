@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
 from ironkv.state.commands.arguments import INT64_MAX, integer
 from ironkv.state.commands.table import Args
 
@@ -18,7 +18,7 @@ def numbered_keys(index: int) -> Callable[[Args], list[bytes]]:
     def find_keys(args: Args) -> list[bytes]:
         count = integer(args[index])
         if not 0 <= count < len(args) - index:
-            raise SyntaxFault
+            raise CommandSyntaxError
         return args[1:index] + args[index + 1 : index + 1 + count]
 
     return find_keys
@@ -54,11 +54,11 @@ def parse_mpop(args: Args, ends: tuple[bytes, bytes]) -> tuple[list[bytes], bool
     words = iter(args[2 + numkeys :])
     end = next(words, b"").upper()
     if end not in ends:
-        raise SyntaxFault
+        raise CommandSyntaxError
     count = None
     for word in words:
         argument = next(words, None)
         if word.upper() != b"COUNT" or argument is None or count is not None:
-            raise SyntaxFault
+            raise CommandSyntaxError
         count = number_between(argument, 1, INT64_MAX, "ERR count should be greater than 0")
     return args[2 : 2 + numkeys], end == ends[0], 1 if count is None else count

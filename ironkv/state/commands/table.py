@@ -24,7 +24,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from enum import Enum
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
 
-from ironkv.errors import OUT_OF_MEMORY, CommandError, Fault, NotAvailable
+from ironkv.errors import OUT_OF_MEMORY, CommandError, FatalError, NotAvailable
 from ironkv.modules.registry import MODULES, UnknownData
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply
@@ -610,7 +610,7 @@ def find(args: Args) -> Command:
 
 
 def logged_handler(args: Args) -> Handler:
-    """Return the handler of a write from a log entry. Raises Fault if this version cannot apply it.
+    """Return the handler of a write from a log entry. Raises FatalError if this version cannot apply it.
 
     It is not the client's mistake: the leader has checked the write, and other nodes may have applied it.
     """
@@ -621,12 +621,12 @@ def logged_handler(args: Args) -> Handler:
         text = f"the log holds the command {name}, which this version of IronKV does not know"
         raise UnknownData(text) from error
     if command.runs_on_leader:
-        raise Fault(f"the log holds the command {command.name} instead of its effects")
+        raise FatalError(f"the log holds the command {command.name} instead of its effects")
     return command.handler
 
 
 def check_failed(args: Args) -> None:
-    """Raise Fault if a logged write has failed because this version does not know its form.
+    """Raise FatalError if a logged write has failed because this version does not know its form.
 
     It is not the client's mistake, because the leader has checked the write.
     """

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 from ironkv.errors import (
     LOCAL_FAILURES,
     CommandError,
-    Fault,
+    FatalError,
     NoRoom,
     NotAvailable,
     ReplyError,
@@ -121,7 +121,7 @@ def apply_part(db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
     if type(part) is not list:
         if isinstance(part, Unlogged):
             return _answer(part, db, now_ms)
-        raise Fault(f"a transaction in the log holds a {type(part).__name__}: upgrade this node")
+        raise FatalError(f"a transaction in the log holds a {type(part).__name__}: upgrade this node")
     known = command_named(part[0])
     if known is None or known.subcommands or known.runs_on_leader:
         handler = logged_handler(part)
@@ -131,7 +131,7 @@ def apply_part(db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
         return handler(db, part, now_ms)
     except CommandError as error:
         reply = error.as_reply()
-    except (ExpiryNotLogged, Fault, *LOCAL_FAILURES):
+    except (ExpiryNotLogged, FatalError, *LOCAL_FAILURES):
         raise
     except Exception as error:
         reply = internal_error(repr(part[0]), error)
@@ -143,7 +143,7 @@ def _answer(part: Unlogged, db: Database, now_ms: int) -> Reply:
     """Return the reply to a part that only this node has. Its failure must not skip the later writes."""
     try:
         return part.answer(db, now_ms)
-    except (ExpiryNotLogged, Fault):
+    except (ExpiryNotLogged, FatalError):
         raise
     except Exception as error:
         return internal_error("exec", error)

@@ -24,7 +24,7 @@ from itertools import compress, groupby
 from sys import getsizeof
 from typing import Any, Final
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, pack_fast, unpack, unpacker_of
 from ironkv.modules.registry import UnknownData
 from ironkv.state.keyspace.keyspace import Database, Keyspace
@@ -201,7 +201,7 @@ def _split(piece: Iterable[Any]) -> Iterator[bytes]:
 
 
 def decode_slot(database: Database, slot: int, image: Iterable[bytes]) -> None:
-    """Fill an empty slot from its image. Raises Fault if the image is not valid."""
+    """Fill an empty slot from its image. Raises FatalError if the image is not valid."""
     loader = SlotLoader(database)
     for part in image:
         loader.add(slot, part)
@@ -212,7 +212,10 @@ _UNREADABLE: Final = (ValueError, TypeError, LookupError, RecursionError, Unpack
 
 
 class SlotLoader:
-    """Decoder that fills empty slots, one part at a time. Its methods raise Fault for an invalid image."""
+    """Decoder that fills empty slots, one part at a time.
+
+    Its methods raise FatalError for an invalid image.
+    """
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -237,9 +240,9 @@ class SlotLoader:
             elif kind == _BEGIN:
                 self._begin_large(*rest)
             elif not (kind == _PIECE and self._has_gap):
-                raise Fault(f"an image of slot {slot} has a part of unknown kind {kind!r}")
+                raise FatalError(f"an image of slot {slot} has a part of unknown kind {kind!r}")
         except _UNREADABLE as error:
-            raise Fault(f"an image of slot {slot} cannot be read: {error!r}") from error
+            raise FatalError(f"an image of slot {slot} cannot be read: {error!r}") from error
 
     def end(self) -> None:
         """Store the large value whose parts have all been read, if there is one."""
@@ -248,7 +251,7 @@ class SlotLoader:
             try:
                 self._take_large(*unfinished.item())
             except _UNREADABLE as error:
-                raise Fault(f"the image of a large value cannot be read: {error!r}") from error
+                raise FatalError(f"the image of a large value cannot be read: {error!r}") from error
 
     def _take_whole(self, slot: int, keys: list[bytes], values: list[Any], placed: list[int]) -> None:
         _load_whole(self._database, slot, keys, values, placed)
@@ -403,7 +406,7 @@ class ItemReader:
     def take(self, database: int, part: bytes) -> Iterator[tuple[int, bytes, Value, int | None]]:
         """Read the next part of a slot of `database`. Yield (database, key, value, deadline in ms or None).
 
-        Raises Fault if the part is not valid.
+        Raises FatalError if the part is not valid.
         """
         try:
             kind, *rest = _unpack(part)
@@ -420,9 +423,9 @@ class ItemReader:
             elif kind == _BEGIN:
                 self._unfinished = database, _Unfinished(*rest)
             else:
-                raise Fault(f"an image has a part of unknown kind {kind!r}")
+                raise FatalError(f"an image has a part of unknown kind {kind!r}")
         except (ValueError, TypeError, LookupError, UnpackError) as error:
-            raise Fault(f"an image cannot be read: {error!r}") from error
+            raise FatalError(f"an image cannot be read: {error!r}") from error
 
     def end(self) -> Iterator[tuple[int, bytes, Value, int | None]]:
         """Yield the large value whose parts have all been read, if there is one."""
@@ -441,11 +444,14 @@ def encode_globals(keyspace: Keyspace) -> bytes:
 
 
 def decode_globals(keyspace: Keyspace, image: bytes) -> None:
-    """Load the tables of a keyspace from the result of `encode_globals`. Raises Fault if it is not valid."""
+    """Load the tables of a keyspace from the result of `encode_globals`.
+
+    Raises FatalError if it is not valid.
+    """
     try:
         keyspace.tables.load(_unpack_map(image))
     except (ValueError, TypeError, LookupError, UnpackError, Mismatch) as error:
-        raise Fault(f"the image of the state outside the slots cannot be read: {error!r}") from error
+        raise FatalError(f"the image of the state outside the slots cannot be read: {error!r}") from error
 
 
 def table_in(table: Table[T], image: bytes) -> T:
@@ -453,7 +459,7 @@ def table_in(table: Table[T], image: bytes) -> T:
     try:
         return table.from_fields(_unpack_map(image))
     except (ValueError, TypeError, UnpackError, Mismatch) as error:
-        raise Fault(f"the image of the state outside the slots cannot be read: {error!r}") from error
+        raise FatalError(f"the image of the state outside the slots cannot be read: {error!r}") from error
 
 
 def _unpack_map(image: bytes) -> dict[bytes, Any]:

@@ -15,7 +15,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast
 
-from ironkv.errors import LOCAL_FAILURES, CommandError, Fault
+from ironkv.errors import LOCAL_FAILURES, CommandError, FatalError
 from ironkv.modules.registry import provided
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.bulk import BULK_MIN, BulkHandler, split_into_bulks
@@ -62,7 +62,9 @@ class Applier:
         """Number of effects that have failed, although they had succeeded on the leader's draft."""
 
     def apply(self, items: Sequence[object]) -> None:
-        """Apply the items of a batch or of a decoded entry in order, beginning in database 0. Raises Fault.
+        """Apply the items of a batch or of a decoded entry in order, beginning in database 0.
+
+        Raises FatalError.
 
         A decoded entry has only lists, which are writes, and integers, which select a database. The leader's
         batch also has `Item` objects. For each of these, the leader applies the same write that its followers
@@ -94,7 +96,7 @@ class Applier:
                         elif type(item) is int:
                             database = keyspace.database(item)
                         elif not isinstance(item, Item):
-                            raise Fault(_NO_COMMAND.format(type(item).__name__))
+                            raise FatalError(_NO_COMMAND.format(type(item).__name__))
                         elif (write := item.write) is None:
                             append(item.reply(None))
                         else:
@@ -129,8 +131,11 @@ class Applier:
         return True
 
     def _failed(self, item: object, error: Exception) -> Reply:
-        """Return the reply to an item that has raised an exception. Raises Fault if the node must stop."""
-        if isinstance(error, Fault):
+        """Return the reply to an item that has raised an exception.
+
+        Raises FatalError if the node must stop.
+        """
+        if isinstance(error, FatalError):
             raise error
         if isinstance(error, EffectsFailed):
             self.failed_effects += error.count
@@ -145,8 +150,8 @@ class Applier:
         log.error("entry %d: %r failed", self._keyspace.applied_index, item[0], exc_info=error)
         return CommandError("ERR internal error, see the node's log")
 
-    def _fault(self, error: Exception) -> Fault:
-        return Fault(f"entry {self._keyspace.applied_index} could not be applied: {error!r}")
+    def _fault(self, error: Exception) -> FatalError:
+        return FatalError(f"entry {self._keyspace.applied_index} could not be applied: {error!r}")
 
 
 def _is_observed(database: Database, calls: list[Args]) -> bool:

@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.message_pack import FIRST_BYTES, Packed, UnpackError, pack_into, unpack, unpack_trusted
 
 VERSION: Final = 1
@@ -47,23 +47,24 @@ def decode_item(data: bytes) -> list[Any]:
 
 
 def decode(data: bytes) -> tuple[int, list[Item]]:
-    """Return (stamp_ms, items). Raises Fault as `decode_all` does."""
+    """Return (stamp_ms, items). Raises FatalError as `decode_all` does."""
     return decode_all(data)[:2]
 
 
 def decode_all(data: bytes) -> tuple[int, list[Item], list[Any]]:
     """Return (stamp_ms, items, receipts).
 
-    Raises Fault if the version is unknown or the data is not a batch. Replicas that guessed could diverge.
+    Raises FatalError if the version is unknown or the data is not a batch. Replicas that guessed could
+    diverge.
     """
     try:
         version, stamp_ms, items, *more = unpack(
             data, max_bin_len=_SIZE_MAX, max_array_len=_SIZE_MAX, max_str_len=0, max_map_len=0, max_ext_len=0
         )
     except (ValueError, TypeError, UnpackError) as error:
-        raise Fault(f"an entry cannot be read as a batch of commands: {error}") from error
+        raise FatalError(f"an entry cannot be read as a batch of commands: {error}") from error
     if version == VERSION and not more:
         return stamp_ms, items, more
     if version == WITH_RECEIPTS and len(more) == 1:
         return stamp_ms, items, more[0]
-    raise Fault(f"an entry has batch format {version}, this ironkv reads 1 and 2: upgrade this node")
+    raise FatalError(f"an entry has batch format {version}, this ironkv reads 1 and 2: upgrade this node")

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.modules.registry import provided
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.raft.messages import BATCH, CONFIG, Entry
@@ -37,7 +37,7 @@ _RECORDERS: Final[list[type[Recorder]]] = provided(lambda module: module.recorde
 
 
 def check_first_batch(items: Sequence[object]) -> None:
-    """Raise Fault unless the first batch of a log begins by setting a supported feature level.
+    """Raise FatalError unless the first batch of a log begins by setting a supported feature level.
 
     A leader logs the level before anything else. Version 0.4.0 could log writes ahead of the level, and some
     of them had another result at that point: for example, RESTORE of a JSON document failed. Replaying such a
@@ -94,7 +94,7 @@ class StateMachine:
         return self.replies is not None
 
     def apply(self, entry: Entry) -> None:
-        """Apply the next entry, which has no client here. Raises Fault if this version cannot apply it.
+        """Apply the next entry, which has no client here. Raises FatalError if this version cannot apply it.
 
         Its replies are discarded, and its commands are not timed. Otherwise the slow log would keep their
         arguments until the next entry with a client, and so for the whole of a replay.
@@ -112,9 +112,9 @@ class StateMachine:
                 self.membership = entry.index, Configuration.decode(entry.data)
 
     def skip(self, index: int) -> None:
-        """Advance `applied` past the entry with this index. Raises Fault if it is not the next one."""
+        """Advance `applied` past the entry with this index. Raises FatalError if it is not the next one."""
         if index != self.applied + 1:
-            raise Fault(f"entry {index} does not follow the applied index {self.applied}")
+            raise FatalError(f"entry {index} does not follow the applied index {self.applied}")
         self.applied = index
 
     def set_suspect(self, index: int) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.state.tables.table import Table, TableFields
 
 INITIAL: Final = 1
@@ -34,7 +34,7 @@ LEVEL = 5
 """The highest level that this version supports. docs/internals/recipes.md says when to raise it."""
 
 
-class TooOld(Fault):
+class TooOld(FatalError):
     """Error: the data needs a behaviour that this version no longer has. The message has the remedy."""
 
     def __init__(self, finding: str) -> None:
@@ -45,11 +45,11 @@ class TooOld(Fault):
 
 
 def check_supported(level: int) -> None:
-    """Raise Fault if the cluster uses a level that this version does not support."""
+    """Raise FatalError if the cluster uses a level that this version does not support."""
     if INITIAL < level < OLDEST:
         raise TooOld(f"the data has feature level {level}")
     if level > LEVEL:
-        raise Fault(
+        raise FatalError(
             f"the cluster uses feature level {level}, this version of IronKV supports {LEVEL}: "
             "upgrade this node"
         )
@@ -65,7 +65,7 @@ class FeatureLevelTable(Table[int]):
         return {b"feature level": contents} if contents > INITIAL else {}
 
     def from_fields(self, fields: TableFields) -> int:
-        """Return the level of a snapshot. Raises Fault if this version does not support it."""
+        """Return the level of a snapshot. Raises FatalError if this version does not support it."""
         level: int = fields.pop(b"feature level", INITIAL)
         check_supported(level)
         return level

@@ -116,7 +116,7 @@ class Tables:
     def load(self, fields: TableFields) -> None:
         """Replace all contents by those that `to_fields` has described.
 
-        Raises Fault if they are from a newer version, and the errors of `Table.from_fields`.
+        Raises FatalError if they are from a newer version, and the errors of `Table.from_fields`.
         """
         # A level that is too high explains all other errors, so it is checked first.
         Tables.feature_level.from_fields(dict(fields))

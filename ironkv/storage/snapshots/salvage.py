@@ -52,7 +52,7 @@ class SnapshotLoss:
 
 
 def load_intact_chunks(path: Path, manifest: Manifest, keyspace: Keyspace) -> SnapshotLoss:
-    """Fill an empty keyspace with what is left of a snapshot in the store at `path`. Raises Fault."""
+    """Fill an empty keyspace with what is left of a snapshot in the store at `path`. Raises FatalError."""
     loss = SnapshotLoss()
     images = _images_of(list(read_table(path / DATA, b"images")), manifest)
     extras = images.pop(EXTRAS, {}).get(0)

@@ -41,7 +41,7 @@ import lmdb
 import zstandard
 from isal.isal_zlib import crc32
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.state.keyspace import slot_codec
@@ -119,7 +119,7 @@ class Manifest:
 
     @classmethod
     def unpacked(cls, record: bytes) -> Manifest:
-        """Decode a manifest record. Raises Damaged, or Fault if it is of another version."""
+        """Decode a manifest record. Raises Damaged, or FatalError if it is of another version."""
         if len(record) < _HEAD.size:
             raise Damaged("a snapshot's manifest is cut short")
         try:
@@ -132,7 +132,7 @@ class Manifest:
             del plain["members"]
             plain["membership"] = [0, b""]
         if set(plain) != {field.name for field in fields(cls)}:
-            raise Fault(
+            raise FatalError(
                 f"the manifest of snapshot {plain['index']} has fields that this ironkv does not know: "
                 "upgrade this node"
             )
@@ -141,7 +141,7 @@ class Manifest:
         index, configuration = plain["membership"]
         try:
             plain["membership"] = index, Configuration.decode(configuration) if configuration else ALONE
-        except Fault as fault:
+        except FatalError as fault:
             raise Damaged(f"the manifest of snapshot {plain['index']}: {fault}") from fault
         return cls(**plain)
 
@@ -182,7 +182,7 @@ class Chunk(NamedTuple):
     last: bool
 
 
-class Damaged(Fault):
+class Damaged(FatalError):
     """Error: an image or a manifest fails verification."""
 
 
@@ -192,14 +192,14 @@ class SnapshotStore:
     def __init__(
         self, path: Path, map_size: int = 1 << 40, *, readonly: bool = False, accept_loss: bool = False
     ) -> None:
-        """With `accept_loss`, damaged manifests are left out if an intact one remains. Raises Fault."""
+        """With `accept_loss`, damaged manifests are left out if an intact one remains. Raises FatalError."""
         self.path = path
         try:
             self._env = open_env(path, map_size, SNAPSHOT_TABLES, readonly=readonly)
             self._manifests = self._env.open_db(b"manifests", create=False)
             self._images = self._env.open_db(b"images", create=False)
         except lmdb.Error as error:
-            raise Fault(f"snapshots {path} cannot be opened: {error}") from error
+            raise FatalError(f"snapshots {path} cannot be opened: {error}") from error
         self.received: set[int] = set()
         """Indexes of snapshots that came from another node (`storage.snapshots.journal_check`)."""
         self._compress = zstandard.ZstdCompressor(level=LEVEL).compress
@@ -231,7 +231,7 @@ class SnapshotStore:
             if accept_loss:
                 records = [*filter(_is_intact_manifest, records)] or records
             manifests = [Manifest.unpacked(record) for record in records]
-        except Fault as fault:
+        except FatalError as fault:
             raise type(fault)(f"{self.path}: {fault}") from fault
         flagged = zip(manifests, records, strict=True)
         self.received = {manifest.index for manifest, record in flagged if record[5] & _RECEIVED}
@@ -271,25 +271,27 @@ class SnapshotStore:
                     cursor.delete()
 
     def put(self, index: int, chunks: Iterable[Chunk]) -> int:
-        """Write images of the snapshot at `index` durably. Return their size in bytes. Raises Fault."""
+        """Write images of the snapshot at `index` durably. Return their size in bytes. Raises FatalError."""
         return self.put_records([self._record(index, chunk) for chunk in chunks])
 
     def put_records(self, records: list[Record]) -> int:
         """Write image records durably, for example those of another node.
 
-        Return their bytes. Raises Fault.
+        Return their bytes. Raises FatalError.
         """
         images: GroupBytes = Counter()
         for key, record in records:
             images[self.group_of(key)] += self.room.on_disk(record)
         before = self.view()
         if not self.room.take(images, before["bytes_free"], is_last=EXTRAS in images):
-            raise Fault(f"no room for a snapshot in {self.path}: the disk is too full. See {FULL_DISK_GUIDE}")
+            raise FatalError(
+                f"no room for a snapshot in {self.path}: the disk is too full. See {FULL_DISK_GUIDE}"
+            )
         try:
             with self._env.begin(write=True, db=self._images) as txn:
                 txn.cursor().putmulti(records)
         except lmdb.Error as error:
-            raise Fault(self._explain(error)) from error
+            raise FatalError(self._explain(error)) from error
         after = self.view()
         if after["bytes_used"] > before["bytes_used"]:
             self.room.scattered_bytes = after["bytes_free"]
@@ -328,7 +330,7 @@ class SnapshotStore:
                     txn.put(_INDEX.pack(each.index), each.packed(flags))
                 txn.put(key, manifest.packed(_RECEIVED if received else 0))
         except lmdb.Error as error:
-            raise Fault(self._explain(error)) from error
+            raise FatalError(self._explain(error)) from error
         self.room.finish(shares_images=manifest.base < manifest.index)
         self.received = self.received | {manifest.index} if received else self.received - {manifest.index}
         self.manifests = [*(each for each in self.manifests if each.index < manifest.index), manifest]
@@ -491,7 +493,7 @@ class SnapshotStore:
             raise Damaged(f"{self.path}: a record does not fit into memory") from error
 
     def verify_decoded(self, manifest: Manifest) -> Iterator[float]:
-        """Do what `verify` does, and also decode and count the keys, a few at a time. Raises Fault."""
+        """Do what `verify` does, and also decode and count the keys, a few at a time. Raises FatalError."""
         plan = self.plan(manifest)
         held = (self._image(group, index) for group, index in plan)
         with closing(Keyspace()) as keyspace:
@@ -669,14 +671,14 @@ def is_intact(key: bytes, record: bytes) -> bool:
 
 
 def _verified(key: bytes, record: bytes, what: str) -> bytes:
-    """Return the body of a record. Raises Damaged, or Fault if it has another format."""
+    """Return the body of a record. Raises Damaged, or FatalError if it has another format."""
     if len(record) < _HEAD.size:
         raise Damaged(f"{what} is cut short")
     _, version, _ = _HEAD.unpack_from(record)
     if not is_intact(key, record):
         raise Damaged(f"{what} is damaged (checksum)")
     if version != FORMAT:
-        raise Fault(f"{what} has format {version}, this ironkv reads {FORMAT}")
+        raise FatalError(f"{what} has format {version}, this ironkv reads {FORMAT}")
     return record[_HEAD.size :]
 
 

@@ -29,7 +29,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.storage.io_thread import Done
 from ironkv.storage.snapshots.store import Damaged, Group, Manifest, Record, SnapshotStore, rekeyed, unsealed
@@ -225,7 +225,11 @@ class SnapshotSender:
         if self._offered.get(peer) is not offer or not self._holds(manifest):
             return  # the snapshot was pruned or found damaged while it was read
         if error is not None:
-            raise error if isinstance(error, Fault) else Fault(f"snapshot {manifest.index}: {error!r}")
+            raise (
+                error
+                if isinstance(error, FatalError)
+                else FatalError(f"snapshot {manifest.index}: {error!r}")
+            )
         part: list[list[bytes]] = []
         size = 0
         for key, record in found:
@@ -281,7 +285,7 @@ class SnapshotReceiver:
         """Handle an offer of the leader of `term`. Raises Damaged if the offer is not valid."""
         try:
             manifest = Manifest.unpacked(packed)
-        except Fault as fault:  # perhaps a manifest of a later version, which must not stop this node
+        except FatalError as fault:  # perhaps a manifest of a later version, which must not stop this node
             raise Damaged(str(fault)) from fault
         if manifest.term > term:
             raise Damaged(f"it ends with an entry of term {manifest.term}, but the current term is {term}")
@@ -412,7 +416,7 @@ class SnapshotReceiver:
             keyspace.close()
             if has_discarded:
                 self._snapshots.forget_above(manifest.index - 1)
-                raise Fault(
+                raise FatalError(
                     f"snapshot {manifest.index} cannot be loaded, and this node has freed its old keys. "
                     "Start the node again: it then loads them from its disk"
                 )
@@ -436,11 +440,11 @@ class SnapshotReceiver:
                 if self._env.steady_ms() >= until:
                     self._env.run_later(0.0, lambda: self._in_slices(manifest, steps, done, failed))
                     return
-        except Fault as damage:  # the sender's data is damaged, not this node's disk
+        except FatalError as damage:  # the sender's data is damaged, not this node's disk
             log.error("snapshot %d of %s: %s", manifest.index, self._from, damage)
             failed()
         except MemoryError as error:
-            raise Fault(
+            raise FatalError(
                 f"snapshot {manifest.index} does not fit into memory beside this node's state. Start the "
                 "node again: it then loads only this snapshot"
             ) from error

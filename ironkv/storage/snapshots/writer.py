@@ -248,7 +248,7 @@ class SnapshotWriter:
     # -- in the thread
 
     def _finish(self, job: _Job, manifest: Manifest) -> Iterator[None]:
-        """Check all images of the snapshot in steps, and then make it current (S5). Raises Fault."""
+        """Check all images of the snapshot in steps, and then make it current (S5). Raises FatalError."""
         snapshots = self._snapshots
         expected = dict.fromkeys([*job.encoder.digests.by_group, EXTRAS], job.index)
         changed = job.encoder.digests.by_group

@@ -10,7 +10,7 @@ import pytest
 
 from ironkv import errors, retry_limit
 from ironkv.admin.client.access import Unreachable
-from ironkv.admin.client.connection import ErrorReply, ProtocolFault
+from ironkv.admin.client.connection import ErrorReply, InvalidReply
 from ironkv.admin.client.outcomes import GIVEN_UP, Outcome, outcome_of
 from ironkv.modules.migration.state.migration import READ_ONLY
 from tests.test_layers import PACKAGE, modules, tree_of
@@ -44,7 +44,7 @@ def test_error_replies(text: object, outcome: Outcome) -> None:
 
 
 def test_errors_of_connections() -> None:
-    for error in (ConnectionResetError(), TimeoutError(), ProtocolFault()):
+    for error in (ConnectionResetError(), TimeoutError(), InvalidReply()):
         assert outcome_of(error) is Outcome.UNKNOWN
     assert outcome_of(Unreachable("connection refused")) is Outcome.NOTHING_DONE
     assert outcome_of(Unreachable("", ErrorReply(str(errors.LOADING)))) is Outcome.NOTHING_DONE

@@ -12,7 +12,7 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.config.settings import Settings
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.features.audit import audit_file
 from ironkv.features.audit.audit_file import AuditFile
 from ironkv.testing import Server, wait_for
@@ -154,7 +154,7 @@ def test_user_of_an_application_cannot_displace_records(
 
 def test_file_that_cannot_be_written(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path = tmp_path / "audit.log"
-    with pytest.raises(Fault, match=r"audit\.file"):
+    with pytest.raises(FatalError, match=r"audit\.file"):
         AuditFile(str(path / "missing"), 1 << 20)
     file = AuditFile(str(path), 1 << 20)
     path.unlink()

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.errors import OUT_OF_MEMORY, Fault
+from ironkv.errors import OUT_OF_MEMORY, FatalError
 from ironkv.features.memory import machine_memory
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.server.budget import TURN_NS, Budget
@@ -267,7 +267,7 @@ def test_a_log_with_scripts_or_unknown_commands_is_refused() -> None:
         [b"OF-THE-FUTURE", b"a"],
     ):
         entry = Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [item]))
-        with pytest.raises(Fault, match=r"upgrade this node|instead of its effects"):
+        with pytest.raises(FatalError, match=r"upgrade this node|instead of its effects"):
             new_machine().apply(entry)
 
 

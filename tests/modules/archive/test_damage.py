@@ -11,7 +11,7 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.modules.archive.store import objects
 from ironkv.modules.archive.store.bucket import Bucket
 from ironkv.modules.archive.store.catalog import Point
@@ -179,5 +179,5 @@ def test_every_flipped_or_missing_byte_of_a_segment_is_found(sample: Sample) -> 
     for place in range(len(data)):
         for spoiled in (data[:place], data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :]):
             file.write_bytes(spoiled)
-            with pytest.raises(Fault, match=file.name):
+            with pytest.raises(FatalError, match=file.name):
                 archive.segment_frames(segment)

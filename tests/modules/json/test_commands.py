@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from ironkv.errors import CommandError, Fault
+from ironkv.errors import CommandError, FatalError
 from ironkv.modules.json.state import selectors, text
 from ironkv.modules.json.state.effort import Effort
 from ironkv.modules.json.state.path_parser import compile_path
@@ -90,7 +90,7 @@ def test_a_node_refuses_a_library_that_writes_other_text(monkeypatch: pytest.Mon
     text.check_library()
     encode = text.encode
     monkeypatch.setattr(text, "encode", lambda value: encode(value).replace(b"1e21", b"1e+21"))
-    with pytest.raises(Fault, match="msgspec"):
+    with pytest.raises(FatalError, match="msgspec"):
         text.check_library()
 
 

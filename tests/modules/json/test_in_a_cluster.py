@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.modules.json.state import effort
 from ironkv.modules.migration.cli.append_only import AppendOnlyReading
 from ironkv.state.commands.table import CATEGORY_LEVELS
@@ -162,5 +162,8 @@ def test_a_replica_that_cannot_load_re2_stops_instead_of_skipping_the_write(
 
     machine = StateMachine()
     machine.run(1, 1, [[b"JSON.SET", b"k", b"$", b'["a","b"]']])
-    with mock.patch("builtins.__import__", import_all_but_re2), pytest.raises(Fault, match="ImportError"):
+    with (
+        mock.patch("builtins.__import__", import_all_but_re2),
+        pytest.raises(FatalError, match="ImportError"),
+    ):
         machine.run(2, 2, [item])

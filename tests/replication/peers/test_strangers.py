@@ -20,7 +20,7 @@ from ironkv.admin.client.connection import info
 from ironkv.cli.__main__ import main
 from ironkv.cli.online.connection_options import tls_context
 from ironkv.config.settings import MemberSettings, Settings
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.modules.archive.store.source import NodeError, Source
 from ironkv.modules.shards.node.shard_links import ShardLinks
 from ironkv.node.http.peer_client import PeerClient
@@ -225,7 +225,7 @@ async def by_joining_node(authority: Authority, port: int) -> None:
     settings.server.requirepass = PASSWORD
     settings.cluster.nodes = [MemberSettings(id="node1", port=1, cluster_port=2)]
     settings.cluster.join = f"{HOST}:{port}"
-    with pytest.raises((OSError, Fault)):
+    with pytest.raises((OSError, FatalError)):
         await asyncio.to_thread(join, settings)
 
 

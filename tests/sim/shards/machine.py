@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 import hiredis
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.messages import Message, Persist
 from ironkv.replication.environment import Environment
 from ironkv.replication.peers import wire
@@ -253,7 +253,7 @@ class Process(OpenNode):
         self.scheduler.close()
         self.persistence.directory.close()
 
-    def fail(self, fault: Fault) -> None:
+    def fail(self, fault: FatalError) -> None:
         cause = sys.exception()
         reason = str(cause) if isinstance(cause, Violation) else f"{self.machine.name} stops itself: {fault}"
         raise Broken(reason) from cause

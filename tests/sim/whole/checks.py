@@ -11,7 +11,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
-from ironkv.errors import CommandError, Fault, NoRoom, NotAvailable
+from ironkv.errors import CommandError, FatalError, NoRoom, NotAvailable
 from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import AppendReply, Entry, EntryKind, Message, Persist, TimeoutNow, Vote, VoteReply
@@ -177,7 +177,7 @@ class Checks:
         """Check that a node refuses to start only if its disk is damaged."""
         must(computer.disk.damaged > 0, f"{computer.name} does not start: {reason}")
 
-    def stopped(self, computer: Computer, fault: Fault) -> None:
+    def stopped(self, computer: Computer, fault: FatalError) -> None:
         """Check that a node stops itself only if its disk has failed, or an effect amid an upgrade."""
         self.cluster.tell(f"{computer.name} stops itself: {fault}")
         is_mixed = self.cluster.planted and self.cluster.upgrading and "runs another version" in str(fault)
@@ -452,7 +452,7 @@ def codec_fact(disk: Disk, index: int) -> Fact | None:
         return None
     try:
         return fact(codec.decode_entry(index, record))
-    except (Fault, ValueError):
+    except (FatalError, ValueError):
         return None
 
 

@@ -11,7 +11,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ironkv.config.settings import Settings
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import Message, Role
@@ -41,9 +41,9 @@ T = TypeVar("T")
 
 
 class Stopped(BaseException):
-    """Fault with which the node stopped itself. The process must not continue."""
+    """FatalError with which the node stopped itself. The process must not continue."""
 
-    def __init__(self, fault: Fault) -> None:
+    def __init__(self, fault: FatalError) -> None:
         self.fault = fault
 
 
@@ -216,7 +216,7 @@ class Computer:
             with versions.as_version(self.level):
                 process = Process(self, self.cluster.settings(self, snapshot))
                 process.begin()
-        except (Fault, Stopped) as fault:
+        except (FatalError, Stopped) as fault:
             reason = str(fault.fault if isinstance(fault, Stopped) else fault)
             self.cluster.tell(f"{self.name} does not start: {reason}")
             self.cluster.cycles.search()
@@ -465,7 +465,7 @@ class Process(OpenNode):
             cluster.world.after(0, lambda: cluster.serial and cluster.serial.meet_script(self.computer))
         self.loop.call_later(before_ms / 1000, self.scheduler.guard, run)
 
-    def fail(self, fault: Fault) -> None:
+    def fail(self, fault: FatalError) -> None:
         cause = sys.exception()
         if isinstance(cause, Violation):
             raise Broken(str(cause)) from cause  # a check failed inside the node's code

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.machine import entry_codec
 
@@ -45,5 +45,5 @@ def test_large_batch_releases_its_memory() -> None:
 
 
 def test_unknown_version_is_refused() -> None:
-    with pytest.raises(Fault, match="upgrade this node"):
+    with pytest.raises(FatalError, match="upgrade this node"):
         entry_codec.decode(msgpack.packb((2, 0, [])))

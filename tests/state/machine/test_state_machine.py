@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ironkv.errors import CommandError, Fault, NotInteger, WrongType
+from ironkv.errors import CommandError, FatalError, NotInteger, WrongType
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.resp.replies import OK, encode
@@ -74,7 +74,7 @@ def test_deferred_replies_see_exactly_the_writes_before_them() -> None:
 
 def test_deferred_reply_in_the_log_is_refused() -> None:
     machine = new_machine()
-    with pytest.raises(Fault, match="a NoneType where a command belongs"):
+    with pytest.raises(FatalError, match="a NoneType where a command belongs"):
         machine.apply(Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [None])))  # type: ignore[list-item]
 
 
@@ -99,7 +99,7 @@ def test_entry_that_does_not_follow_the_last_one_is_refused(
     *well, bad = indices
     for index in well:
         machine.apply(Entry(index, 1, kind, data))
-    with pytest.raises(Fault, match="does not follow"):
+    with pytest.raises(FatalError, match="does not follow"):
         machine.apply(Entry(bad, 1, kind, data))
 
 
@@ -128,7 +128,7 @@ def test_errors_that_other_replicas_may_not_have_stop_the_node(
         raise error
 
     monkeypatch.setitem(WRITE_HANDLERS, b"INCR", fails)
-    with pytest.raises(Fault, match="could not be applied"):
+    with pytest.raises(FatalError, match="could not be applied"):
         run(new_machine(), 1, "INCR a")
 
 

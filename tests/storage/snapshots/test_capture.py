@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, note, settings
 from hypothesis import strategies as st
 
-from ironkv.errors import CommandError, Fault
+from ironkv.errors import CommandError, FatalError
 from ironkv.state.commands.table import Route, find
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -299,7 +299,7 @@ def test_invalid_image_is_refused(data: bytes) -> None:
     keyspace = Keyspace()
     try:
         slot_codec.decode_slot(keyspace.database(0), 0, [data])
-    except Fault:
+    except FatalError:
         return
     assert slot_codec.decode_slot(Keyspace().database(0), 0, [data]) is None
 

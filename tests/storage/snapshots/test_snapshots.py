@@ -12,7 +12,7 @@ from typing import Any
 import lmdb
 import pytest
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.raft.configuration import Address, Configuration
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.keyspace import slot_codec
@@ -55,7 +55,7 @@ class World:
             work, done = self.orders.popleft()
             try:
                 work()
-            except Fault as fault:
+            except FatalError as fault:
                 done(fault)
             else:
                 done(None)
@@ -339,7 +339,7 @@ def test_the_next_snapshot_after_a_failed_one_is_complete(
     fill(disk)
 
     def full(*_: Any) -> int:
-        raise Fault("no room")
+        raise FatalError("no room")
 
     monkeypatch.setattr(disk.snapshots, "put_records", full)
     disk.snapshot()
@@ -365,7 +365,7 @@ def test_a_snapshot_succeeds_if_old_ones_cannot_be_removed(
     disk.write("SET a 1")
 
     def full(*_: Any) -> None:
-        raise Fault("no room")
+        raise FatalError("no room")
 
     monkeypatch.setattr(disk.snapshots, "prune", full)
     assert disk.snapshot()
@@ -389,7 +389,7 @@ def test_a_snapshot_whose_last_image_failed_does_not_become_current(
 
     def fail_once(records: Any) -> int:
         monkeypatch.undo()
-        raise Fault("the disk failed")
+        raise FatalError("the disk failed")
 
     assert disk.snapshotting.begin(1)
     monkeypatch.setattr(disk.snapshots, "put_records", fail_once)
@@ -416,7 +416,7 @@ def test_every_flipped_byte_is_noticed(disk: Disk) -> None:
             damaged = bytearray(value)
             damaged[place] ^= 1 << place % 8
             put(env, table, key, bytes(damaged))
-            with pytest.raises(Fault):
+            with pytest.raises(FatalError):
                 list(disk.snapshots.load(newest, Keyspace()))
         put(env, table, key, value)
     for key, value in records:
@@ -449,7 +449,7 @@ def test_a_damaged_manifest_is_refused(disk: Disk) -> None:
         damaged = bytearray(value)
         damaged[place] ^= 1 << place % 8
         put(env, table, key, bytes(damaged))
-        with pytest.raises(Fault):
+        with pytest.raises(FatalError):
             disk.snapshots._read_manifests()
     put(env, table, key, value)
 

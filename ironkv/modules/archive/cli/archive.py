@@ -295,7 +295,7 @@ def verify(options: argparse.Namespace) -> int:
     facts = _each_history(options, found, partial(_verify_history, options))
     if options.json:
         output.as_json(facts)
-    return exit_status.FAULT if facts["problems"] else 0
+    return exit_status.FATAL_ERROR if facts["problems"] else 0
 
 
 def _verify_history(options: argparse.Namespace, history: History) -> dict[str, Any]:

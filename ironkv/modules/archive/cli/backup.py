@@ -303,7 +303,10 @@ def _check_origin(shard: ShardInfo, sharding: Sharding | None) -> None:
 
 
 def _verify(options: argparse.Namespace) -> int:
-    """Check each file, and that the files of a folder have every slot. Raises Refused, Fault, OSError."""
+    """Check each file, and that the files of a folder have every slot.
+
+    Raises Refused, FatalError, OSError.
+    """
     keys = backups.identities(options)
     in_folder = [] if options.file is None else sorted(options.file.glob(f"*{backups.SUFFIX}"))
     with output.progress(options.quiet) as report:
@@ -313,7 +316,7 @@ def _verify(options: argparse.Namespace) -> int:
             if each.sharding is None:
                 raise Refused(f"{each.name} is not the backup of a shard: verify it alone")
         if flaw := flaw_of(files):
-            raise Refused(f"{options.file} cannot be restored: {flaw}", exit_status.FAULT)
+            raise Refused(f"{options.file} cannot be restored: {flaw}", exit_status.FATAL_ERROR)
         files = [each._replace(size=Path(each.name).stat().st_size) for each in files]  # with the encryption
     _print(options, files, "ok", is_folder=bool(in_folder))
     return 0

@@ -78,7 +78,7 @@ def _parsed(parse: Callable[[str], Keys], texts: list[tuple[str, str]]) -> Keys:
 
 @contextmanager
 def opened(path: Path | None, keys: Keys = ()) -> Iterator[Reader]:
-    """Open a backup, which may be encrypted; None: standard input. Raises Fault, Refused, OSError."""
+    """Open a backup, which may be encrypted; None: standard input. Raises FatalError, Refused, OSError."""
     name = "standard input" if path is None else str(path)
     with reading(path) as stream, encryption.decrypting(stream, keys, name) as plain:
         yield Reader(plain, name)

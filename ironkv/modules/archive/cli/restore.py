@@ -131,7 +131,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> ReplaySection:
-    """Open the backup or the archive of one shard, and the journal. Raises Refused, Fault, OSError."""
+    """Open the backup or the archive of one shard, and the journal. Raises Refused, FatalError, OSError."""
     keys = backups.identities(options)
     if isinstance(options.file, str):
         history = backups.chosen_history(options, options.file, keys, *limit)

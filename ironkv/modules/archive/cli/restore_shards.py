@@ -93,7 +93,7 @@ def is_wanted(options: argparse.Namespace) -> bool:
 
 
 def run(options: argparse.Namespace, limit: Limit) -> int:
-    """Restore all shards. Raises Refused, Fault, OSError."""
+    """Restore all shards. Raises Refused, FatalError, OSError."""
     if options.journal or options.rejoin or options.unsharded or limit.entry != UNLIMITED:
         raise WrongUsage(
             "--journal, --rejoin, --unsharded and --at INDEX are for one shard: name its own file or "

@@ -70,7 +70,7 @@ class ReplaySection(NamedTuple):
     """Archive that has it, if any."""
 
     def ancestry(self) -> Ancestry:
-        """Return the ancestry of the cluster whose log this is. Raises Fault, OSError."""
+        """Return the ancestry of the cluster whose log this is. Raises FatalError, OSError."""
         if self.archive is not None:  # the snapshots of version 0.3 name no cluster id of a single node
             return self.archive.ancestry()
         if isinstance(self.start, OfflineNode):
@@ -187,7 +187,7 @@ def replay(
     last: int = UNLIMITED,
     on_state: Callable[[StateMachine], None] = lambda machine: None,
 ) -> tuple[StateMachine, int]:
-    """Return the state at the end of a section or at entry `last`, and its term. Raises Fault, OSError.
+    """Return the state at the end of a section or at entry `last`, and its term. Raises FatalError, OSError.
 
     `on_state` sees the first state, and the state after each entry.
     """
@@ -260,7 +260,7 @@ class WrittenShard(NamedTuple):
 
 
 def write_shards(shards: Sequence[NewShard], report: Report) -> list[WrittenShard]:
-    """Make the directories of all shards, or of none. Raises Refused, Fault, OSError.
+    """Make the directories of all shards, or of none. Raises Refused, FatalError, OSError.
 
     Only one shard is in memory at a time.
     """

@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from ironkv.config import archive_url
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.modules.archive.node.evidence import EvidenceKeeper
 from ironkv.modules.archive.node.marks import MARKS_MAX, ArchiveMarks
 from ironkv.modules.shards.node.unjoined import Unjoined
@@ -127,7 +127,7 @@ class Archives(Feature):
         if len(args) == 4 and what == b"SKIPS":
             return lines_of(sorted(self._skips.own.skips))
         if len(args) != 5:
-            raise SyntaxFault
+            raise CommandSyntaxError
         if what == b"FAILED" and isinstance(client, OwnConnection):
             marks.note_own_failure(_reason(args[4]))
         elif what == b"EVIDENCE":

@@ -23,9 +23,9 @@ import msgspec
 from isal.isal_zlib import crc32
 
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.connection import Client, ProtocolFault, Reply
+from ironkv.admin.client.connection import Client, InvalidReply, Reply
 from ironkv.admin.client.snapshot_wait import SnapshotWait
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.modules.shards.state.sharding import SHARDING, Sharding
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -96,7 +96,7 @@ class Writer:
 
 
 class Reader:
-    """Backup reader: verifies every frame. Raises Fault if the file is damaged or incomplete.
+    """Backup reader: verifies every frame. Raises FatalError if the file is damaged or incomplete.
 
     It reads `stream` once and in order, so that may be a pipe. `name` is for messages.
     """
@@ -106,7 +106,7 @@ class Reader:
         self._file = stream
         self._sum = sha256()
         if stream.read(len(MAGIC)) != MAGIC:
-            raise Fault(f"{name} is not an IronKV backup")
+            raise FatalError(f"{name} is not an IronKV backup")
         self.offset = len(MAGIC)
         """Number of bytes that have been read."""
         self.header = self._header(self._frame())
@@ -115,16 +115,16 @@ class Reader:
         at = self.offset
         head = self._file.read(_HEAD.size)
         if len(head) < _HEAD.size:
-            raise Fault(f"{self.name} is cut short at byte {at}: the backup is incomplete")
+            raise FatalError(f"{self.name} is cut short at byte {at}: the backup is incomplete")
         length, crc = _HEAD.unpack(head)
         body = self._file.read(length) if length <= FRAME_MAX else b""
         self.offset += _HEAD.size + len(body)
         if len(body) < length or crc32(body) != crc:
-            raise Fault(f"{self.name} is damaged at byte {at} (checksum)")
+            raise FatalError(f"{self.name} is damaged at byte {at} (checksum)")
         try:
             content = unpack(body)
         except (ValueError, UnpackError) as error:  # the crc of an empty frame matches zeros
-            raise Fault(f"{self.name} is damaged at byte {at}: {error}") from error
+            raise FatalError(f"{self.name} is damaged at byte {at}: {error}") from error
         if type(content) is not dict or "sha256" not in content:
             self._sum.update(body)
         return content
@@ -135,10 +135,13 @@ class Reader:
             ancestry = msgspec.json.decode(plain.get("ancestry", b"{}"), type=Ancestry)
             return Header(manifest, plain["cluster"], plain["version"], plain["made_ms"], ancestry)
         except (TypeError, LookupError, msgspec.MsgspecError) as error:
-            raise Fault(f"{self.name} does not begin with a backup header") from error
+            raise FatalError(f"{self.name} does not begin with a backup header") from error
 
     def records(self) -> Iterator[list[Record]]:
-        """Yield all records in batches. Raises Fault after the last batch if the file is not complete."""
+        """Yield all records in batches.
+
+        Raises FatalError after the last batch if the file is not complete.
+        """
         count = 0
         while True:
             content = self._frame()
@@ -147,9 +150,11 @@ class Reader:
             count += len(content) // 2
             yield list(zip(content[::2], content[1::2], strict=True))
         if content.get("records") != count or content.get("sha256") != self._sum.digest():
-            raise Fault(f"{self.name} is incomplete: the record count or the hash at its end does not match")
+            raise FatalError(
+                f"{self.name} is incomplete: the record count or the hash at its end does not match"
+            )
         if self._file.read(1):
-            raise Fault(f"{self.name} holds more data after its last frame")
+            raise FatalError(f"{self.name} holds more data after its last frame")
 
 
 def is_current(client: Client) -> bool:
@@ -157,12 +162,12 @@ def is_current(client: Client) -> bool:
 
     That a node leads is not enough. After a restart, a new leader has not applied the end of its log until a
     follower has caught up, and a leader that is cut off may have a successor. IRONKV ENTRIES runs a ReadIndex
-    round. Raises ErrorReply, ProtocolFault, OSError.
+    round. Raises ErrorReply, InvalidReply, OSError.
     """
     match client.call("IRONKV", "ENTRIES", 0):  # no log has an entry 0, so none is sent
         case [bytes(), int(is_confirmed), *_]:
             return bool(is_confirmed)
-    raise ProtocolFault("not a reply to IRONKV ENTRIES")
+    raise InvalidReply("not a reply to IRONKV ENTRIES")
 
 
 def take_snapshot(node: Access, client: Client, report: Report) -> Reply:
@@ -175,9 +180,9 @@ def take_snapshot(node: Access, client: Client, report: Report) -> Reply:
 def fetch(
     client: Client, begun: Any, out: SupportsWrite[bytes], report: Report
 ) -> tuple[Manifest, Sharding | None]:
-    """Write the snapshot of `take_snapshot` as a backup. Raises ErrorReply, ProtocolFault, OSError."""
+    """Write the snapshot of `take_snapshot` as a backup. Raises ErrorReply, InvalidReply, OSError."""
     if not isinstance(begun, list) or len(begun) != 4:
-        raise ProtocolFault(f"not a reply to IRONKV BACKUP: {begun!r:.80}")
+        raise InvalidReply(f"not a reply to IRONKV BACKUP: {begun!r:.80}")
     packed, cluster, version, packed_ancestry = begun
     manifest = Manifest.unpacked(packed)
     ancestry = msgspec.json.decode(packed_ancestry, type=Ancestry)
@@ -209,13 +214,13 @@ def sharding_of(path: Path, extras: list[Record]) -> Sharding | None:
 
 
 def read_sharding(reader: Reader) -> Sharding | None:
-    """Return the place in its cluster that a backup has, without loading its keys. Raises Fault."""
+    """Return the place in its cluster that a backup has, without loading its keys. Raises FatalError."""
     records = chain.from_iterable(reader.records())
     return sharding_of(Path(reader.name), [*filter(_is_extra, records)])
 
 
 def load(reader: Reader, keyspace: Keyspace, report: Report) -> None:
-    """Fill an empty keyspace from a backup, and check its digest. Raises Fault."""
+    """Fill an empty keyspace from a backup, and check its digest. Raises FatalError."""
     manifest = reader.header.manifest
     path = Path(reader.name)
     images = groupby(chain.from_iterable(reader.records()), lambda record: SnapshotStore.group_of(record[0]))
@@ -223,7 +228,7 @@ def load(reader: Reader, keyspace: Keyspace, report: Report) -> None:
     for done in loading(path, manifest, held, keyspace, {}):
         report("verifying", min(0.99, done / (GROUPS * max(len(keyspace.used()), 1))))
     if (keys := sum(map(len, keyspace.used()))) != manifest.keys:
-        raise Fault(f"{reader.name} holds {keys} keys, but was made with {manifest.keys}")
+        raise FatalError(f"{reader.name} holds {keys} keys, but was made with {manifest.keys}")
 
 
 def _whole(path: Path, group: Group, records: list[Record]) -> list[Record]:

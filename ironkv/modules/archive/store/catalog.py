@@ -23,7 +23,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
 from ironkv.config.archive_url import SHARDS
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.storage.skips import Skip
 
 DESCRIPTION: Final = "archive.json"
@@ -294,11 +294,11 @@ class Catalog:
     def plan(self, index: int = UNLIMITED, time_ms: int = UNLIMITED) -> tuple[Snapshot, int]:
         """Return the snapshot for an entry, a time or the newest point, and the last entry to replay at most.
 
-        Raises Fault if objects are missing for that, and otherwise OutOfReach.
+        Raises FatalError if objects are missing for that, and otherwise OutOfReach.
         """
         if not self.ranges:
             if problems := self.problems():
-                raise Fault(f"nothing can be restored: {problems[0]}")
+                raise FatalError(f"nothing can be restored: {problems[0]}")
             raise OutOfReach("the archive has no snapshot yet")
 
         def is_reached(point: Point) -> bool:
@@ -309,7 +309,7 @@ class Catalog:
             raise OutOfReach(f"--at is before the archive, which begins with {self.ranges[0].begin}")
         if index > one.end.entry and time_ms > one.end.time_ms:
             if loss := self._loss_after(one):
-                raise Fault(f"{loss}. The last point before is --at {one.end.entry}")
+                raise FatalError(f"{loss}. The last point before is --at {one.end.entry}")
             if one is not self.ranges[-1]:
                 later = self.ranges[self.ranges.index(one) + 1]
                 raise OutOfReach(f"--at is inside a gap of the archive, between {one.end} and {later.begin}")

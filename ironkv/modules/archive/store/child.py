@@ -23,7 +23,7 @@ import msgspec
 
 from ironkv import exit_status
 from ironkv.config.settings import ArchiveSection, LogSection
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.modules.archive.store import encryption
 from ironkv.modules.archive.store.bucket import Bucket
 from ironkv.modules.archive.store.catalog import UNLIMITED
@@ -65,7 +65,7 @@ def main() -> int:
             on_termination(uploader.stopping.set)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])  # the supervisor has blocked it
             uploader.run(orders.archive.interval_ms / 1000)
-    except (OSError, Fault) as error:
+    except (OSError, FatalError) as error:
         log.error("not archiving: %s", error)
         with closing(Source([node])) as source:
             source.tell(orders.name, "FAILED", str(error))

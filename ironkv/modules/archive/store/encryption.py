@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeAlias
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 
 if TYPE_CHECKING:
     from _typeshed import SupportsRead, SupportsWrite
@@ -66,7 +66,7 @@ def encrypt(data: bytes, keys: Keys) -> bytes:
 
 
 def decrypt(data: bytes, keys: Keys, name: str) -> bytes:
-    """Raise PermissionError without a fitting key, and Fault for damage. `name` is for messages."""
+    """Raise PermissionError without a fitting key, and FatalError for damage. `name` is for messages."""
     with _decryption(keys, name) as age:
         plain: bytes = age.decrypt(data, list(keys))
     return plain
@@ -84,7 +84,7 @@ def _decryption(keys: Keys, name: str) -> Iterator[Any]:
     except (age.DecryptError, OSError) as error:
         if "No matching keys" in str(error):
             raise PermissionError(f"{name} is encrypted for another key than that of --identity") from None
-        raise Fault(f"{name} is damaged, and cannot be decrypted: {error}") from None
+        raise FatalError(f"{name} is damaged, and cannot be decrypted: {error}") from None
 
 
 @contextmanager

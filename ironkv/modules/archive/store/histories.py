@@ -109,7 +109,7 @@ def _is_encrypted(history: History) -> bool:
 
 
 def read_histories(root: Bucket, identities: Keys = ()) -> list[History]:
-    """List all histories of an archive, in the order in which they began. Raises BucketError, Fault."""
+    """List all histories of an archive, in the order in which they began. Raises BucketError, FatalError."""
     first = Archive(root, identities=identities)
     listing = first.catalog()
     found = [History(*each) for each in _histories_in(first, listing)]
@@ -157,7 +157,7 @@ def folder_for(
 ) -> tuple[Bucket, tuple[Origin, ...]]:
     """Return the folder of a cluster's history, and the origins to record there.
 
-    Raises WrongCluster if the cluster may not write to this archive, and BucketError, Fault.
+    Raises WrongCluster if the cluster may not write to this archive, and BucketError, FatalError.
     """
     histories = read_histories(root)
     for each in histories:
@@ -186,7 +186,7 @@ def folder_for(
 
 
 def admit_shard(root: Bucket, map_id: str, origins: Sequence[Origin], recipients: Keys) -> None:
-    """Check that a further shard without a folder may get one. Raises WrongCluster, BucketError, Fault.
+    """Check that a further shard without a folder may get one. Raises WrongCluster, BucketError, FatalError.
 
     This does not wait for the first shard, which may be down, unless nothing else can tell.
     """

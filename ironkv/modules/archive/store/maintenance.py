@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.modules.archive.store import mixtures
 from ironkv.modules.archive.store.bucket import BucketError, Missing
 from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Point, Segment, Snapshot
@@ -246,7 +246,7 @@ class ArchiveMaintenance:
                         reached = last
             except Missing:  # another uploader was faster
                 return []
-            except Fault as fault:
+            except FatalError as fault:
                 log.error("%s. Later points can be restored after the next snapshot, which is due now", fault)
                 self._damaged.add(segment)
                 return []
@@ -315,7 +315,7 @@ class ArchiveMaintenance:
         try:
             for number in sorted(snapshot.sizes):
                 archive.part_frame(snapshot, number)
-        except Fault as fault:
+        except FatalError as fault:
             log.error("%s. Older objects are kept in its place", fault)
             self._damaged.add(snapshot)
             return False

@@ -18,7 +18,7 @@ from functools import lru_cache
 from itertools import pairwise
 from typing import TypeAlias
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.modules.archive.store.bucket import Missing
 from ironkv.modules.archive.store.catalog import Catalog, Point, Segment, Snapshot
 from ironkv.modules.archive.store.objects import Archive
@@ -113,7 +113,7 @@ class _Folder:
         """Return the entries of a segment by index; none if it is encrypted, damaged or joined by now."""
         try:
             return self._archive.readable_entries(segment)
-        except (Fault, Missing):
+        except (FatalError, Missing):
             return {}
 
     def chains(self) -> Iterator[set[Link]]:
@@ -138,7 +138,7 @@ class _Folder:
             return candidates[0]
         try:
             after_ms = self._archive.segment_frames(segment)[0].after_ms
-        except (Fault, Missing):
+        except (FatalError, Missing):
             after_ms = 0
         return max(
             candidates, key=lambda each: (_end(each).time_ms == after_ms, _end(each).precedes(segment.end))

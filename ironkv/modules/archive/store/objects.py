@@ -21,7 +21,7 @@ import msgspec
 import zstandard
 from isal.isal_zlib import crc32
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.modules.archive.store import backup_file, encryption
 from ironkv.modules.archive.store.bucket import Bucket, BucketError, Missing, Unavailable
@@ -92,7 +92,10 @@ def end_of(after: Point, entries: Sequence[Entry]) -> Point:
 
 
 class Archive:
-    """Archive in a bucket. Methods raise BucketError, and Fault with the name of an object that is wrong."""
+    """Archive in a bucket.
+
+    Methods raise BucketError, and FatalError with the name of an object that is wrong.
+    """
 
     def __init__(self, bucket: Bucket, *, recipients: Keys = (), identities: Keys = ()) -> None:
         self.root = bucket
@@ -165,7 +168,7 @@ class Archive:
         """List the objects."""
         description = self.read_description()
         if description is not None and description.format != FORMAT:
-            raise Fault(f"{self.bucket.url} has format {description.format}, this ironkv reads {FORMAT}")
+            raise FatalError(f"{self.bucket.url} has format {description.format}, this ironkv reads {FORMAT}")
         self.description = description
         self.cluster_id = self.cluster_id or (description.cluster_id if description else "")
         if description is not None and description.origins:
@@ -307,21 +310,21 @@ class Archive:
         data = memoryview(self.bucket.get(name, size))
         where = self.bucket.where(name)
         if data[: len(MAGIC)] != MAGIC:
-            raise Fault(f"{where} is damaged, or is not an object of an IronKV archive")
+            raise FatalError(f"{where} is damaged, or is not an object of an IronKV archive")
         frames: list[Frame] = []
         at = len(MAGIC)
         while at < len(data) or not frames:
             length, crc = _HEAD.unpack_from(data, at) if at + _HEAD.size <= len(data) else (0, -1)
             body = data[at + _HEAD.size : at + _HEAD.size + length]
             if len(body) < length or crc32(body) != crc:
-                raise Fault(f"{where} is damaged at byte {at} (checksum)")
+                raise FatalError(f"{where} is damaged at byte {at} (checksum)")
             try:
                 frames.append(_unpack_frame(body))
             except (ValueError, Mismatch) as error:  # the crc of an empty frame matches zeros
-                raise Fault(f"{where} is damaged at byte {at}: {error}") from None
+                raise FatalError(f"{where} is damaged at byte {at}: {error}") from None
             self.cluster_id = self.cluster_id or frames[-1].cluster_id
             if frames[-1].cluster_id != self.cluster_id:
-                raise Fault(
+                raise FatalError(
                     f"{where} is of cluster {frames[-1].cluster_id}, the archive of {self.cluster_id}"
                 )
             at += _HEAD.size + length
@@ -333,10 +336,12 @@ class Archive:
         reached = segment.first - 1
         for frame in frames:
             if isinstance(frame.place, str) or frame.place[0] > reached + 1:
-                raise Fault(f"{self.bucket.where(segment.name)} is out of place: it holds {_shown(frame)}")
+                raise FatalError(
+                    f"{self.bucket.where(segment.name)} is out of place: it holds {_shown(frame)}"
+                )
             reached = max(reached, frame.place[1])
         if reached != segment.end.entry:
-            raise Fault(
+            raise FatalError(
                 f"{self.bucket.where(segment.name)} is out of place: it ends with {_shown(frames[-1])}"
             )
         return frames
@@ -345,7 +350,7 @@ class Archive:
         name = snapshot.part(number)
         frames = self._frames(name, snapshot.sizes[number])
         if [frame.place for frame in frames] != [name]:
-            raise Fault(f"{self.bucket.where(name)} is out of place: it holds {_shown(frames[-1])}")
+            raise FatalError(f"{self.bucket.where(name)} is out of place: it holds {_shown(frames[-1])}")
         return frames[0]
 
     # -- reading
@@ -378,7 +383,7 @@ class Archive:
                             after = entry.index
                             if after == last:
                                 return
-                raise Fault(f"{self.bucket.where('log')}/{after + 1:016}-* is missing")
+                raise FatalError(f"{self.bucket.where('log')}/{after + 1:016}-* is missing")
             except Missing:  # an uploader has joined it with its neighbours
                 if relisted_at == after:
                     raise
@@ -402,9 +407,9 @@ class Archive:
         try:
             entries = unpack_entries(zstandard.decompress(self._plain(frame, segment.name)))
         except (zstandard.ZstdError, ValueError, Mismatch) as error:
-            raise Fault(f"{where} is damaged: {error}") from None
+            raise FatalError(f"{where} is damaged: {error}") from None
         if [entry.index for entry in entries] != [*range(first, last + 1)]:
-            raise Fault(f"{where} is damaged: it does not hold {_shown(frame)}")
+            raise FatalError(f"{where} is damaged: it does not hold {_shown(frame)}")
         overlap = after + 1 - first
         if previous is not None:
             fits = entries[overlap - 1] == previous if overlap else frame.after_ms in (0, stamp_of(previous))
@@ -422,8 +427,8 @@ def _continues_start(frame: Frame, after: int, starts: Sequence[Point]) -> bool:
     return not times or frame.place[0] != after + 1 or frame.after_ms in (0, *times)
 
 
-def _diverged(where: str, after: int) -> Fault:
-    return Fault(f"{where} does not continue entry {after}: it is of a diverged copy of the cluster")
+def _diverged(where: str, after: int) -> FatalError:
+    return FatalError(f"{where} does not continue entry {after}: it is of a diverged copy of the cluster")
 
 
 def _shown(frame: Frame) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.modules.archive.store import backup_file
 from ironkv.modules.archive.store.catalog import Catalog, OutOfReach, Snapshot
 from ironkv.modules.archive.store.objects import Archive
@@ -38,7 +38,7 @@ class _Standing(NamedTuple):
 def in_use(folders: Sequence[Folder], at_ms: int) -> Folder:
     """Return the folder of the history that a shard had at a time, or else that of its earliest history.
 
-    Raises Fault, OutOfReach, BucketError.
+    Raises FatalError, OutOfReach, BucketError.
     """
     if len(folders) == 1:
         return folders[0]
@@ -66,7 +66,7 @@ def _standing(folder: Folder) -> _Standing:
     for snapshot in older:
         try:
             return _standing_at(folder, snapshot)
-        except Fault:  # `archive verify` reports it, and later points do not need it
+        except FatalError:  # `archive verify` reports it, and later points do not need it
             continue
     return _standing_at(folder, newest)
 
@@ -75,7 +75,7 @@ def _standing_at(folder: Folder, snapshot: Snapshot) -> _Standing:
     reader = folder.archive.backup(snapshot)
     sharding = backup_file.read_sharding(reader)
     if sharding is None:
-        raise Fault(f"{reader.name} is not the snapshot of a shard")
+        raise FatalError(f"{reader.name} is not the snapshot of a shard")
     if (history := sharding.history_of(sharding.token)) is not None:
         return _Standing(history.place, history.began_ms, True, sharding.map.id, folder)
     # The original log of a shard has no record, and version 0.3 has made none for a rejoin either. But each

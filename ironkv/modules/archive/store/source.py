@@ -25,7 +25,7 @@ from typing import IO, Final, NamedTuple
 import msgspec
 
 from ironkv.admin.client.access import Access, Unreachable
-from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, Reply, maps
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, InvalidReply, Reply, maps
 from ironkv.admin.client.shard_status import ShardingStatus
 from ironkv.admin.client.snapshot_wait import STALLED_S
 from ironkv.message_pack import Mismatch
@@ -238,7 +238,7 @@ class Source:
                 return True
             try:
                 greeted = _first_to_answer(self.nodes, self._tls(), head_start_s)
-            except (OSError, ProtocolFault):  # it may only refuse further connections
+            except (OSError, InvalidReply):  # it may only refuse further connections
                 return True
             greeted.client.close()
             return greeted.node == self.nodes[0]
@@ -253,7 +253,7 @@ class Source:
     def call(self, *command: Argument) -> Reply:
         try:
             return self._connected().call(*command)
-        except (OSError, ErrorReply, ProtocolFault) as error:
+        except (OSError, ErrorReply, InvalidReply) as error:
             raise self._failed(error) from None
 
     def ask_about(self, archive: str) -> tuple[int, tuple[Origin, ...]]:
@@ -262,8 +262,8 @@ class Source:
             match self._connected().call("IRONKV", "ARCHIVED", archive):
                 case [int(uploaded), bytes(packed)]:
                     return uploaded, msgspec.json.decode(packed, type=Ancestry).origins
-            raise ProtocolFault("not a reply to IRONKV ARCHIVED")
-        except (OSError, ErrorReply, ProtocolFault, msgspec.MsgspecError) as error:
+            raise InvalidReply("not a reply to IRONKV ARCHIVED")
+        except (OSError, ErrorReply, InvalidReply, msgspec.MsgspecError) as error:
             raise self._failed(error) from None
 
     def evidence(self, archive: str) -> Evidence | None:
@@ -273,7 +273,7 @@ class Source:
                 case bytes(packed):
                     return msgspec.json.decode(packed, type=Evidence)
             return None
-        except (OSError, ErrorReply, ProtocolFault, msgspec.MsgspecError) as error:
+        except (OSError, ErrorReply, InvalidReply, msgspec.MsgspecError) as error:
             raise self._failed(error) from None
 
     def note(self, archive: str, evidence: Evidence) -> None:
@@ -286,8 +286,8 @@ class Source:
             match self._connected().call("IRONKV", "ARCHIVED", archive, "SKIPS"):
                 case bytes(names):
                     return skips_in(names)
-            raise ProtocolFault("not a reply to IRONKV ARCHIVED")
-        except (OSError, ErrorReply, ProtocolFault) as error:
+            raise InvalidReply("not a reply to IRONKV ARCHIVED")
+        except (OSError, ErrorReply, InvalidReply) as error:
             raise self._failed(error) from None
 
     def tell(self, archive: str, what: str, reason: str) -> None:
@@ -309,7 +309,7 @@ class Source:
                     self.is_shard = False
                 with suppress(ValueError, Mismatch):
                     return EntriesReply(bool(is_current), first_index, applied, unpack_entries(packed))
-        raise self._failed(ProtocolFault("not a reply to IRONKV ENTRIES"))
+        raise self._failed(InvalidReply("not a reply to IRONKV ENTRIES"))
 
     def _leave_foreign_node(self, cluster_id: str) -> ForeignNode:
         """Forget the members that the current node has named, and return the error for that node."""
@@ -370,7 +370,7 @@ class Source:
             manifest, _ = backup_file.fetch(client, begun, file, report)
             self._watch(client, SILENT_S, HEAD_START_S, ANSWER_S)
             file.flush()
-        except (OSError, ErrorReply, ProtocolFault) as error:
+        except (OSError, ErrorReply, InvalidReply) as error:
             if getattr(error, "errno", None) not in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
                 raise self._failed(error) from None
             self.close()

@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 
 from ironkv import __version__
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.modules.archive.store import backup_file
 from ironkv.modules.archive.store.backup_file import Report
 from ironkv.modules.archive.store.bucket import Missing
@@ -33,7 +33,7 @@ class Verdict:
         """End the block at a problem, and record it."""
         try:
             yield
-        except (Fault, Missing) as error:
+        except (FatalError, Missing) as error:
             if not any(str(error).startswith(known) for known in self.problems):
                 self.problems.append(str(error))
 
@@ -88,6 +88,6 @@ def _replay(
         return True
     if header.version != __version__:  # another version may encode the same state differently
         return False
-    raise Fault(
+    raise FatalError(
         f"the log after {snapshot.name} leads to another state than the cluster had in {following.name}"
     )

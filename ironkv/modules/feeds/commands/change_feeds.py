@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.modules.feeds.state.change_feeds import (
     FEEDS,
     NAME_MAX,
@@ -71,7 +71,7 @@ def parse_rule(args: Args, database: int = 0) -> FeedRule:
     while at < len(args):
         option = args[at].upper()
         if at + 1 == len(args):
-            raise SyntaxFault
+            raise CommandSyntaxError
         word = args[at + 1]
         at += 2
         if option == b"PREFIX":
@@ -87,7 +87,7 @@ def parse_rule(args: Args, database: int = 0) -> FeedRule:
                 events.add(_event(args[at]))
                 at += 1
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
     _check_names(args[2], prefixes)
     if maxlen is None:
         raise CommandError("ERR a change feed needs MAXLEN, the number of records that its stream keeps")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.modules.json.commands.access import (
     DocumentEditor,
     check_size,
@@ -80,7 +80,7 @@ def _parse_condition(args: Args) -> bytes:
         if option.upper() in (b"FORMAT", b"FPHA"):
             raise CommandError(f"ERR the option {option.upper().decode()} of JSON.SET is not supported")
     if len(args) > 5 or args[4].upper() not in (b"NX", b"XX"):
-        raise SyntaxFault
+        raise CommandSyntaxError
     return args[4].upper()
 
 

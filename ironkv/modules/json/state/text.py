@@ -16,7 +16,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from ironkv.errors import CommandError, Fault
+from ironkv.errors import CommandError, FatalError
 
 Decoded: TypeAlias = Any
 """A JSON value as Python objects: a dict with str keys, a list, a str, an int, a float, a bool or None."""
@@ -173,7 +173,7 @@ _SAMPLE_AS_STORED: Final = (
 
 
 def check_library() -> None:
-    """Raise Fault if the installed msgspec writes other text than the versions that IronKV was tested with.
+    """Raise FatalError if the installed msgspec writes different text than the tested versions.
 
     A node with such a version would store other documents than its peers, so it must not start.
     """
@@ -181,7 +181,7 @@ def check_library() -> None:
     if written == _SAMPLE_AS_STORED:
         written = encode(_decode(written))  # the first time, Python has read the floats
     if written != _SAMPLE_AS_STORED:
-        raise Fault(
+        raise FatalError(
             f"msgspec {msgspec.__version__} writes JSON in another form than IronKV stores it ({written!r}): "
             "install the version of msgspec that the other nodes have"
         )

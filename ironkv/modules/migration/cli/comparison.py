@@ -12,7 +12,7 @@ from itertools import groupby
 from typing import Final, NamedTuple, TypeVar
 
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, mapped
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply, mapped
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
 
@@ -75,7 +75,7 @@ def _view_of(server: Access, side: str) -> ClientView:
     def ask(subject: str, read: Callable[..., _T], *arguments: object) -> _T | None:
         try:
             return read(*arguments)
-        except (ErrorReply, ProtocolFault) as error:
+        except (ErrorReply, InvalidReply) as error:
             view.gaps.append(f"not compared: {subject}, which {side} does not show ({error})")
             return None
 
@@ -102,14 +102,14 @@ def _needs_login(stranger: Client) -> bool:
 def _users(client: Client) -> dict[str, ListedUser]:
     lines = client.call("ACL", "LIST")
     if not isinstance(lines, list):
-        raise ProtocolFault("unexpected reply to ACL LIST")
+        raise InvalidReply("unexpected reply to ACL LIST")
     return parse_users([line for line in lines if isinstance(line, bytes)])
 
 
 def _setting(client: Client, name: str) -> str:
     value: str | None = mapped(client.call("CONFIG", "GET", name)).get(name)
     if value is None:
-        raise ProtocolFault("CONFIG GET returns nothing")
+        raise InvalidReply("CONFIG GET returns nothing")
     return "".join(sorted(value)) if name == EVENTS else value
 
 

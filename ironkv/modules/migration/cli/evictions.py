@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import STATUS_S, ClusterClient, HostAndPort
-from ironkv.admin.client.connection import ErrorReply, ProtocolFault, info, maps
+from ironkv.admin.client.connection import ErrorReply, InvalidReply, info, maps
 from ironkv.admin.client.shard_status import ShardingStatus
 from ironkv.modules.migration.cli.import_target import run_batch
 
@@ -40,7 +40,7 @@ def _counts(nodes: Iterable[Access]) -> dict[HostAndPort, int]:
     counts = {}
     for node in nodes:
         with (
-            contextlib.suppress(OSError, ErrorReply, ProtocolFault),
+            contextlib.suppress(OSError, ErrorReply, InvalidReply),
             node.connect(timeout=STATUS_S) as client,
         ):
             counts[node.host, node.port] = int(info(client.call("INFO", "stats")).get("evicted_keys", 0))

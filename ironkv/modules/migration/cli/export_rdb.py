@@ -100,7 +100,7 @@ def _warn_of_indexes(catalog: IndexCatalog) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Export the state, and return the exit status. Raises Fault, Refused, OSError."""
+    """Export the state, and return the exit status. Raises FatalError, Refused, OSError."""
     began = time.monotonic()
     destination = Destination(options.file, force=options.force)
     with OfflineNode(options.directory) as node, output.progress(options.quiet) as report:

@@ -16,7 +16,7 @@ from typing import Final
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient, CommandAttempts
-from ironkv.admin.client.connection import ErrorReply, ProtocolFault, Reply
+from ironkv.admin.client.connection import ErrorReply, InvalidReply, Reply
 from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.cli.failure import Refused
 from ironkv.modules.json.state.large_documents import LargeDocuments, is_too_large
@@ -65,7 +65,7 @@ def run_batch(cluster: ClusterClient, db: int, commands: Sequence[Command]) -> l
     """Run commands that are safe to repeat, and return their replies. Raises Refused."""
     try:
         return cluster.pipeline(commands, db=db)
-    except (OSError, ErrorReply, ProtocolFault) as error:
+    except (OSError, ErrorReply, InvalidReply) as error:
         raise _refusal(db, error) from error
 
 
@@ -73,7 +73,7 @@ def _run_once(cluster: ClusterClient, db: int, command: Command, attempts: Comma
     """Run a command that must not run twice, and return its reply. Raises Interrupted, Refused."""
     try:
         return cluster.pipeline([command], db=db, repeatable=False, attempts=attempts)[0]
-    except (OSError, ErrorReply, ProtocolFault) as error:
+    except (OSError, ErrorReply, InvalidReply) as error:
         if outcome_of(error) is Outcome.UNKNOWN:
             raise Interrupted from error
         raise _refusal(db, error) from error

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from ironkv.admin.client.cluster_client import STATUS_S, ClusterClient
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, maps
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply, maps
 from ironkv.modules.migration.state.migration import format_address
 
 LOCK_NAME: Final = "ironkv-switch-"
@@ -78,6 +78,6 @@ def locked_nodes(cluster: ClusterClient, owner: str) -> Iterator[None]:
                         f"{subject} does not show whether another `ironkv migrate` is running ({error}). "
                         "The user needs +client|setname +client|list there"
                     ) from None
-            except (OSError, ProtocolFault):
+            except (OSError, InvalidReply):
                 continue
         yield

@@ -28,7 +28,7 @@ from typing import Any, Final, NamedTuple
 from ironkv.admin.client import shard_status
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, info, maps
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, InvalidReply, info, maps
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
 from ironkv.modules.migration.checks import describe_progress
@@ -704,7 +704,7 @@ def _lock_reachable(
             sources.append((source, is_fenced(client)))
         except MigrationLocked:
             raise
-        except (OSError, ProtocolFault, ValueError):
+        except (OSError, InvalidReply, ValueError):
             continue
     return sources
 

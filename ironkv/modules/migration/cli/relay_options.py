@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.connection import ErrorReply, ProtocolFault, info
+from ironkv.admin.client.connection import ErrorReply, InvalidReply, info
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.online import connection_options
 from ironkv.modules.migration.cli import sentinel_source
@@ -75,6 +75,6 @@ def frontend(options: argparse.Namespace) -> MakeFrontend | None:
 
 def _refuse_redis_cluster(source: Access) -> None:
     """Raise Refused for a Redis Cluster. If the source does not tell without a login, `migrate` finds out."""
-    with contextlib.suppress(OSError, ErrorReply, ProtocolFault), source.connect(timeout=ANSWER_S) as client:
+    with contextlib.suppress(OSError, ErrorReply, InvalidReply), source.connect(timeout=ANSWER_S) as client:
         if info(client.call("INFO", "cluster")).get("cluster_enabled") == "1":
             raise Refused("--relay-to does not work with a Redis Cluster")

@@ -28,7 +28,7 @@ from typing import Any, Final
 
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply, info, mapped
 from ironkv.cli import output
 from ironkv.modules.json.state.document import JsonDocument
 from ironkv.modules.json.state.json_type import encoded_size
@@ -335,7 +335,7 @@ def take_over(
         except Unreachable:
             if time.monotonic() > give_up:
                 raise
-        except (MissedChanges, ConnectionError, TimeoutError, ProtocolFault) as error:
+        except (MissedChanges, ConnectionError, TimeoutError, InvalidReply) as error:
             output.line(f"{error}: all keys are copied again")
             give_up = time.monotonic() + GIVE_UP_S
         time.sleep(RETRY_S)

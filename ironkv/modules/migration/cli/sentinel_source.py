@@ -12,7 +12,7 @@ from urllib.parse import unquote
 
 from ironkv import exit_status
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.connection import Argument, ErrorReply, ProtocolFault, maps
+from ironkv.admin.client.connection import Argument, ErrorReply, InvalidReply, maps
 from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.cli.failure import Refused
 from ironkv.cli.online import connection_options
@@ -29,7 +29,7 @@ PASSWORD: Final = "IRONKV_SENTINEL_PASSWORD"
 URL_FORM: Final = "redis+sentinel://[USER:PASSWORD@]HOST[:PORT][,HOST[:PORT]...]/MASTER"
 PORT: Final = 26379
 _URL: Final = re.compile(r"(?:redis|valkey)(s?)\+sentinel://(?:([^/]*)@)?([^/@]+)/([^/]+)")
-_ERRORS: Final = (OSError, ErrorReply, ProtocolFault)
+_ERRORS: Final = (OSError, ErrorReply, InvalidReply)
 
 
 class SentinelUrl(NamedTuple):

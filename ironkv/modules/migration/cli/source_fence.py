@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply, info, mapped
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
 
@@ -187,7 +187,7 @@ def confirm(fences: Sequence[SourceFence]) -> None:
             if fence.has_held():
                 continue
             why = "INFO shows a change"
-        except (OSError, ErrorReply, ProtocolFault) as error:
+        except (OSError, ErrorReply, InvalidReply) as error:
             if fence.may_refuse:  # no client can end this fence, and a failover does not either
                 continue
             why = f"it cannot be asked: {error}"

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply, info
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
 from ironkv.modules.migration.cli import redis_cluster
@@ -24,7 +24,7 @@ from ironkv.modules.migration.state.migration import format_address
 
 REACH_S: Final = 3.0
 """Seconds after which a replica that does not answer counts as unreachable."""
-_ERRORS: Final = (OSError, ErrorReply, ProtocolFault)
+_ERRORS: Final = (OSError, ErrorReply, InvalidReply)
 
 
 def replicas_of(

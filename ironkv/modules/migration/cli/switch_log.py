@@ -12,14 +12,14 @@ from typing import Final, NamedTuple
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.admin.client.connection import ErrorReply, ProtocolFault
+from ironkv.admin.client.connection import ErrorReply, InvalidReply
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
 from ironkv.modules.migration.cli import source_fence, source_replicas
 from ironkv.modules.migration.cli.source_fence import SourceFence
 from ironkv.modules.migration.state.switch import Standing
 
-ERRORS: Final = (OSError, ErrorReply, ProtocolFault, Refused)
+ERRORS: Final = (OSError, ErrorReply, InvalidReply, Refused)
 _END: Final = ("IRONKV", "FOLLOW", "NO", "ONE")
 
 
@@ -59,7 +59,7 @@ def _next_attempt(leader: ClusterClient, step: str) -> Attempt:
     match leader.call(*_END, step):
         case [int(number), bytes(standing)]:
             return Attempt(leader, number, Standing(standing))
-    raise ProtocolFault(f"unexpected reply to {step}")
+    raise InvalidReply(f"unexpected reply to {step}")
 
 
 def commit(

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, mapped
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply, mapped
 from ironkv.modules.migration.state.migration import format_address, parse_address
 
 ANSWER_S: Final = 2.0
@@ -37,7 +37,7 @@ class SentinelView(NamedTuple):
 
 
 def ask_for_primary(sentinel: Client, master_name: str) -> SentinelView:
-    """Return the view of a Sentinel. Raises OSError, ErrorReply, ProtocolFault."""
+    """Return the view of a Sentinel. Raises OSError, ErrorReply, InvalidReply."""
     # The Sentinel that carries out a failover raises the epoch as soon as the replica is promoted. But
     # SENTINEL MASTER shows the old address until all other replicas are reconfigured, which may take minutes.
     # So the address comes from the second command, which is never older than the epoch.
@@ -54,10 +54,10 @@ def ask_for_primary(sentinel: Client, master_name: str) -> SentinelView:
             try:
                 primary = parse_address(f"{host.decode()}:{port.decode()}")
             except ValueError as error:
-                raise ProtocolFault(f"the Sentinel names no valid primary: {error}") from None
+                raise InvalidReply(f"the Sentinel names no valid primary: {error}") from None
             flags = str(fields.get("flags")).split(",")
             return SentinelView(*primary, int(epoch), "s_down" in flags, "failover_in_progress" in flags)
-    raise ProtocolFault("the reply is not that of a Sentinel")
+    raise InvalidReply("the reply is not that of a Sentinel")
 
 
 def newest(views: Sequence[SentinelView]) -> SentinelView:

@@ -20,7 +20,7 @@ from dataclasses import replace
 from enum import Enum, IntEnum
 from typing import Any, Final, NamedTuple
 
-from ironkv.errors import LOCAL_FAILURES, CommandError, Fault, SyntaxFault
+from ironkv.errors import LOCAL_FAILURES, CommandError, CommandSyntaxError, FatalError
 from ironkv.modules.feeds.state.change_feeds import FEEDS
 from ironkv.modules.migration.commands import sealed_password, source_commands
 from ironkv.modules.migration.state.migration import (
@@ -151,7 +151,7 @@ def parse_follow(args: Args) -> Following:
     login = _take_login(rest)
     sentinels = _take_sentinels(rest)
     if rest:
-        raise SyntaxFault
+        raise CommandSyntaxError
     return Following(host, port, tls, *login, sentinels)
 
 
@@ -170,7 +170,7 @@ def _parse_ending(words: list[str], args: Args) -> Following:
             except ValueError as error:
                 raise CommandError(f"ERR {error}") from None
             return Following(step=SwitchStep.COMMIT, attempt=integer(args[1]), scanned=scanned)
-    raise SyntaxFault
+    raise CommandSyntaxError
 
 
 def _level(args: Args) -> int:
@@ -515,7 +515,7 @@ def _run(
             return
         try:
             source_commands.apply(db, each, now_ms)
-        except (Fault, *LOCAL_FAILURES):
+        except (FatalError, *LOCAL_FAILURES):
             raise
         except Exception as error:
             # Every replica has the same code and state, and fails in the same way. So they can all stop the

@@ -104,7 +104,10 @@ def normalized(command: Command, args: Args) -> Args:
 
 
 def apply(db: Database, item: Args, now_ms: int) -> None:
-    """Apply a result of `normalized`, or an effect. Raises CommandError, or Fault for an unknown name."""
+    """Apply a result of `normalized`, or an effect.
+
+    Raises CommandError, or FatalError for an unknown name.
+    """
     form = _FORMS.get(item[0])
     if form is not None and form.handler is not None:
         form.handler(db, item, now_ms)

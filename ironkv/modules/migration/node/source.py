@@ -29,7 +29,7 @@ from itertools import chain, islice
 from typing import Any, BinaryIO, Final, NamedTuple, cast
 
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
+from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply
 from ironkv.modules.json.state.large_documents import LargeDocuments
 from ironkv.modules.migration.client.source_indexes import IndexesRefused, SourceIndexes, read_indexes
 from ironkv.modules.migration.commands.follow import EffectKind
@@ -307,7 +307,7 @@ class SourceLink:
             is_final = True
         except Closed:
             pass
-        except (OSError, ValueError, ErrorReply, ProtocolFault) as error:
+        except (OSError, ValueError, ErrorReply, InvalidReply) as error:
             why = str(getattr(error, "strerror", None) or error)
         except Exception as error:
             log.exception("internal error in the migration")

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.modules.feeds.state.change_feeds import FEEDS
 from ironkv.modules.shards.state.former_sharding import FORMER_SHARDING, FormerSharding
@@ -214,7 +214,7 @@ def shards_move(db: Database, args: Args, now_ms: int) -> Reply:
     """Plan moves and return their ids: SHARDS MOVE name slots [name slots ...]. An error plans none."""
     sharding = _first_shard(db.keyspace)
     if len(args) % 2:
-        raise SyntaxFault
+        raise CommandSyntaxError
     pairs = zip(args[2::2], args[3::2], strict=True)
     planned = sharding.map.planned(
         [(_name(name), parse_ranges(text.decode("latin-1"))) for name, text in pairs]

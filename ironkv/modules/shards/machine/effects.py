@@ -18,7 +18,7 @@ from typing import Any, Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ironkv.errors import LOCAL_FAILURES, Fault
+from ironkv.errors import LOCAL_FAILURES, FatalError
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.modules.feeds.state.change_feeds import FEEDS
 from ironkv.modules.shards.commands.shards import record_map
@@ -156,19 +156,19 @@ def effect_of(step: ShardStep) -> list[bytes]:
 
 
 def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply [SHARD, encoded step]. Raises Fault if this version does not know the step."""
+    """Apply [SHARD, encoded step]. Raises FatalError if this version does not know the step."""
     keyspace = db.keyspace
     sharding = SHARDING.of(db.keyspace)
     try:
         step: ShardStep = decode_step(item[1])
     except (ValueError, Mismatch) as error:
-        raise Fault(
+        raise FatalError(
             f"the log holds a step of sharding that is unknown ({error}): upgrade this node"
         ) from error
     if sharding is None:
         if FORMER_SHARDING.of(keyspace) is not None:
             return OK  # the leader has logged the step behind SHARDS DISABLE, before it applied that
-        raise Fault("the log holds a step of sharding, but the state has no shards")
+        raise FatalError("the log holds a step of sharding, but the state has no shards")
     move = sharding.move
     match step:
         case Learn():

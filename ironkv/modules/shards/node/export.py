@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 from itertools import count
 from typing import Final
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.features.memory.memory import human
 from ironkv.modules.feeds.state.change_feeds import FEEDS
 from ironkv.modules.shards.machine import parts
@@ -266,7 +266,7 @@ class Export(Observer):
 
         Keys may be missing from its backlog, so it cannot continue.
         """
-        if isinstance(error, Fault):
+        if isinstance(error, FatalError):
             raise error
         self._group.scheduler.report(self.poll, error)
         if isinstance(error, MemoryError):

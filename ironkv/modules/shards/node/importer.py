@@ -16,7 +16,7 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from ironkv.errors import Fault
+from ironkv.errors import FatalError
 from ironkv.features.memory.memory import human
 from ironkv.modules.shards.machine import pieces
 from ironkv.modules.shards.machine.effects import (
@@ -105,7 +105,7 @@ class Importer:
             obstacle = self._obstacle(offer)
             if not (is_old or obstacle):
                 obstacle = self._submit(part, self._room)
-        except Fault:
+        except FatalError:
             raise
         except Exception as error:  # the source offers the part again
             self._group.scheduler.report(self._on_offer, error)

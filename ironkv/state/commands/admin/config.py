@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, TypeAlias
 
 from ironkv.config.parameters import ALIASES, Changeable, EventClasses, InvalidParameter, Parameter
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.quoting import decode_text
 from ironkv.state.commands.admin.config_parameters import PARAMETERS, Password, Threshold
 from ironkv.state.commands.patterns import matcher
@@ -36,7 +36,7 @@ def _find(name: str) -> Parameter | None:
 
 def _pairs(args: Args) -> list[tuple[str, str]]:
     if len(args) % 2:
-        raise SyntaxFault
+        raise CommandSyntaxError
     return [
         (decode_text(name), decode_text(value)) for name, value in zip(args[2::2], args[3::2], strict=True)
     ]

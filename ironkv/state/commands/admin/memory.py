@@ -6,7 +6,7 @@ from math import ceil
 from sys import getsizeof
 from typing import Final
 
-from ironkv.errors import SyntaxFault
+from ironkv.errors import CommandSyntaxError
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.containers import container
@@ -50,10 +50,10 @@ def parse_usage(args: Args) -> int:
     if len(args) == 3:
         return SAMPLES
     if len(args) != 5 or args[3].upper() != b"SAMPLES":
-        raise SyntaxFault
+        raise CommandSyntaxError
     samples = integer(args[4])
     if samples < 0:
-        raise SyntaxFault
+        raise CommandSyntaxError
     return samples
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.table import Args
 
@@ -29,7 +29,7 @@ def check_request(words: Args) -> None:
     if words[0] == b"ADD":
         _check_address(words[1:])
         if words[5:] and words[5].upper() != b"STANDBY":
-            raise SyntaxFault
+            raise CommandSyntaxError
 
 
 def _check_address(words: Args) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import real
@@ -59,7 +59,7 @@ def as_zadd(args: Args) -> Args:
         start += 1
     options = args[2:start]
     if len(args) == start or (len(args) - start) % 3 or {b"NX", b"XX"} <= {word.upper() for word in options}:
-        raise SyntaxFault
+        raise CommandSyntaxError
     scores = scores_of([*map(point, args[start::3], args[start + 1 :: 3])])
     scored = [b""] * (2 * len(scores))
     scored[::2], scored[1::2] = [b"%d" % score for score in scores], args[start + 2 :: 3]
@@ -88,7 +88,7 @@ def geoadd(db: Database, args: Args, now_ms: int) -> Reply:
 def geodist(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the distance between two places: GEODIST key member1 member2 [M | KM | FT | MI]."""
     if len(args) > 5:
-        raise SyntaxFault
+        raise CommandSyntaxError
     unit_m = unit(args[4]) if len(args) == 5 else 1.0
     one, other = _points(db, args[1], args[2:4])
     if one is None or other is None:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from operator import itemgetter
 from typing import Final, TypeAlias
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import Reply
 from ironkv.state.commands import fills
@@ -141,7 +141,7 @@ def _parse_search(args: Args, destination: bytes | None) -> GeoSearch:
         if option == b"STOREDIST" and destination is not None:
             search.stores_distance = True
             return 0
-        raise SyntaxFault
+        raise CommandSyntaxError
 
     search.parse_options(args[2 if destination is None else 3 :], special)
     search.check_destination("GEOSEARCHSTORE")
@@ -175,7 +175,7 @@ def _parse_radius(args: Args, center: GeoPoint | bytes, at: int) -> GeoSearch:
             search.destination = rest[0]
             search.stores_distance = option == b"STOREDIST"
             return 1
-        raise SyntaxFault
+        raise CommandSyntaxError
 
     search.parse_options(args[at + 2 :], special)
     search.check_destination("STORE option in GEORADIUS")

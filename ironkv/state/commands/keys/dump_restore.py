@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ironkv.errors import CommandError, LimitExceeded, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError, LimitExceeded
 from ironkv.modules.registry import UnknownData
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands import fills
@@ -76,7 +76,7 @@ def parse_restore(args: Args) -> RestoreOptions:
             if not 0 <= frequency <= FREQUENCY_MAX:
                 raise CommandError("ERR Invalid FREQ value, must be >= 0 and <= 255")
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
         at += 1
     ttl_ms = integer(args[2])
     if ttl_ms < 0:

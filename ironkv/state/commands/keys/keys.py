@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.replies import OK, Reply, Status
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import database_index, int32
@@ -157,7 +157,7 @@ def parse_copy(args: Args) -> CopyOptions:
         elif option == b"DB" and (number := next(words, None)) is not None:
             index = database_index(number)
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
     return CopyOptions(index, replace)
 
 
@@ -262,7 +262,7 @@ def dbsize(db: Database, args: Args, now_ms: int) -> Reply:
 def check_flush(args: Args) -> None:
     """Check FLUSHALL [ASYNC | SYNC]."""
     if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
-        raise SyntaxFault
+        raise CommandSyntaxError
 
 
 @command(

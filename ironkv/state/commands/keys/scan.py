@@ -32,7 +32,7 @@ from copy import copy
 from itertools import islice
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import cursor, integer
 from ironkv.state.commands.patterns import matcher
@@ -81,19 +81,19 @@ def parse_scan(words: list[bytes], *, types: bool = False) -> ScanOptions:
     if len(words) % 2:
         # Only the last option lacks its argument, and an error in an earlier option comes first.
         parse_scan(words[:-1], types=types)
-        raise SyntaxFault
+        raise CommandSyntaxError
     for option, argument in zip(words[::2], words[1::2], strict=True):
         name = option.upper()
         if name == b"COUNT":
             maximum = integer(argument)
             if maximum < 1:
-                raise SyntaxFault
+                raise CommandSyntaxError
         elif name == b"MATCH":
             matches = None if argument == b"*" else matcher(argument)
         elif name == b"TYPE" and types:
             wanted_type = argument.lower()
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
     return ScanOptions(maximum, matches, wanted_type)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.keyspace_events import UNANNOUNCED
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.arguments import INT64_MAX, integer, signed_count
@@ -88,7 +88,7 @@ def parse_lpos(args: Args) -> PositionOptions:
         option = word.upper()
         argument = next(words, None)
         if argument is None:
-            raise SyntaxFault
+            raise CommandSyntaxError
         if option == b"RANK":
             rank = number_between(argument, -INT64_MAX, INT64_MAX)
             if rank == 0:
@@ -98,7 +98,7 @@ def parse_lpos(args: Args) -> PositionOptions:
         elif option == b"MAXLEN":
             maximum = amount(argument, "ERR MAXLEN can't be negative")
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
     return PositionOptions(rank, count, maximum)
 
 
@@ -147,7 +147,7 @@ def parse_linsert(args: Args) -> bool:
     """Parse LINSERT key BEFORE | AFTER pivot element -> after."""
     where = args[2].upper()
     if where not in (b"BEFORE", b"AFTER"):
-        raise SyntaxFault
+        raise CommandSyntaxError
     return where == b"AFTER"
 
 

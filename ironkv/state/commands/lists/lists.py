@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, SyntaxFault, WrongType
+from ironkv.errors import CommandError, CommandSyntaxError, WrongType
 from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import INT64_MAX
@@ -203,7 +203,7 @@ def parse_lmove(args: Args) -> tuple[bool, bool]:
     """Parse LMOVE source destination LEFT | RIGHT LEFT | RIGHT -> (from the left, to the left)."""
     ends = [word.upper() for word in args[3:]]
     if not all(end in ENDS for end in ends):
-        raise SyntaxFault
+        raise CommandSyntaxError
     return ends[0] == b"LEFT", ends[1] == b"LEFT"
 
 
@@ -240,11 +240,11 @@ def parse_lmovem(args: Args) -> MoveRequest:
     if len(args) == 5:
         return MoveRequest(*ends, 1, False, True)
     if len(args) != 8:
-        raise SyntaxFault
+        raise CommandSyntaxError
     selector = args[5].upper()
     order = args[7].upper()
     if selector not in (b"COUNT", b"EXACTLY") or order not in (b"OBO", b"BULK"):
-        raise SyntaxFault
+        raise CommandSyntaxError
     count = number_between(args[6], 1, INT64_MAX, "ERR count should be greater than 0")
     return MoveRequest(*ends, count, selector == b"EXACTLY", order == b"OBO")
 

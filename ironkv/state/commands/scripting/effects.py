@@ -15,7 +15,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from ironkv.errors import LOCAL_FAILURES, Fault
+from ironkv.errors import LOCAL_FAILURES, FatalError
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.table import Handler, command_named, logged_handler
 from ironkv.state.keyspace.keyspace import Database
@@ -53,7 +53,7 @@ class EffectsFailed(Exception):
 def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply the effects of a script.
 
-    Raises EffectsFailed after the last effect. Raises Fault and `LOCAL_FAILURES` at once, because these
+    Raises EffectsFailed after the last effect. Raises FatalError and `LOCAL_FAILURES` at once, because these
     say nothing about the state.
     """
     keyspace = db.keyspace
@@ -68,7 +68,7 @@ def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
             # This repeats the first case of `handler_of`, to save a call for each effect.
             handler = handler_of(each) if command is None or command.subcommands else command.handler
             handler(db, each, now_ms)
-        except (Fault, *LOCAL_FAILURES):
+        except (FatalError, *LOCAL_FAILURES):
             raise
         except Exception as error:
             failed += 1
@@ -82,7 +82,7 @@ def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 
 def handler_of(item: list[Any]) -> Handler:
-    """Return the handler of an effect. Raises Fault if this version does not know it."""
+    """Return the handler of an effect. Raises FatalError if this version does not know it."""
     command = command_named(item[0])
     if command is not None and not command.subcommands:
         return command.handler
@@ -146,7 +146,7 @@ def add_libraries(db: Database, libraries: Sequence[Library], *, flush: bool) ->
 
 
 def _raise_feature_level(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply [FEATURE-LEVEL, number]. Raises Fault if this node does not support it."""
+    """Apply [FEATURE-LEVEL, number]. Raises FatalError if this node does not support it."""
     check_supported(item[1])
     db.keyspace.feature_level = max(db.keyspace.feature_level, item[1])
     return OK

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.replies import Members, Reply
 from ironkv.state.commands.arguments import INT64_MAX, integer_between
 from ironkv.state.commands.deletion import delete
@@ -141,7 +141,7 @@ def parse_sintercard(args: Args) -> tuple[list[bytes], int]:
     for word in words:
         amount = next(words, None)
         if word.upper() != b"LIMIT" or amount is None:
-            raise SyntaxFault
+            raise CommandSyntaxError
         limit = integer_between(amount, 0, INT64_MAX, "ERR LIMIT can't be negative")
     return args[2 : 2 + count], limit
 

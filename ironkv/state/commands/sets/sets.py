@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ironkv.errors import SyntaxFault, WrongType
+from ironkv.errors import CommandSyntaxError, WrongType
 from ironkv.resp.keyspace_events import UNANNOUNCED
 from ironkv.resp.replies import Members, Reply
 from ironkv.state.commands.arguments import (
@@ -127,7 +127,7 @@ def smove(db: Database, args: Args, now_ms: int) -> Reply:
 def parse_spop(args: Args) -> int | None:
     """Parse SPOP key [count] -> count."""
     if len(args) > 3:
-        raise SyntaxFault
+        raise CommandSyntaxError
     if len(args) == 2:
         return None
     return integer_between(args[2], 0, INT64_MAX, "ERR value is out of range, must be positive")
@@ -208,7 +208,7 @@ def scard(db: Database, args: Args, now_ms: int) -> Reply:
 def srandmember(db: Database, args: Args, now_ms: int) -> Reply:
     """Return random members: SRANDMEMBER key [count]. With a negative count, members may repeat."""
     if len(args) > 3:
-        raise SyntaxFault
+        raise CommandSyntaxError
     if len(args) == 2:
         set_ = find_set(db, args[1])
         return None if set_ is None else next(set_.random_members(1, db.keyspace.read_rng))

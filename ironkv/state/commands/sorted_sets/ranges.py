@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.replies import Pairs, Reply
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import PLAIN_FLOAT_MAX, integer
@@ -205,7 +205,7 @@ def _parse_range(kind: bytes | None, backwards: bool | None, stores: bool, *word
         elif option in (SCORE, LEX) and kind is None:
             kind = option
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
     backwards = bool(backwards)
     kind = kind or RANK
     if limit != -1 and kind == RANK:

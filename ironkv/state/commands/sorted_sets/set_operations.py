@@ -7,7 +7,7 @@ from itertools import islice, repeat
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
-from ironkv.errors import CommandError, SyntaxFault, WrongType
+from ironkv.errors import CommandError, CommandSyntaxError, WrongType
 from ironkv.resp.replies import Pairs, Reply
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import integer, real
@@ -86,7 +86,7 @@ def _key_count(args: Args, index: int) -> int:
         name = args[0].decode().lower()
         raise CommandError(f"ERR at least 1 input key is needed for '{name}' command")
     if count >= len(args) - index:
-        raise SyntaxFault
+        raise CommandSyntaxError
     return count
 
 
@@ -103,20 +103,20 @@ def _parse_options(words: list[bytes], count: int, allowed: frozenset[bytes]) ->
     for name in remaining:
         option = name.upper()
         if option not in allowed:
-            raise SyntaxFault
+            raise CommandSyntaxError
         if option == b"WITHSCORES":
             with_scores = True
             continue
         needed = count if option == b"WEIGHTS" else 1
         rest = [*islice(remaining, needed)]
         if len(rest) < needed:
-            raise SyntaxFault
+            raise CommandSyntaxError
         if option == b"WEIGHTS":
             weights = [_weight(word) for word in rest]
         elif option == b"AGGREGATE":
             named = AGGREGATES.get(rest[0].upper())
             if named is None:
-                raise SyntaxFault
+                raise CommandSyntaxError
             aggregate = named
         else:
             limit = amount(rest[0], "ERR LIMIT can't be negative")

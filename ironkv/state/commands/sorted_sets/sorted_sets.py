@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, SyntaxFault, WrongType
+from ironkv.errors import CommandError, CommandSyntaxError, WrongType
 from ironkv.resp.doubles import format_float
 from ironkv.resp.keyspace_events import UNANNOUNCED
 from ironkv.resp.replies import NULL_ARRAY, Pairs, Reply
@@ -71,7 +71,7 @@ def parse_zadd(args: Args) -> AddOptions:
         options.add(word)
         start += 1
     if start == len(args) or (len(args) - start) % 2:
-        raise SyntaxFault
+        raise CommandSyntaxError
     if options >= {b"NX", b"XX"}:
         raise CommandError("ERR XX and NX options at the same time are not compatible")
     if len(options & {b"NX", b"GT", b"LT"}) > 1:
@@ -181,7 +181,7 @@ def _may_become(old: float, new: float, only: frozenset[bytes]) -> bool:
 def parse_zincrby(args: Args) -> float:
     """Parse ZINCRBY key increment member -> increment."""
     if args[2].upper() in ADD_OPTIONS:  # Redis reads them as options of ZADD, and then lacks a score
-        raise SyntaxFault
+        raise CommandSyntaxError
     return real(args[2])
 
 
@@ -245,7 +245,7 @@ def pop(db: Database, key: bytes, zset: SortedSet, count: int, *, lowest: bool) 
 def parse_zpop(args: Args) -> int | None:
     """Parse ZPOPMIN key [count] -> count."""
     if len(args) > 3:
-        raise SyntaxFault
+        raise CommandSyntaxError
     return amount(args[2]) if len(args) == 3 else None
 
 
@@ -358,7 +358,7 @@ def _rank(db: Database, args: Args, *, backwards: bool) -> Reply:
         raise CommandError(f"ERR wrong number of arguments for '{name}' command")
     with_score = len(args) == 4
     if with_score and args[3].upper() != b"WITHSCORE":
-        raise SyntaxFault
+        raise CommandSyntaxError
     zset = zset_at(db, args[1])
     rank = None if zset is None else zset.rank(args[2])
     if zset is None or rank is None:
@@ -372,7 +372,7 @@ def parse_zrandmember(args: Args) -> tuple[int, bool]:
     """Parse ZRANDMEMBER key count [WITHSCORES] -> (count, with scores)."""
     count = signed_count(args[2])
     if len(args) > 4 or (len(args) == 4 and args[3].upper() != b"WITHSCORES"):
-        raise SyntaxFault
+        raise CommandSyntaxError
     if len(args) == 4 and abs(count) > INT64_MAX // 2:
         raise CommandError("ERR value is out of range")
     return count, len(args) == 4

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import INT64_MAX, INT64_MIN, integer_between
@@ -187,7 +187,7 @@ def parse_xautoclaim(args: Args) -> AutoClaim:
         elif option == b"COUNT" and (text := next(words, None)) is not None:
             maximum = number_between(text, 1, COUNT_MAX, "ERR COUNT must be > 0")
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
     return AutoClaim(idle_ms, start, maximum, just_ids)
 
 

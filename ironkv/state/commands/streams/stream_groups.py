@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import NamedTuple
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply
 from ironkv.state.commands.arguments import integer
@@ -268,13 +268,13 @@ def _parse_pending(args: Args) -> Wanted | None:
     if len(args) == 3:
         return None
     if not 6 <= len(args) <= 9:
-        raise SyntaxFault
+        raise CommandSyntaxError
     index = 3
     idle_ms = 0
     if args[3].upper() == b"IDLE":
         idle_ms = integer(args[4])
         if len(args) < 8:
-            raise SyntaxFault
+            raise CommandSyntaxError
         index = 5
     count = integer(args[index + 2])
     first = parse_start(args[index])

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
 from ironkv.resp.replies import NULL_ARRAY, Keyed, Reply
 from ironkv.state.commands.arguments import INT64_MAX, integer
 from ironkv.state.commands.reply_future import WouldBlock
@@ -72,7 +72,7 @@ def _parse_count(words: Args) -> int | None:
     count = None
     for index in range(0, len(words), 2):
         if words[index].upper() != b"COUNT" or index + 1 == len(words):
-            raise SyntaxFault
+            raise CommandSyntaxError
         count = integer(words[index + 1])
     return count
 
@@ -133,7 +133,7 @@ def parse_read(args: Args) -> ReadRequest:
             noack = True
             width = 1
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
         index += width
     keys, ids = _parse_streams(args, index + 1)
     if of_group and group is None:
@@ -187,7 +187,7 @@ def find_keys(args: Args) -> list[bytes]:
     while index < len(args) and (word := args[index].upper()) != b"STREAMS":
         index += widths.get(word, 1)
     if index >= len(args):
-        raise SyntaxFault
+        raise CommandSyntaxError
     return args[index + 1 : index + 1 + (len(args) - index - 1) // 2]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import INT64_MAX, integer
@@ -102,7 +102,7 @@ def parse_trimming(args: Args, *, adding: bool) -> Trimming:
         elif adding:
             break
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
     return Trimming(cut, limit, make, index, references or KEEP_REFERENCES)
 
 
@@ -267,7 +267,7 @@ def parse_deletion(words: Args) -> EntryDeletion:
             lists.append(words[index : index + count])
             index += count
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
     if not lists:
         raise CommandError("ERR IDS option is required")
     return EntryDeletion(references or KEEP_REFERENCES, parse_ids(lists[-1]))
@@ -370,7 +370,7 @@ def parse_xsetid(args: Args) -> Counters:
                     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id"
                 )
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
     return Counters(last_id, added, max_deleted)
 
 

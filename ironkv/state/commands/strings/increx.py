@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
 from ironkv.resp.replies import Digits, Reply
 from ironkv.state.commands.arguments import (
     EXPIRY_UNITS,
@@ -147,9 +147,9 @@ def parse_increx(args: Args) -> Increment:
     for word in words:
         option = word.upper()
         if option in found or option not in _WITH_VALUE | _WORDS:
-            raise SyntaxFault
+            raise CommandSyntaxError
         if any(option in group and found.keys() & group for group in _EXCLUSIVE):
-            raise SyntaxFault
+            raise CommandSyntaxError
         found[option] = next_word(words) if option in _WITH_VALUE else b""
         if option in (b"BYINT", b"BYFLOAT"):  # Redis reports a bad increment before later mistakes
             numbers = FLOATS if option == b"BYFLOAT" else INTEGERS

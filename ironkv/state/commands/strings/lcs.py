@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, SyntaxFault, WrongType
+from ironkv.errors import CommandError, CommandSyntaxError, WrongType
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import STRING_MAX, integer, next_word
 from ironkv.state.commands.table import TWO_KEYS, Args, Route, command
@@ -52,7 +52,7 @@ def parse_lcs(args: Args) -> LcsOptions:
         elif option == b"MINMATCHLEN":
             range_min = max(0, integer(next_word(words)))
         else:
-            raise SyntaxFault
+            raise CommandSyntaxError
     if length and ranges:
         raise CommandError("ERR If you want both the length and indexes, please just use IDX.")
     return LcsOptions(length, ranges, range_min, range_lengths)

@@ -16,7 +16,7 @@ from urllib.parse import quote
 import pytest
 
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.connection import ErrorReply, ProtocolFault
+from ironkv.admin.client.connection import ErrorReply, InvalidReply
 from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.testing import Cluster, ShardedCluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
@@ -50,7 +50,7 @@ class Writer(threading.Thread):
     def run(self) -> None:
         numbers = count()
         while not self.stopping.wait(0.01):
-            with contextlib.suppress(OSError, ErrorReply, ProtocolFault), self._access.connect() as client:
+            with contextlib.suppress(OSError, ErrorReply, InvalidReply), self._access.connect() as client:
                 while not self.stopping.wait(0.005):
                     number = next(numbers)
                     client.call("RPUSH", self.name, number)

@@ -16,7 +16,7 @@ import pytest
 import redis
 
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.connection import ProtocolFault, info
+from ironkv.admin.client.connection import InvalidReply, info
 from ironkv.proxy.link import encode
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
@@ -88,7 +88,7 @@ def test_replies_are_counted_as_redis_sends_them(relayed: Setup) -> None:
         succeeded(migrate(relayed.cluster, "--finish"))
         relayed.cluster.write("XADD", "s", "2-1", "f", "new")
         assert reader.read() == [[b"s", [[b"2-1", [b"f", b"new"]]]]]
-        with pytest.raises((ConnectionError, ProtocolFault)):
+        with pytest.raises((ConnectionError, InvalidReply)):
             subscriber.read()
 
 
