@@ -3,7 +3,7 @@
 `replication.peers.probes.CpuTimer` interrupts the loop's thread about ten times a second of processor time.
 The node then sends its peers a busy heartbeat. It ends any read that has blocked it for too long, or that is
 taking the last of its free memory. If other requests block it, the next ones wait for the Raft timer.
-A leader also ends a write on a draft that exceeds its limits (`server.trials`).
+A leader also ends a write on a draft that exceeds its limits (`server.dry_runs`).
 """
 
 from __future__ import annotations

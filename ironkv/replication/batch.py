@@ -129,7 +129,7 @@ class Batch:
         "items",
         "memory",
         "name",
-        "needs_trial",
+        "needs_dry_run",
         "owners",
         "receipts",
         "replies",
@@ -161,8 +161,8 @@ class Batch:
         """Estimated nanoseconds and bytes that applying it takes (`server.admission`)."""
         self.enlarging = 0
         """Sum of `Cost.enlarging` for its items."""
-        self.needs_trial = False
-        """Whether it may have a write that must run on a draft before it is logged (`server.trials`)."""
+        self.needs_dry_run = False
+        """Whether it may have a write that must run on a draft before it is logged (`server.dry_runs`)."""
         self.ticks = False
         """Whether to log the batch even if it has no write."""
         self.index = self.term = self.stamp_ms = 0
@@ -311,7 +311,7 @@ class Batch:
         self.bytes += other.bytes
         self.typed += other.typed
         self.unprepared += other.unprepared
-        self.needs_trial |= other.needs_trial
+        self.needs_dry_run |= other.needs_dry_run
         at = 0
         for number, count in enumerate(self.counts):
             if at + count >= replies:
@@ -334,7 +334,7 @@ class Batch:
         rest.database = self.database
         rest.unprepared = self.unprepared
         self.unprepared = 0
-        rest.needs_trial = self.needs_trial
+        rest.needs_dry_run = self.needs_dry_run
         rest.enlarging = self.enlarging
         rest.work = self.work  # the clients of the rest must still wait for their turn
         del self.items[position:]

@@ -44,7 +44,7 @@ def may_touch(batches: Sequence[Batch], keys: set[bytes], recording: Recording |
     if sum(len(batch.items) for batch in batches) > CHECKED_COMMANDS_MAX:
         return True
     for batch in batches:
-        if batch.needs_trial and batch.state < PREPARED:
+        if batch.needs_dry_run and batch.state < PREPARED:
             return True  # a write that lacks room in its trial puts an eviction of any keys ahead of itself
         for item in batch.items:
             if isinstance(item, NeedsState):

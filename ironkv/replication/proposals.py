@@ -42,7 +42,7 @@ from ironkv.replication.batch import (
 )
 from ironkv.replication.events import GroupEvents
 from ironkv.replication.in_flight import InFlight
-from ironkv.replication.preparation import Preparation, WriteTrials
+from ironkv.replication.preparation import Preparation, WriteDryRuns
 from ironkv.replication.stats import ReplicationStats
 from ironkv.resp.replies import Reply, size_of
 from ironkv.state.commands.costs.model import Cost
@@ -114,11 +114,11 @@ class Proposals:
         """Bytes of memory that items may add before `server.admission` must measure the memory again."""
         self._has_recorders = False
         """Whether a request group was recorded in this term. Until then no batch is searched for one."""
-        self._trials: WriteTrials
+        self._dry_runs: WriteDryRuns
 
-    def use_trials(self, trials: WriteTrials) -> None:
+    def use_dry_runs(self, dry_runs: WriteDryRuns) -> None:
         """Name what runs the writes of a batch on a draft. Call this before the first batch is proposed."""
-        self._trials = trials
+        self._dry_runs = dry_runs
 
     # -- adding to batches
 
@@ -149,7 +149,7 @@ class Proposals:
         batch.work += cost.work  # as `charge`, without a call
         batch.memory += cost.memory
         batch.enlarging += cost.enlarging
-        batch.needs_trial |= cost.needs_trial
+        batch.needs_dry_run |= cost.needs_dry_run
         self.credit -= cost.memory
         if not owner.counts_bytes or owner.recorder is not None:
             self._count_item(owner, requests)
@@ -168,7 +168,7 @@ class Proposals:
         batch.work += cost.work  # as `charge`, without a call
         batch.memory += cost.memory
         batch.enlarging += cost.enlarging
-        batch.needs_trial |= cost.needs_trial
+        batch.needs_dry_run |= cost.needs_dry_run
         self.credit -= cost.memory
         if not owner.counts_bytes or owner.recorder is not None:
             self._count_item(owner, item)
@@ -218,7 +218,7 @@ class Proposals:
         batch.work += cost.work
         batch.memory += cost.memory
         batch.enlarging += cost.enlarging
-        batch.needs_trial |= cost.needs_trial
+        batch.needs_dry_run |= cost.needs_dry_run
         self.credit -= cost.memory
 
     def count_bytes(self, owner: ReplyReceiver, size: int) -> None:
@@ -301,7 +301,7 @@ class Proposals:
             batch = self.closed[0] if self.closed else self.open_batch
             refusal = None
             try:
-                if (batch.typed or batch.needs_trial) and not self._prepare(batch, stamp_ms, log):
+                if (batch.typed or batch.needs_dry_run) and not self._prepare(batch, stamp_ms, log):
                     return
             except Exception as error:
                 refusal = self._refusal_after(self._prepare, error)
@@ -366,7 +366,7 @@ class Proposals:
     def _prepare(self, batch: Batch, stamp_ms: int, log: ProposalLog) -> bool:
         """Advance the oldest waiting batch as far as possible. Return False if it has to wait."""
         if batch.state <= SEALED:
-            needs_draft = batch.needs_trial or batch.unprepared
+            needs_draft = batch.needs_dry_run or batch.unprepared
             if not needs_draft and batch.decision is None and batch.changes_something:
                 return True
             index = log.next_index
@@ -377,7 +377,7 @@ class Proposals:
             batch.decide()
             if needs_draft:
                 preparation = Preparation(
-                    batch, self._keyspace, self._trials, self._followers, self._postpone
+                    batch, self._keyspace, self._dry_runs, self._followers, self._postpone
                 )
                 preparation.run(stamp_ms, index)
             else:
@@ -393,7 +393,7 @@ class Proposals:
 
     def _may_run(self, batch: Batch) -> bool:
         """Return whether the trial of a batch and its first `NeedsState` item may run now."""
-        if batch.needs_trial and not self._trials.is_free:
+        if batch.needs_dry_run and not self._dry_runs.is_free:
             return False
         return (
             not batch.unprepared

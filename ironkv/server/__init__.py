@@ -10,7 +10,7 @@ Read in this order:
     client        the queue of requests, and the replies
     reads         the step of a read
     writes        the step of a write, and `admission`, which decides whether it may be logged
-    trials        the run of a write on a draft, before it is logged
+    dry_runs      the run of a write on a draft, before it is logged
     connection    a client with a socket
     shortcut      GETs and pipelines of one write, in bulk
     server        holds all of these; `feature` is how `ironkv.features` extends it

@@ -1,4 +1,4 @@
-"""Admission: decides whether a write may join a batch, and so the log (docs/decisions/0062-trials.md).
+"""Admission: decides whether a write may join a batch, and so the log (docs/decisions/0062-dry-runs.md).
 
 Every replica must apply a committed write, whatever the write costs. A write that takes a minute, or more
 memory than there is, would stop all nodes, and would stop them again after a restart. So every refusal for
@@ -7,7 +7,7 @@ work or memory happens here or in a trial, before the log. Applying an entry dep
 Four terms recur:
 
     draft    A view of the state on which the leader can run writes without changing the real state.
-    trial    A run of writes on a draft, which measures their cost before they are logged (`server.trials`).
+    trial    A run of writes on a draft, which measures their cost before they are logged (`server.dry_runs`).
     charge   The work and memory that a request adds to the account of its batch (`Cost`).
     credit   The bytes that writes may add before the memory must be measured again (`Proposals.credit`).
 
@@ -74,7 +74,7 @@ from ironkv.state.slots import slot_of
 
 ENTRY_WORK_NS: Final = 100_000_000
 """Work of one entry. A batch with this charge is closed, and a client with this much in flight must wait."""
-TRIALS_MAX: Final = 256
+DRY_RUNS_MAX: Final = 256
 """Number of writes that one client may have waiting for a trial. Further costly requests wait for these."""
 ALONE_MAX: Final = 16
 """The same limit for writes that run on a draft by themselves, each of which may need a whole entry."""
@@ -165,7 +165,7 @@ class Undecided(Enum):
     AS_SCRIPT = "as a script"
     """The leader must run the write on a draft, and log the effects in place of the request."""
     LACKS_ROOM = "lacks room"
-    """The write may not fit into the memory, and must be tried alone (`server.trials.WaitsForRoom`)."""
+    """The write may not fit into the memory, and must be tried alone (`server.dry_runs.WaitsForRoom`)."""
 
 
 class Need(Enum):
@@ -212,8 +212,8 @@ class Admission:
 
         `node.busy_signal` then keeps sending heartbeats, so that a long check causes no election.
         """
-        self._trial_ns = ENTRY_WORK_NS // TRIALS_MAX
-        """Work that each write is charged for its coming trial. `note_trial` adapts the value."""
+        self._dry_run_ns = ENTRY_WORK_NS // DRY_RUNS_MAX
+        """Work that each write is charged for its coming trial. `note_dry_run` adapts the value."""
         self._granted = 0
         """Credit at the last measurement. The difference to `Proposals.credit` was spent since then."""
         self._is_fresh = False
@@ -344,13 +344,13 @@ class Admission:
         if cost.work and self.must_wait(owner):
             return Undecided.WAIT
         if cost.work < ENTRY_WORK_NS and (cost.memory <= self._proposals.credit or self._has_credit(cost)):
-            if command.enlarges and not cost.needs_trial:
+            if command.enlarges and not cost.needs_dry_run:
                 if self._room.table != UNKNOWN and self._lacks_table(command, requests, index):
-                    cost += Cost(self._trial_ns, needs_trial=True)
+                    cost += Cost(self._dry_run_ns, needs_dry_run=True)
                 cost = self._with_enlarging(cost, len(requests))
                 # A pipeline waits instead. That is cheaper than a trial, and if the memory does fill up, its
                 # other writes are refused here, and not one by one with a draft each.
-                if cost.needs_trial and (owner.pending or len(requests) > 1):
+                if cost.needs_dry_run and (owner.pending or len(requests) > 1):
                     return Undecided.WAIT
             elif cost.enlarging:
                 cost = self._with_enlarging(cost, cost.enlarging)
@@ -386,17 +386,17 @@ class Admission:
         memory = 0
         if command.takes_memory:
             memory = sum(map(len, words)) + WORD_BYTES * len(words) + command.key_bytes * count
-        needs_trial = longest >= command.tried_from and any(map(command.needs_trial, requests))
+        needs_dry_run = longest >= command.dry_run_from and any(map(command.needs_dry_run, requests))
         enlarging = 0
-        if needs_trial:
+        if needs_dry_run:
             extra = self._cost_if_small(zip(repeat(command), requests, repeat(index)), memory)
             if extra is None:
-                work += count * self._trial_ns
+                work += count * self._dry_run_ns
             else:
                 memory += extra.memory
                 enlarging = extra.enlarging
-                needs_trial = False
-        cost = Cost(work, memory, 0, needs_trial, enlarging)
+                needs_dry_run = False
+        cost = Cost(work, memory, 0, needs_dry_run, enlarging)
         for surcharge in self.surcharges:
             cost += surcharge.bound(command, requests, index)
         return cost
@@ -457,15 +457,15 @@ class Admission:
         Hardly any of them does. Charging these bytes would therefore evict keys, or refuse writes, without
         need. So the writes get a trial instead if the room would not suffice for the worst case.
         """
-        if cost.needs_trial or not count:
+        if cost.needs_dry_run or not count:
             return cost
         worst = cost.memory + (self._enlarging + count) * UNPACKED_BYTES
         if worst > self._proposals.credit and not self.fits(Cost(0, worst)):
             # If the batch has a trial anyway, a measurement for each of its writes would gain nothing.
-            if not self._proposals.open_batch.needs_trial:
+            if not self._proposals.open_batch.needs_dry_run:
                 self._measure()
             if not self._holds_unpacked(self._enlarging + count, cost.memory):
-                return Cost(cost.work + self._trial_ns, cost.memory, cost.scratch, needs_trial=True)
+                return Cost(cost.work + self._dry_run_ns, cost.memory, cost.scratch, needs_dry_run=True)
         self._enlarging += count
         return Cost(cost.work, cost.memory, cost.scratch, False, count)
 
@@ -536,7 +536,7 @@ class Admission:
                 writes += 1
                 enlarging += command.enlarges
                 cost += cost_of_request(command, args)
-                if command.needs_trial(args):
+                if command.needs_dry_run(args):
                     tried.append((command, args, index))
                 for surcharge in self.surcharges:
                     cost += surcharge.bound(command, [args], index)
@@ -547,22 +547,22 @@ class Admission:
         if cost.work > self.limits.write_ns:
             return self.refusal_for_length((command, args) for command, args, _ in commands)
         extra = self._cost_if_small(tried, cost.memory, len(commands) - len(tried)) if tried else FREE
-        needs_trial = extra is None
+        needs_dry_run = extra is None
         if tried and extra is not None:
             cost += extra
         if not self._has_room(cost):
             return None
-        if enlarging and self._room.table != UNKNOWN and not needs_trial:
+        if enlarging and self._room.table != UNKNOWN and not needs_dry_run:
             adding = (each for each in commands if each[0].route is WRITE and each[0].enlarges)
-            needs_trial = any(self._lacks_table(command, [args], index) for command, args, index in adding)
+            needs_dry_run = any(self._lacks_table(command, [args], index) for command, args, index in adding)
         # Any plain write may take longer than its estimate. So transactions fill an entry with no more writes
         # than a pipeline does.
         work = max(cost.work, writes * ENTRY_WORK_NS // ENTRY_COMMANDS)
-        work += needs_trial * self._trial_ns
+        work += needs_dry_run * self._dry_run_ns
         if reads:
             work += self.work_of_reads(reads)
         enlarging += cost.enlarging
-        return self._with_enlarging(Cost(work, cost.memory, cost.scratch, needs_trial), enlarging)
+        return self._with_enlarging(Cost(work, cost.memory, cost.scratch, needs_dry_run), enlarging)
 
     def _has_room(self, cost: Cost) -> bool:
         """Return whether there is room for a cost. This measures the memory if the credit is not enough."""
@@ -691,15 +691,17 @@ class Admission:
         """Return a meter for writes on a draft. The leader has made room for `promised` bytes of data."""
         return WriteMeter(self.limits, self, promised, take_interruption=take_interruption)
 
-    def note_trial(self, mean_ns: int) -> None:
+    def note_dry_run(self, mean_ns: int) -> None:
         """Adapt the charge for a trial to the mean time that the requests of the last trial have taken.
 
-        The charge decides how many writes a client may queue (`must_wait`): `TRIALS_MAX` quick ones, ten that
-        take 10 ms each, or one that takes a second. With a fixed charge, `TRIALS_MAX` writes of a second each
-        would be admitted together, and other clients would wait for minutes. The charge falls by at most half
-        with each trial, so that one quick trial does not undo what slow ones have shown.
+        The charge decides how many writes a client may queue (`must_wait`): `DRY_RUNS_MAX` quick ones, ten
+        that take 10 ms each, or one that takes a second. With a fixed charge, `DRY_RUNS_MAX` writes of a
+        second each would be admitted together, and other clients would wait for minutes. The charge falls by
+        at most half with each trial, so that one quick trial does not undo what slow ones have shown.
         """
-        self._trial_ns = min(max(mean_ns, self._trial_ns // 2, ENTRY_WORK_NS // TRIALS_MAX), ENTRY_WORK_NS)
+        self._dry_run_ns = min(
+            max(mean_ns, self._dry_run_ns // 2, ENTRY_WORK_NS // DRY_RUNS_MAX), ENTRY_WORK_NS
+        )
 
     def before_run(self) -> None:
         """Prepare `fits` for a run on a draft: measure again if the last measurement may be far off.
@@ -745,4 +747,4 @@ class Admission:
             self._proposals.charge(batch, Cost(0, memory))
         if memory > GROWTH_MAX:  # the writes behind that run may have been admitted for a small value
             for batch in (*self._proposals.closed, self._proposals.open_batch):
-                self._proposals.charge(batch, Cost(needs_trial=batch.memory > 0))
+                self._proposals.charge(batch, Cost(needs_dry_run=batch.memory > 0))

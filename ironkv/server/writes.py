@@ -22,10 +22,10 @@ from ironkv.resp.replies import Reply
 from ironkv.server.admission import Admission, Invalid, Undecided
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
+from ironkv.server.dry_runs import DraftItemMaker, DryRuns, WaitsForRoom
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.reads import Reads
 from ironkv.server.states import Step
-from ironkv.server.trials import DraftItemMaker, Trials, WaitsForRoom
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command, find
@@ -111,7 +111,7 @@ class Writes:
         self.user_changes = UserChanges(reads)
         self.on_draft = ExtensionPoint[DraftItemMaker]("Writes.on_draft")
         """Returns the item for a request whose effects the log gets. `features.scripts` provides it."""
-        self.trials = Trials(clients.group, admission, self.on_draft)
+        self.dry_runs = DryRuns(clients.group, admission, self.on_draft)
         self.to_leader = ExtensionPoint[Step]("Writes.to_leader", self.redirect)
         """Step for a request that only the leader can run, on another node. The default refuses."""
         self.beyond_group = ExtensionPoint[Callable[[Args, ReplyFuture], ReplyFuture]](
@@ -184,7 +184,7 @@ class Writes:
             cost = self.admission.cost_on_draft
         item: NeedsState
         if lacks_room:
-            item = WaitsForRoom(self.trials, client, args)
+            item = WaitsForRoom(self.dry_runs, client, args)
         else:
             item = self.on_draft.current(client, command, args)
         self._group.submit_item(client, item, cost, client.db_index)
@@ -196,7 +196,7 @@ class Writes:
         if not self._group.leading:
             raise self._group.redirects.not_leader()
         owner = self.user_changes.receiver(client)
-        cost = cost_of_size(replies.size_of(args)) + Cost(needs_trial=find(args).needs_trial(args))
+        cost = cost_of_size(replies.size_of(args)) + Cost(needs_dry_run=find(args).needs_dry_run(args))
         self._group.submit(owner, [args], cost, client.db_index)
         return self.beyond_group.current(args, self._barriers.everywhere(owner.future))
 

@@ -2690,16 +2690,16 @@ PLANTS: Final = (
     Plant(
         "a batch with a write that is not plain is logged without a trial",
         "replication/proposals.py",
-        "needs_draft = batch.needs_trial or batch.unprepared",
+        "needs_draft = batch.needs_dry_run or batch.unprepared",
         "needs_draft = batch.unprepared",
-        ("tests/server/test_trials.py",),
+        ("tests/server/test_dry_runs.py",),
     ),
     Plant(
         "the signal ends no write on a draft",
         "node/busy_signal.py",
         "        meter.check_running()\n",
         "",
-        ("tests/server/test_trials.py",),
+        ("tests/server/test_dry_runs.py",),
     ),
     Plant(
         "a read stays in the script's thread, where nothing ends it",
@@ -2739,7 +2739,7 @@ PLANTS: Final = (
     Plant(
         "writes that may unpack values for good get no trial",
         "server/admission.py",
-        "return Cost(cost.work + self._trial_ns, cost.memory, cost.scratch, needs_trial=True)",
+        "return Cost(cost.work + self._dry_run_ns, cost.memory, cost.scratch, needs_dry_run=True)",
         "return cost",
         MANY_WRITES,
     ),
@@ -2759,7 +2759,7 @@ PLANTS: Final = (
     ),
     Plant(
         "a draft accepts writes behind the end of a migration, which the replicas refuse",
-        "server/trials.py",
+        "server/dry_runs.py",
         "            applier.apply([database, *writes])\n",
         "            for write in writes:\n"
         "                Applier(draft, self._handlers, draft.now_ms).apply([database, write])\n",
@@ -2770,7 +2770,7 @@ PLANTS: Final = (
         "state/keyspace/draft.py",
         "self.values[slot] = layered(values)",
         "self.values[slot] = values",
-        ("tests/server/test_interrupted_trials.py",),
+        ("tests/server/test_interrupted_dry_runs.py",),
     ),
     Plant(
         "a draft shares the pending entries of a consumer with the keyspace",

@@ -68,7 +68,7 @@ def _call_hooks(row: Command, data: Data, args: Args) -> None:
         with suppress(CommandError):
             blocking.same_request(row, args, row, args)
     if row.route is WRITE:
-        row.needs_trial(args)
+        row.needs_dry_run(args)
     if row.size_hint is not None:
         with suppress(CommandError):
             assert row.size_hint(db, args) >= 0

@@ -42,7 +42,7 @@ class Tried(NamedTuple):
 
 def tried_rows() -> list[Command]:
     """Return the rows of which some requests are tried. Those that log only effects are not."""
-    writes = (row for row in every() if row.route is WRITE and row.tried_from != NEVER)
+    writes = (row for row in every() if row.route is WRITE and row.dry_run_from != NEVER)
     logged = (row for row in writes if not (row.runs_on_leader or row.leader_handler))
     return [row for row in logged if not (row.subcommands or row.name == "EXEC")]
 
@@ -54,7 +54,7 @@ def tried_requests() -> list[Tried]:
     found = []
     for trial in chain(TRIALS, further):
         args, *others = trial.commands(b"k", "alone")
-        if not others and find(args).needs_trial(args):
+        if not others and find(args).needs_dry_run(args):
             found.append(Tried(trial.prepare(b"k"), args))
     covered = {find(each.args) for each in found}
     data = Data(10)
@@ -71,4 +71,4 @@ def _is_valid(args: Args, data: Data) -> bool:
         find(args).verify([*args], data.keyspace)
     except CommandError:
         return False
-    return find(args).needs_trial(args)
+    return find(args).needs_dry_run(args)

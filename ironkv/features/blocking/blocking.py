@@ -36,9 +36,9 @@ from ironkv.features.limits.client_memory import ClientMemory
 from ironkv.refusals import is_abandoned
 from ironkv.resp.replies import NULL_ARRAY, Reply, size_of
 from ironkv.server.client import Client
+from ironkv.server.dry_runs import WaitsForRoom
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
-from ironkv.server.trials import WaitsForRoom
 from ironkv.state.commands.blocking import pop_count, wait_ms, with_less_time
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.costs.stream_estimates import unread_bytes
@@ -176,7 +176,7 @@ class Blocking(Feature, Observer):
             return
         args = list(waiter.args)
         cost: Cost | ReplyError | None = FREE
-        if len(args) >= waiter.command.estimated_from or waiter.command.needs_trial(args):
+        if len(args) >= waiter.command.estimated_from or waiter.command.needs_dry_run(args):
             try:
                 cost = admission.estimate([(waiter.command, args, waiter.database)])
             except Exception as error:
@@ -192,7 +192,7 @@ class Blocking(Feature, Observer):
             if cost.work and not follows:
                 admission.close_if_full()
         else:
-            waiter.item = WaitsForRoom(self.server.writes.trials, waiter.client, args)
+            waiter.item = WaitsForRoom(self.server.writes.dry_runs, waiter.client, args)
             group.submit_item(waiter, waiter.item, admission.cost_on_draft, waiter.database)
 
     def _read_in_batch(self, waiter: Waiter) -> Reply:

@@ -31,9 +31,9 @@ from ironkv.replication.events import Event
 from ironkv.resp.replies import Reply, size_of
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
+from ironkv.server.dry_runs import MeteredRequest
 from ironkv.server.read_timer import ReadEnded, ReadTimer
 from ironkv.server.server import Server
-from ironkv.server.trials import MeteredRequest
 from ironkv.state.commands.costs.meter import HELD_FREE
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.costs.write_meter import Interrupted, LacksMemory, Refused
@@ -215,8 +215,8 @@ class Runner:
 
     def prepare(self, call: ScriptCall, draft: Draft, database: int) -> Outcome:
         """Run a call of a batch on the event loop. Return its outcome, or why it must run later."""
-        if (hindrance := call.hindrance(self._admission, draft)) is not None:
-            return hindrance
+        if (outcome := call.check_runnable(self._admission, draft)) is not None:
+            return outcome
         if not call.takes_long:
             try:
                 return self.outcome_of(

@@ -24,11 +24,11 @@ from ironkv.replication.events import Event
 from ironkv.replication.item_keys import may_touch
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply, Status
 from ironkv.server.client import Client, Encoded
+from ironkv.server.dry_runs import WaitsForRoom
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.server.states import Gate, Verdict
-from ironkv.server.trials import WaitsForRoom
 from ironkv.server.writes import FutureReceiver
 from ironkv.state.commands.arguments import database_index
 from ironkv.state.commands.costs.meter import ReadMeter
@@ -350,7 +350,7 @@ class Transactions(Feature):
                 call = self._scripts.on_draft(client, self._command_for(client, queue), item)
                 charge = FREE
             else:
-                call = WaitsForRoom(self.server.writes.trials, client, item)
+                call = WaitsForRoom(self.server.writes.dry_runs, client, item)
                 charge = self._admission.cost_on_draft
             owner = self._receiver(client, queue)
             group.submit_item(owner, call, charge, index, decision)

@@ -11,10 +11,11 @@ Every fact about a command is a field of its row, or one of its `traits`. No oth
 The documentation of the commands is in `command_docs.json`, which `command_info` reads.
 
 The functions in a row are its hooks: `check`, `level`, `find_keys`, `key_flags_of`, `fills`, `size_hint`,
-`tried_when`, `small_form` and `allocates`. A hook must handle every request that has the right number of
+`dry_run_when`, `small_form` and `allocates`. A hook must handle every request that has the right number of
 arguments, whether or not `check` has seen the request. Gates look for keys before any check, and scripts and
-migrations have checks of their own. For a malformed request, `fills`, `tried_when` and `key_flags_of` return
-any value of their type, and the other hooks may raise CommandError. `tests/rows` holds each row to this rule.
+migrations have checks of their own. For a malformed request, `fills`, `dry_run_when` and `key_flags_of`
+return any value of their type, and the other hooks may raise CommandError. `tests/rows` holds each row to
+this rule.
 """
 
 from __future__ import annotations
@@ -174,6 +175,8 @@ class Command(Traits):
         "blocks",
         "check",
         "counterparts",
+        "dry_run_from",
+        "dry_run_when",
         "enlarges",
         "estimated_from",
         "fills",
@@ -208,8 +211,6 @@ class Command(Traits):
         "subcommands",
         "takes_memory",
         "timed",
-        "tried_from",
-        "tried_when",
         "unchecked_size",
         "usage",
         "wire_name",
@@ -325,9 +326,9 @@ class Command(Traits):
         """WRITE: work for each argument, in nanoseconds."""
         self.estimated_from = NEVER if self.adds_data else LONG_REQUEST
         """WRITE: number of arguments from which that work is charged. The memory is charged in any case."""
-        self.tried_from = NEVER if self.plain else 0
-        """WRITE: number of arguments from which a request may need a trial (`server.trials`)."""
-        self.tried_when: Callable[[Args], bool] | None = None
+        self.dry_run_from = NEVER if self.plain else 0
+        """WRITE: number of arguments from which a request may need a trial (`server.dry_runs`)."""
+        self.dry_run_when: Callable[[Args], bool] | None = None
         """Returns whether such a request needs the trial. None if all do."""
         self.small_form: SmallForm | None = None
         """WRITE: finds the requests that admission spares their trial (`costs.plain_forms`)."""
@@ -362,9 +363,9 @@ class Command(Traits):
         """Return whether a full disk or memory refuses it. A script is judged by its commands instead."""
         return no_room is not None and self.adds_data and not (self.runs_lua and no_room is OUT_OF_MEMORY)
 
-    def needs_trial(self, args: Args) -> bool:
+    def needs_dry_run(self, args: Args) -> bool:
         """Return whether a request of this write is measured on a draft. A `small_form` may need no draft."""
-        return len(args) >= self.tried_from and (self.tried_when is None or self.tried_when(args))
+        return len(args) >= self.dry_run_from and (self.dry_run_when is None or self.dry_run_when(args))
 
     def verify(self, args: Args, keyspace: Keyspace) -> None:
         """Check a write before it is logged. Raises CommandError."""
@@ -527,18 +528,18 @@ def cost_of_arguments(word_ns: int, *names: str) -> None:
         command.estimated_from = min(command.estimated_from, LONG_REQUEST * WORD_NS // word_ns)
 
 
-def tried_when(*names: str, minimum: int) -> Callable[[Callable[[Args], bool]], Callable[[Args], bool]]:
+def dry_run_when(*names: str, minimum: int) -> Callable[[Callable[[Args], bool]], Callable[[Args], bool]]:
     """Add a function that finds the requests of these plain writes that need a trial after all.
 
     `minimum` is the number of arguments, with the name, from which the function is asked.
     """
 
-    def enter(is_tried: Callable[[Args], bool]) -> Callable[[Args], bool]:
+    def enter(is_metered: Callable[[Args], bool]) -> Callable[[Args], bool]:
         for command in map(_named, names):
             assert command.plain, f"{command.name} is always tried"
-            command.tried_from = minimum
-            command.tried_when = is_tried
-        return is_tried
+            command.dry_run_from = minimum
+            command.dry_run_when = is_metered
+        return is_metered
 
     return enter
 

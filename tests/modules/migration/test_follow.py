@@ -266,7 +266,7 @@ def test_exception_in_the_trial_of_a_part_stops_no_node(
     room = SimpleNamespace(fits=lambda *_: True, process_bytes=lambda: 0)
     for name in (b"APPEND", b"SET"):
         assert (
-            PartWrites([[name, b"k", b"x"]], 0, 100).trial(Replica().keyspace, room, lambda cost: True)
+            PartWrites([[name, b"k", b"x"]], 0, 100).dry_run(Replica().keyspace, room, lambda cost: True)
             is fits
         )
 

@@ -131,7 +131,7 @@ def measured_bytes(db: Database, args: Args) -> int:
     """Return the bytes that a trial charges in addition to the request."""
     room = SimpleNamespace(limits_data=True, fits=lambda *_: True, process_bytes=lambda: 0)
     meter = WriteMeter(Limits(), room)
-    if find(args).needs_trial(args):
+    if find(args).needs_dry_run(args):
         with (
             contextlib.closing(Draft(db.keyspace, 1, 1)) as draft,
             draft.writing(),

@@ -515,7 +515,7 @@ class RedisImporter(Feature, ReplyReceiver):
             return holds
 
         admission.before_run()
-        if writes is not None and writes.trial(self.keyspace, admission, take):
+        if writes is not None and writes.dry_run(self.keyspace, admission, take):
             return taken
         self._after(link, str(writes.too_large) if writes and writes.too_large.count else NO_MEMORY, True)
         return None

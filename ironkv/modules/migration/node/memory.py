@@ -52,7 +52,7 @@ class PartWrites:
 
     def __init__(self, items: Sequence[Args | int], database: int, document_bytes_max: int) -> None:
         self.too_large = LargeDocuments()
-        """JSON documents of more than `document_bytes_max` bytes that the `trial` has met."""
+        """JSON documents of more than `document_bytes_max` bytes that the `dry_run` has met."""
         self._document_bytes_max = document_bytes_max
         self._items = items
         self._database = database
@@ -77,7 +77,7 @@ class PartWrites:
             elif (row := TABLE.get(item[0])) is not None and not row.subcommands:
                 yield row, item, database
 
-    def trial(self, keyspace: Keyspace, room: WriteRoom, take: Callable[[Cost], bool]) -> bool:
+    def dry_run(self, keyspace: Keyspace, room: WriteRoom, take: Callable[[Cost], bool]) -> bool:
         """Run the writes on a draft. All earlier parts must have been applied to `keyspace`.
 
         `take` is called with the cost of each request before it runs, and at the end with the measured rest.
@@ -124,7 +124,7 @@ class PartWrites:
 
 
 def _is_measured(row: Command, args: Args) -> bool:
-    return not row.deletes and row.needs_trial(args)
+    return not row.deletes and row.needs_dry_run(args)
 
 
 def _sent_documents(row: Command, args: Args) -> Iterator[tuple[bytes, int]]:

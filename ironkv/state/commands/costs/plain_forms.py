@@ -1,6 +1,6 @@
 """Plain forms: which requests of a write are logged without a trial, where its row alone does not tell.
 
-    tried_when      A `+plain` write needs a trial after all with some options, such as a large count.
+    dry_run_when      A `+plain` write needs a trial after all with some options, such as a large count.
     small_form_of   A tried write needs none if both the request and the present value are small.
 
 Each function must handle any request with the right number of arguments. A small form may raise CommandError.
@@ -16,7 +16,7 @@ from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Allocation, Cost
 from ironkv.state.commands.costs.stream_estimates import REPLY_WORD_BYTES
 from ironkv.state.commands.streams.stream_claims import parse_xautoclaim
 from ironkv.state.commands.streams.stream_reads import parse_read
-from ironkv.state.commands.table import Args, cost_of_arguments, small_form_of, tried_when
+from ironkv.state.commands.table import Args, cost_of_arguments, dry_run_when, small_form_of
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.hyperloglog import DENSE_SIZE
 from ironkv.state.types.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES
@@ -38,7 +38,7 @@ SLOTS_NS: Final = 1_000_000
 """Work for a pass over all slots of a database."""
 
 
-@tried_when("SET", minimum=5)
+@dry_run_when("SET", minimum=5)
 def _compares_digest(args: Args) -> bool:
     """Return whether SET hashes the present value."""
     if len(args) == 5 and len(args[3]) != 5:  # most often EX or PX
@@ -46,7 +46,7 @@ def _compares_digest(args: Args) -> bool:
     return any(len(word) == 5 and word.upper() in (b"IFDEQ", b"IFDNE") for word in args[3:])
 
 
-@tried_when("XADD", "XTRIM", minimum=5)
+@dry_run_when("XADD", "XTRIM", minimum=5)
 def _asks_groups(args: Args) -> bool:
     """Return whether entries are trimmed with an option for which each group is asked about each of them."""
     for word in args[2:]:
@@ -59,10 +59,10 @@ def _asks_groups(args: Args) -> bool:
 
 # Every node builds the reply to a pop, and holds it until the end of the entry. The 128 elements of a packed
 # list then take 9 kB instead of 2 kB. So only a count below 10 is plain.
-tried_when("LPOP", "RPOP", "SPOP", "ZPOPMIN", "ZPOPMAX", minimum=3)(lambda args: len(args[2]) > 1)
+dry_run_when("LPOP", "RPOP", "SPOP", "ZPOPMIN", "ZPOPMAX", minimum=3)(lambda args: len(args[2]) > 1)
 
 
-@tried_when("LMPOP", "BLMPOP", "ZMPOP", "BZMPOP", minimum=6)
+@dry_run_when("LMPOP", "BLMPOP", "ZMPOP", "BZMPOP", minimum=6)
 def _pops_many(args: Args) -> bool:
     return args[-2].upper() == b"COUNT" and len(args[-1]) > 1
 

@@ -553,7 +553,7 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
     handler = command.handler
     before = draft.counters.changes
     meter = context.meter
-    if meter is not None and len(args) >= command.tried_from and command.needs_trial(args):
+    if meter is not None and len(args) >= command.dry_run_from and command.needs_dry_run(args):
         handler = partial(meter.run, command)
         meter = None
     context.has_written = True

@@ -1,7 +1,7 @@
 """Trials: the leader runs a write on a draft, and logs it only if it has stayed within the limits.
 
 The cost of most commands depends on the data, and no estimate of it has held against every request. A wrong
-estimate was logged, and then stopped all nodes (docs/decisions/0062-trials.md). So only plain and small
+estimate was logged, and then stopped all nodes (docs/decisions/0062-dry-runs.md). So only plain and small
 writes are logged unseen. A batch with any other write waits until the whole log is applied.
 Its writes then run on a draft, in order and by the same code as on the replicas, and a `WriteMeter` measures
 those that are not plain.
@@ -95,7 +95,7 @@ class MeteredRequest(NeedsState):
         """Note that the last attempt has lacked room for a cost."""
         self.shortage = Shortage(cost, self.promised)
 
-    def hindrance(self, admission: Admission, draft: Draft) -> RefusedWrite | Later | None:
+    def check_runnable(self, admission: Admission, draft: Draft) -> RefusedWrite | Later | None:
         """Return the outcome of the request if it cannot run on this draft, or None if it can."""
         original = self.original
         watched = original.watched if isinstance(original, Transaction) else ()
@@ -120,24 +120,24 @@ class MeteredRequest(NeedsState):
 class WaitsForRoom(MeteredRequest):
     """Write or transaction that may not fit into the memory. It is tried alone, even if it is plain."""
 
-    __slots__ = ("_trials",)
+    __slots__ = ("_dry_runs",)
 
-    def __init__(self, trials: Trials, client: ReplyReceiver, original: Args | Transaction) -> None:
+    def __init__(self, dry_runs: DryRuns, client: ReplyReceiver, original: Args | Transaction) -> None:
         super().__init__(client, original)
-        self._trials = trials
+        self._dry_runs = dry_runs
 
     def may_run(self) -> bool:
-        return self._trials.is_free
+        return self._dry_runs.is_free
 
     def prepare(self, draft: Draft, database: int) -> Outcome:
-        return self._trials.run_alone(self, draft, database)
+        return self._dry_runs.run_alone(self, draft, database)
 
     def prepare_in_thread(self, draft: Draft, database: int, done: Callable[[Outcome], None]) -> None:
         raise AssertionError("a trial never asks for a thread")
 
 
-class Trials:
-    """Trials of this node while it leads. Implements `replication.preparation.WriteTrials`."""
+class DryRuns:
+    """Trials of this node while it leads. Implements `replication.preparation.WriteDryRuns`."""
 
     def __init__(self, group: Group, admission: Admission, on_draft: ExtensionPoint[DraftItemMaker]) -> None:
         self._on_draft = on_draft
@@ -152,11 +152,11 @@ class Trials:
         """Replies of the running trial so far, one for each request that has passed."""
         self._full_at_ns = 0
         """Time of the stopwatch from which the running trial has been long enough for one entry."""
-        group.proposals.use_trials(self)
+        group.proposals.use_dry_runs(self)
 
     def _handler_for(self, name: bytes, handler: Handler) -> Handler:
         row = TABLE.get(name)
-        if row is None or (row.tried_from == NEVER and not row.enlarges):
+        if row is None or (row.dry_run_from == NEVER and not row.enlarges):
             return partial(self._run_plain, handler)
         return partial(self._try_write, row)
 
@@ -185,7 +185,7 @@ class Trials:
 
     def run(self, batch: Batch, positions: range, draft: Draft, database: int) -> int | None:
         items = batch.items[positions.start : positions.stop]
-        if batch.needs_trial:
+        if batch.needs_dry_run:
             self._admission.before_run()
         meter = self._admission.new_meter()
         if batch.typed:
@@ -197,7 +197,7 @@ class Trials:
             position = next(islice(logged, len(self._replies), None))
             return self._stop(batch, position, end)
         finally:
-            self._admission.note_trial((meter.earlier_work + meter.work) // meter.requests)
+            self._admission.note_dry_run((meter.earlier_work + meter.work) // meter.requests)
             self._replies = ()
             self._admission.after_run(max(meter.memory, meter.process_growth))
         return None if is_exact else positions.stop
@@ -215,8 +215,8 @@ class Trials:
 
     def run_alone(self, item: WaitsForRoom, draft: Draft, database: int) -> Outcome:
         """Try a request with a meter of its own, which also counts its arguments and its records."""
-        if (hindrance := item.hindrance(self._admission, draft)) is not None:
-            return hindrance
+        if (outcome := item.check_runnable(self._admission, draft)) is not None:
+            return outcome
         request = item.original
         commands = commands_of(request)
         meter = self._admission.new_meter(item.promised)
@@ -274,7 +274,7 @@ class Trials:
         return handler(db, args, now_ms)
 
     def _try_write(self, command: Command, db: Database, args: Args, now_ms: int) -> Reply:
-        if command.needs_trial(args):
+        if command.needs_dry_run(args):
             self._begin_request()
             try:
                 reply = self._meter.run(command, db, args, now_ms)
@@ -308,9 +308,9 @@ class Trials:
     def _run_part(self, db: Database, args: Args, now_ms: int) -> Reply:
         command = find(args)
         meter = self._meter
-        is_tried = command.needs_trial(args)
+        is_metered = command.needs_dry_run(args)
         try:
-            if is_tried:
+            if is_metered:
                 reply = meter.run(command, db, args, now_ms)
             else:
                 reply = command.handler(db, args, now_ms)
@@ -318,7 +318,7 @@ class Trials:
             raise Refused(error) from None
         except CommandError:
             return None
-        if meter.stored and not is_tried:
+        if meter.stored and not is_metered:
             meter.release(command, db, args)
         if command.enlarges:
             meter.count_enlarging(command, db, args)
