@@ -95,7 +95,7 @@ class ConnectionRestore(Feature):
         server.clients.refused.subscribe(self._on_refusal)
 
     def _run(self, client: Client, command: Command, args: Args) -> bool:
-        """Begin or continue an IRONKV RESTORE. This is a `Step`."""
+        """Begin or continue an IRONKV RESTORE. This is an `Executor`."""
         if client.pending:
             return False
         restoring = client.state(Restoring)

@@ -6,7 +6,7 @@ that is known to be current, and that a client's memory is bounded. Nothing here
 Read in this order:
     loop          the request loop: gates, then the command's step
     states        what a state of a client is, and a gate
-    step_table    the step of each command, and the wrappers around it
+    executor_table  the executor of each command, and the wrappers around it
     client        the queue of requests, and the replies
     reads         the step of a read
     writes        the step of a write, and `admission`, which decides whether it may be logged

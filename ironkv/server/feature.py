@@ -30,9 +30,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from ironkv.server.executor_table import Wrapper
 from ironkv.server.server import Server
-from ironkv.server.states import Step
-from ironkv.server.step_table import Wrapper
+from ironkv.server.states import Executor
 from ironkv.state.commands.table import Command
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -72,10 +72,10 @@ class Feature:
             if section := getattr(member, "reports", None):
                 server.info.setdefault(section, []).append(getattr(self, name))
 
-    def route(self, step: Step, concerns: Callable[[Command], bool]) -> None:
-        """Make `step` the step of all commands for which `concerns` is true. Raises SecondOwner."""
+    def route(self, executor: Executor, concerns: Callable[[Command], bool]) -> None:
+        """Make `executor` the step of all commands for which `concerns` is true. Raises SecondOwner."""
         for command in filter(concerns, self.server.loop.commands):
-            self.server.loop.step_table.route(command.name, step)
+            self.server.loop.executor_table.route(command.name, executor)
 
     def wrap(self, wrapper: Wrapper, concerns: Callable[[Command], bool]) -> None:
         """Put `wrapper` around the step of all commands for which `concerns` is true.
@@ -84,4 +84,4 @@ class Feature:
         that a client sends alone or in a pipeline, but not the commands of a transaction or of a script.
         """
         for command in filter(concerns, self.server.loop.commands):
-            self.server.loop.step_table.wrap(command.name, type(self), wrapper)
+            self.server.loop.executor_table.wrap(command.name, type(self), wrapper)

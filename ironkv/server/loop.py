@@ -4,7 +4,7 @@
     run       takes one request after the other: its command, the client's gates, then the command's step
 
 A step is `Reads.run`, `Writes.run` or `run_local`, unless a feature has registered its own for a command.
-Features may also wrap a step (`server.step_table`).
+Features may also wrap a step (`server.executor_table`).
 
 A request that is refused has no budget and no entry, so nothing of its own limits its time. A pipeline of
 such requests could keep the node from its heartbeats. So `RequestLoop.hold` stops all requests, whatever
@@ -28,12 +28,12 @@ from ironkv.server.backpressure import CHUNK_MAX, Backpressure
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
+from ironkv.server.executor_table import ExecutorTable
 from ironkv.server.extension_point import ExtensionPoint, SecondOwner
 from ironkv.server.read_timer import ReadInterrupted
 from ironkv.server.reads import ENCODED_FROM, Reads
 from ironkv.server.shortcut import RUN_MIN, Shortcut
-from ironkv.server.states import Gate, Step
-from ironkv.server.step_table import StepTable
+from ironkv.server.states import Executor, Gate
 from ironkv.server.writes import Writes
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import LOCAL, READ, WRITE, Args, Command, command_named, every, find
@@ -65,21 +65,26 @@ class RequestLoop:
         self._budget = Budget(clients.group)
         """Budget of the slow LOCAL commands. While it is held, all requests wait for it."""
         self._cron.every(0.0, self._after_raft_timer)
-        by_route: dict[object, Step] = {LOCAL: self.run_local, READ: reads.run, WRITE: writes.run}
+        by_route: dict[object, Executor] = {LOCAL: self.run_local, READ: reads.run, WRITE: writes.run}
         self.commands = commands = every()
         """All rows of the command table."""
-        self.step_table = StepTable({each.name: by_route[each.route] for each in commands}, wrapper_order)
-        self.steps = self.step_table.steps
-        """Step of each command, by `Command.name`. Only `step_table` changes it."""
+        self.executor_table = ExecutorTable(
+            {each.name: by_route[each.route] for each in commands}, wrapper_order
+        )
+        self.executors = self.executor_table.executors
+        """Step of each command, by `Command.name`. Only `executor_table` changes it."""
         self.handlers: dict[str, LocalHandler] = {each.name: each.handler for each in commands}
         """Handler of each LOCAL command, by `Command.name`."""
         self._served: set[str] = set()
         self.refuse = ExtensionPoint[Callable[[ReplyError, Client, Command, Args], bool]](
             "RequestLoop.refuse"
         )
-        """`Step` for a request that a gate has refused, with the error first. `features.acl` provides it."""
+        """`Executor` for a request that a gate has refused, with the error first.
+
+        `features.acl` provides it.
+        """
         self.filters: list[Filter] = []
-        self.shortcut = Shortcut(clients, writes, backpressure, self.steps, self.filters)
+        self.shortcut = Shortcut(clients, writes, backpressure, self.executors, self.filters)
 
     def receive(self, client: Client, requests: list[Args], size: int) -> None:
         """Handle a chunk of requests of `size` bytes from a client's socket."""
@@ -113,7 +118,7 @@ class RequestLoop:
         """
         count = confirmed
         pending = client.pending
-        steps = self.steps
+        executors = self.executors
         budget = self._budget
         if client.queue_bytes > CHUNK_MAX and not confirmed:
             count = self._backpressure.share_of(client)
@@ -139,7 +144,7 @@ class RequestLoop:
             answered = client.answered
             try:
                 # 2. The gates, in the order of `node.features.GATES`. Most clients have none.
-                step = steps[command.name]
+                executor = executors[command.name]
                 for gate in client.gates:
                     verdict = gate.admit(client, command, args)
                     if verdict is command:
@@ -149,14 +154,14 @@ class RequestLoop:
                         continue
                     if verdict is None:
                         client.suspend(gate)
-                        step = _wait
+                        executor = _wait
                     elif isinstance(verdict, ReplyError):
-                        step = partial(self.refuse.current, verdict)
+                        executor = partial(self.refuse.current, verdict)
                     else:
-                        step = verdict
+                        executor = verdict
                     break
                 # 3. The step: a read, a write or a command of this node.
-                if not step(client, command, args):
+                if not executor(client, command, args):
                     client.put_back(args)
                     break
             except Exception as error:
@@ -194,7 +199,7 @@ class RequestLoop:
         """
         try:
             command = find(args)
-            if not accepts(command) or self.step_table.is_wrapped(command.name):
+            if not accepts(command) or self.executor_table.is_wrapped(command.name):
                 return None
             for gate in client.gates:
                 if gate is up_to:
@@ -238,7 +243,7 @@ class RequestLoop:
         self.handlers[name] = handler
 
     def run_local(self, client: Client, command: Command, args: Args) -> bool:
-        """Answer a LOCAL command. This is a `Step`."""
+        """Answer a LOCAL command. This is an `Executor`."""
         if client.pending and command.after_pending:
             return False
         if self._reads.budget.is_held:

@@ -42,7 +42,7 @@ ENCODED_FROM: Final = 256
 
 
 class Reads:
-    """Reads of all clients. The methods that may suspend a client must be called from a `Step`."""
+    """Reads of all clients. The methods that may suspend a client must be called from an `Executor`."""
 
     def __init__(self, clients: Clients, admission: Admission, ticks: Ticks) -> None:
         self._group = group = clients.group
@@ -72,7 +72,7 @@ class Reads:
         """Time for which a read waits for a leader. Clients of a node that forwards know no other node."""
 
     def run(self, client: Client, command: Command, args: Args) -> bool:
-        """Answer a READ command. This is a `Step`. Raises WouldBlock for a command that `blocks`."""
+        """Answer a READ command. This is an `Executor`. Raises WouldBlock for a command that `blocks`."""
         if client.pending:
             return not command.blocks and self._run_behind_writes(client, command, args)
         if not client.is_current:  # as `is_current_for`, without a call

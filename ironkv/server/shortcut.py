@@ -15,7 +15,7 @@ from ironkv.resp.replies import LARGE
 from ironkv.server.backpressure import CHUNK_MAX, Backpressure
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
-from ironkv.server.states import Step
+from ironkv.server.states import Executor
 from ironkv.server.writes import Writes
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.strings.strings import get_all
@@ -28,14 +28,14 @@ _NAME: Final = itemgetter(0)
 
 
 class Shortcut:
-    """Shortcut of a node. `steps` and `filters` are those of its loop."""
+    """Shortcut of a node. `executors` and `filters` are those of its loop."""
 
     def __init__(
         self,
         clients: Clients,
         writes: Writes,
         backpressure: Backpressure,
-        steps: Mapping[str, Step],
+        executors: Mapping[str, Executor],
         filters: Sized,
     ) -> None:
         self._group = clients.group
@@ -43,7 +43,7 @@ class Shortcut:
         self._command_stats = clients.command_stats
         self._writes = writes
         self._backpressure = backpressure
-        self._steps = steps
+        self._executors = executors
         self._filters = filters
         self._get = TABLE[b"GET"]
 
@@ -54,7 +54,7 @@ class Shortcut:
         if requests[-1][0] != name or [*map(_NAME, requests)].count(name) != len(requests):
             return False
         command = command_named(name)
-        if command is None or command.subcommands or self._steps[command.name] != writes.run:
+        if command is None or command.subcommands or self._executors[command.name] != writes.run:
             return False
         if command.fills is not None and self._group.events.submitted.callbacks:
             return False  # a blocked client must be served between the requests

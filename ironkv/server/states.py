@@ -17,19 +17,19 @@ from ironkv.state.commands.table import Args, Command
 if TYPE_CHECKING:
     from ironkv.server.client import Client
 
-Step: TypeAlias = Callable[["Client", Command, Args], bool]
+Executor: TypeAlias = Callable[["Client", Command, Args], bool]
 """Runs a request that has passed the gates.
 
 It returns False if the request must wait. It then stays first in the client's queue, and passes the gates
 again when the client is resumed. A client that is not suspended resumes when it is owed no more replies.
 """
 
-Verdict: TypeAlias = Command | ReplyError | Step | None
+Verdict: TypeAlias = Command | ReplyError | Executor | None
 """Decision of a gate.
 
     Command      The request passes. Later gates and the step get this command, normally the same one.
     ReplyError   The request is refused.
-    Step         This step runs the request, and no further gate sees it.
+    Executor     This executor runs the request, and no further gate sees it.
     None         The client waits until `Clients.release` is called for this gate.
 """
 

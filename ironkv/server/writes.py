@@ -25,7 +25,7 @@ from ironkv.server.clients import Clients
 from ironkv.server.dry_runs import DraftItemMaker, DryRuns, WaitsForRoom
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.reads import Reads
-from ironkv.server.states import Step
+from ironkv.server.states import Executor
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command, find
@@ -112,15 +112,15 @@ class Writes:
         self.on_draft = ExtensionPoint[DraftItemMaker]("Writes.on_draft")
         """Returns the item for a request whose effects the log gets. `features.scripts` provides it."""
         self.dry_runs = DryRuns(clients.group, admission, self.on_draft)
-        self.to_leader = ExtensionPoint[Step]("Writes.to_leader", self.redirect)
+        self.to_leader = ExtensionPoint[Executor]("Writes.to_leader", self.redirect)
         """Step for a request that only the leader can run, on another node. The default refuses."""
         self.beyond_group = ExtensionPoint[Callable[[Args, ReplyFuture], ReplyFuture]](
             "Writes.beyond_group", lambda args, future: future
         )
         """Lets the reply of `submit_everywhere` also wait for other groups. Shards provide it."""
 
-    def run(self, client: Client, command: Command, args: Args, instead: Step | None = None) -> bool:
-        """Run a WRITE command. This is a `Step`.
+    def run(self, client: Client, command: Command, args: Args, instead: Executor | None = None) -> bool:
+        """Run a WRITE command. This is an `Executor`.
 
         `instead` gets the admitted request, and returns whether it has taken it.
         """
@@ -248,7 +248,7 @@ class Writes:
         )
 
     def redirect(self, client: Client, command: Command, args: Args) -> bool:
-        """Refuse a request that only the leader can run. This is a `Step`."""
+        """Refuse a request that only the leader can run. This is an `Executor`."""
         command.usage.rejected += 1
         error = self.not_leader(client, command, args)
         client.clients.failed(client, command, error.wire)

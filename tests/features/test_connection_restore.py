@@ -57,7 +57,7 @@ def test_what_it_runs_needs_no_step_of_its_own(leader: VirtualNode) -> None:
     # only recognizes Sentinel, which connects to the nodes themselves. A failed login must be confirmed: it
     # does that for AUTH, and the proxy sends no password with HELLO.
     known = {"WATCH", "MONITOR", "CLIENT|SETNAME", "AUTH", "HELLO"}
-    assert {name for name in special if loop.steps[name] != loop.run_local} <= known
+    assert {name for name in special if loop.executors[name] != loop.run_local} <= known
 
 
 def test_other_clients_are_served_during_a_long_one(

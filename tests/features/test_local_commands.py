@@ -18,7 +18,7 @@ def test_each_declared_command_has_a_handler_that_gives_its_syntax(node: Virtual
         if command.handler is unserved and not command.subcommands:
             handler = node.server.loop.handlers[command.name]
             if handler is unserved:  # a feature has given it a step of its own instead
-                assert isinstance(node.server.loop.steps[command.name].__self__, Feature), command.name
+                assert isinstance(node.server.loop.executors[command.name].__self__, Feature), command.name
                 continue
             if len(vars(handler)["serves"]) > 1:
                 continue

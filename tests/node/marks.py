@@ -7,7 +7,7 @@ from functools import partial
 
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.server.client import Client
-from ironkv.server.states import Step
+from ironkv.server.states import Executor
 from ironkv.state.commands.table import READ, Args, Command
 from tests.node.virtual import Cluster, OpenNode, VirtualNode
 
@@ -22,7 +22,7 @@ def watch_marks(node: OpenNode, hit: Callable[[bytes, Client, Callable[[], None]
     Any node runs a read, and only the leader runs other commands. The commands of a transaction run at its
     EXEC. If `hit` returns True, the request waits until the function in its third argument is called.
     """
-    steps = node.server.loop.steps
+    executors = node.server.loop.executors
     prefix = MARK.encode()
     released: dict[Client, bytes] = {}
     """Mark of the request that has had its stall, by client."""
@@ -32,7 +32,7 @@ def watch_marks(node: OpenNode, hit: Callable[[bytes, Client, Callable[[], None]
         client.resume()
         node.server.loop.run(client)
 
-    def run(step: Step, client: Client, command: Command, args: Args) -> bool:
+    def run(executor: Executor, client: Client, command: Command, args: Args) -> bool:
         queue = client.state(TransactionQueue)
         requests = [args] if queue is None else [each for _, each in queue.commands]
         mark = next((word for each in requests for word in each if word.startswith(prefix)), None)
@@ -41,7 +41,7 @@ def watch_marks(node: OpenNode, hit: Callable[[bytes, Client, Callable[[], None]
         if mark is not None and is_hit and hit(mark, client, partial(release, client, mark)):
             client.suspend("stall")
             return False
-        has_run = step(client, command, args)
+        has_run = executor(client, command, args)
         if has_run:
             released.pop(client, None)
         return has_run
@@ -59,7 +59,7 @@ def watch_marks(node: OpenNode, hit: Callable[[bytes, Client, Callable[[], None]
         "EVAL_RO",
         "EXEC",
     ):
-        steps[name] = partial(run, steps[name])
+        executors[name] = partial(run, executors[name])
 
 
 class Marks:

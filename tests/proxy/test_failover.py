@@ -287,7 +287,7 @@ def test_commands_behind_a_failed_multi_do_not_run_at_the_next_leader(
     assert app.ask("INCR n") == [1]
     with monkeypatch.context() as patch:
         if failing == "step":
-            patch.setitem(cluster.leader().server.loop.steps, "MULTI", fail)
+            patch.setitem(cluster.leader().server.loop.executors, "MULTI", fail)
         else:
             patch.setattr("ironkv.features.transactions.transactions.TransactionQueue.__init__", fail)
         app.send("MULTI", "INCR n", "DISCARD")

@@ -168,7 +168,7 @@ def gate_with(error: ReplyError) -> Obstacle:
 
 @contextmanager
 def failing_step(node: VirtualNode, refused: Args) -> Iterator[None]:
-    with mock.patch.dict(node.server.loop.steps, {find(refused).name: mock.Mock(side_effect=Planted)}):
+    with mock.patch.dict(node.server.loop.executors, {find(refused).name: mock.Mock(side_effect=Planted)}):
         yield
 
 

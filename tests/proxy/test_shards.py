@@ -297,7 +297,7 @@ def test_a_request_that_any_shard_could_answer_keeps_the_count_of_lost_leaders(
     stage = Stage(made, (3, 1))
     stage.ask("GET a", "GET b")
     for node in stage.first.nodes.values():
-        node.server.loop.steps.update(ECHO=_hang, PING=_hang)
+        node.server.loop.executors.update(ECHO=_hang, PING=_hang)
     stage.app.send(*requests)
     for _ in range(2):
         made.advance(300)

@@ -7,30 +7,30 @@ import pytest
 from ironkv.node.features import WRAPPERS
 from ironkv.resp.replies import OK
 from ironkv.server.client import Client, ReplyMode
+from ironkv.server.executor_table import ExecutorTable, Wrapper
 from ironkv.server.extension_point import SecondOwner
 from ironkv.server.feature import Feature
-from ironkv.server.states import Step
-from ironkv.server.step_table import StepTable, Wrapper
+from ironkv.server.states import Executor
 from ironkv.state.commands.table import Args, Command
 from tests.features.sessions.test_sessions import Sender
 from tests.node.conftest import Maker
 
 
 def noting(seen: list[str], name: str) -> Wrapper:
-    def wrapper(step: Step, client: Client, command: Command, args: Args) -> bool:
+    def wrapper(executor: Executor, client: Client, command: Command, args: Args) -> bool:
         seen.append(name)
-        return step(client, command, args)
+        return executor(client, command, args)
 
     return wrapper
 
 
 def test_wrappers_run_in_the_declared_order_whenever_they_are_added() -> None:
     seen: list[str] = []
-    table = StepTable({"GET": lambda *_: False}, (int, str, bytes))
+    table = ExecutorTable({"GET": lambda *_: False}, (int, str, bytes))
     for feature in (str, bytes, int):
         table.wrap("GET", feature, noting(seen, feature.__name__))
     table.route("GET", lambda *_: True)
-    assert table.steps["GET"](None, None, [])
+    assert table.executors["GET"](None, None, [])
     assert seen == ["int", "str", "bytes"]
 
 
@@ -52,7 +52,7 @@ def test_a_forwarded_pipeline_does_not_bypass_a_new_wrapper(make_cluster: Maker)
     leader = cluster.elect()
     follower = next(node for node in cluster.nodes.values() if node is not leader)
     seen: list[str] = []
-    follower.server.loop.step_table.wrap("INCR", WRAPPERS[0], noting(seen, "INCR"))
+    follower.server.loop.executor_table.wrap("INCR", WRAPPERS[0], noting(seen, "INCR"))
     client = follower.client()
     client.send("SET n 1", "INCR n", "GET n", "INCR n")
     cluster.advance(200)

@@ -32,7 +32,10 @@ class StaleDenials:
         self._confirmations = server.confirmations
 
     def holds(self, client: Client) -> bool:
-        """Return whether a request that would be denied must wait, and run again. Call this from a `Step`."""
+        """Return whether a request that would be denied must wait, and run again.
+
+        Call this from an `Executor`.
+        """
         if self._are_users_current(client) or self._group.loading or self._group.leader_to_ask() is None:
             return False
         if not client.pending:

@@ -14,7 +14,7 @@ from ironkv.server.client import Client
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
-from ironkv.server.states import Step
+from ironkv.server.states import Executor
 from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.commands.admin.config import (
     Wanted,
@@ -44,7 +44,7 @@ class ConfigCommands(Feature):
         server.live_settings.on_change(self._set_log_level, "log.level")
         self.wrap(self._await_log, lambda command: command.name == "CONFIG|SET")
 
-    def _await_log(self, here: Step, client: Client, command: Command, args: Args) -> bool:
+    def _await_log(self, here: Executor, client: Client, command: Command, args: Args) -> bool:
         """Let a CONFIG SET that must be logged wait for the entries that concern it. This is a `Wrapper`.
 
         A user whose deletion is in flight must not set the password of the default user (`UserChanges`).

@@ -15,7 +15,7 @@ from ironkv.resp.replies import OK, PONG, Reply, Status
 from ironkv.server.client import Client, ReplyMode
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
-from ironkv.server.states import Step
+from ironkv.server.states import Executor
 from ironkv.state.commands.admin.modules import described_modules
 from ironkv.state.commands.arguments import database_index, integer
 from ironkv.state.commands.redis_version import REDIS_VERSION
@@ -103,9 +103,9 @@ class ConnectionCommands(Feature):
         if not self._authorizer.authenticate(client, user, password):
             raise self._authorizer.stale_denials.error_for(client, CommandError(_WRONG_PASSWORD))
 
-    def _run_login(self, step: Step, client: Client, command: Command, args: Args) -> bool:
+    def _run_login(self, executor: Executor, client: Client, command: Command, args: Args) -> bool:
         """Run AUTH or HELLO, unless users that may be out of date would refuse it. This is a `Wrapper`."""
-        return not self._must_wait(client, command, args) and step(client, command, args)
+        return not self._must_wait(client, command, args) and executor(client, command, args)
 
     def _must_wait(self, client: Client, command: Command, args: Args) -> bool:
         if command.name == "HELLO":

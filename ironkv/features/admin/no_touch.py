@@ -13,7 +13,7 @@ class NoTouch(Gate):
 
     def __init__(self, server: Server) -> None:
         self._keyspace = server.group.keyspace
-        self._steps = server.loop.steps
+        self._executors = server.loop.executors
 
     @property
     def flags(self) -> str:
@@ -27,7 +27,7 @@ class NoTouch(Gate):
         for accesses in records:
             accesses.paused = True
         try:
-            return self._steps[command.name](client, command, args)
+            return self._executors[command.name](client, command, args)
         finally:
             for accesses in records:
                 accesses.paused = False

@@ -25,7 +25,7 @@ from ironkv.resp.spans import items_of
 from ironkv.server.client import Client, Encoded
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
-from ironkv.server.states import Step
+from ironkv.server.states import Executor
 from ironkv.state.commands.table import Args, Command, every
 from ironkv.state.commands.traits import OwnTrait
 
@@ -67,7 +67,7 @@ class Audit(Feature):
             return
         path = name if name == STANDARD_OUTPUT else os.path.join(self.settings.node.data_dir, name)
         self._file = AuditFile(path, self.settings.audit.max_size)
-        server.loop.step_table.wrap_queued(Audit, self._run)
+        server.loop.executor_table.wrap_queued(Audit, self._run)
         server.clients.refused.subscribe(self._on_refusal)
         authorizer.login_failed.subscribe(self._on_failed_login)
         self.group.channel.on((messages.AUDIT,), self._on_message)
@@ -101,10 +101,10 @@ class Audit(Feature):
 
     # -- commands and transactions
 
-    def _run(self, step: Step, client: Client, command: Command, args: Args) -> bool:
+    def _run(self, executor: Executor, client: Client, command: Command, args: Args) -> bool:
         """Run a request, and record its audited commands once it is answered. This is a `Wrapper`."""
         if self._file is None:
-            return step(client, command, args)
+            return executor(client, command, args)
         queue = client.state(TransactionQueue) if command.name == "EXEC" else None
         requests = [(command, args)] if queue is None else queue.commands
         audited = [
@@ -113,7 +113,7 @@ class Audit(Feature):
             if each.audited
         ]
         if not audited or client.origin_node:
-            return step(client, command, args)
+            return executor(client, command, args)
         if client.pending:
             return False
         user = client.user
@@ -128,7 +128,7 @@ class Audit(Feature):
         client.observe_next_reply(answered)
         self._running = args
         try:
-            has_run = step(client, command, args)
+            has_run = executor(client, command, args)
         finally:
             self._running = None
         if not has_run:

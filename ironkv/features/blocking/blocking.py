@@ -118,7 +118,7 @@ class Blocking(Feature, Observer):
         return are_missing(database, waiter.keys) and self.server.writes.may_skip_log(waiter.client)
 
     def _run_read(self, client: Client, command: Command, args: Args) -> bool:
-        """Run XREAD, and wait for new stream entries if there are none. This is a `Step`."""
+        """Run XREAD, and wait for new stream entries if there are none. This is an `Executor`."""
         if is_abandoned(client, command, args):
             client.close_while_blocked()
             return True

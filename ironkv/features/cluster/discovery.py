@@ -107,14 +107,14 @@ class OpenDiscovery(Feature):
         if command.name == "PING" and client.proto == 2 and client in self._subscribers:
             return _answer_subscriber
         if FOR_DISCOVERY in command.own_traits:
-            return self.server.loop.steps[command.name]
+            return self.server.loop.executors[command.name]
         has_shard_channels = command.name.startswith(("SSUB", "SUNSUB"))
         if command.changes_subscriptions and not has_shard_channels and all(map(_is_event, args[1:])):
             return self._change_subscriptions
         return command
 
     def _change_subscriptions(self, client: Client, command: Command, args: Args) -> bool:
-        """Run (P)SUBSCRIBE or (P)UNSUBSCRIBE for events. This is a `Step`."""
+        """Run (P)SUBSCRIBE or (P)UNSUBSCRIBE for events. This is an `Executor`."""
         subscriptions = self._subscribers.get(client) or EventSubscriptions(self._subscribers.pop)
         if command.subscribes and subscriptions.count + len(args) - 1 > SUBSCRIPTIONS_MAX:
             client.refuse(command, args, CommandError("ERR too many subscriptions without a login"))
@@ -147,6 +147,6 @@ class OpenDiscovery(Feature):
 
 
 def _answer_subscriber(client: Client, command: Command, args: Args) -> bool:
-    """Answer the PING of a RESP2 subscriber, which expects the form of a message. This is a `Step`."""
+    """Answer the PING of a RESP2 subscriber, which expects the form of a message. This is an `Executor`."""
     client.reply([b"pong", args[1] if len(args) > 1 else b""])
     return True

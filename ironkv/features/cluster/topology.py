@@ -86,7 +86,7 @@ class Topology(Feature):
     # -- on a node that has just started
 
     def _run(self, client: Client, command: Command, args: Args) -> bool:
-        """Answer a command that shows the map, once there is one. This is a `Step`."""
+        """Answer a command that shows the map, once there is one. This is an `Executor`."""
         has_just_started = self.group.loading or self.group.redirects.last_leader is None
         if not (self._may_wait and has_just_started):
             return self.server.loop.run_local(client, command, args)

@@ -48,7 +48,7 @@ from ironkv.retry_limit import NO_TERMS, Terms
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
-from ironkv.server.states import Step
+from ironkv.server.states import Executor
 from ironkv.state.commands.acl.acl import check_setuser
 from ironkv.state.commands.admin.config import sets_shared
 from ironkv.state.commands.reply_future import ReplyFuture
@@ -79,7 +79,7 @@ class _SendsToLeader(Feature):
         return []
 
     def _forward(self, client: Client, command: Command, args: Args) -> bool:
-        """Forward a request, together with the following ones that may join it. This is a `Step`."""
+        """Forward a request, together with the following ones that may join it. This is an `Executor`."""
         # The client is still owed replies from the time when this node led. These must come first.
         if client.pending:
             return False
@@ -149,12 +149,12 @@ class ReplicaForwarding(_SendsToLeader):
         self.wrap(self._run_config_set, lambda command: command.name == CONFIG_SET)
 
     def _forward_or_redirect(self, client: Client, command: Command, args: Args) -> bool:
-        """Handle a request that only the leader can run. This is a `Step`."""
+        """Handle a request that only the leader can run. This is an `Executor`."""
         if FOR_REPLICAS in command.own_traits:
             return self._forward(client, command, args)
         return self.server.writes.redirect(client, command, args)
 
-    def _run_config_set(self, here: Step, client: Client, command: Command, args: Args) -> bool:
+    def _run_config_set(self, here: Executor, client: Client, command: Command, args: Args) -> bool:
         """Forward a CONFIG SET of a replicated setting, unless there are shards. This is a `Wrapper`.
 
         With shards, the usual handler passes such a setting to the first shard.
@@ -200,7 +200,7 @@ class Forwarding(_SendsToLeader):
             USES_CURSOR in command.own_traits and self.server.reads.is_cursor_elsewhere.current(args)
         )
 
-    def _run_local(self, here: Step, client: Client, command: Command, args: Args) -> bool:
+    def _run_local(self, here: Executor, client: Client, command: Command, args: Args) -> bool:
         """Forward a LOCAL command if only the leader can answer it. This is a `Wrapper`."""
         is_shared = command.name == CONFIG_SET and sets_shared(args)
         is_for_leader = not self.group.leading and (is_shared or self._needs_leader(command, args))

@@ -274,7 +274,7 @@ class PubSub(Feature, Observer):
     # -- publishing
 
     def _run_publish(self, client: Client, command: Command, args: Args) -> bool:
-        """Run PUBLISH or SPUBLISH once the client's earlier writes are applied. This is a `Step`.
+        """Run PUBLISH or SPUBLISH once the client's earlier writes are applied. This is an `Executor`.
 
         Applications often write a key and then announce it. If the message overtook the write, a subscriber
         could read the old value.

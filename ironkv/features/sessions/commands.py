@@ -113,7 +113,7 @@ class SessionCommands(Feature):
         return OK if refusal is None else refusal
 
     def _run_head(self, client: Client, command: Command, args: Args) -> bool:
-        """Run IRONKV SESSION-RUN, the head of a request group. This is a `Step`.
+        """Run IRONKV SESSION-RUN, the head of a request group. This is an `Executor`.
 
         The proxy has already sent the group's requests behind the head. If the head fails, they would happen
         without a receipt, so the connection is closed before they run.

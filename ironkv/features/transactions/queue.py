@@ -6,7 +6,7 @@ from typing import Final
 
 from ironkv.refusals import is_relied_on
 from ironkv.server.client import Client
-from ironkv.server.states import Gate, Step, Verdict
+from ironkv.server.states import Executor, Gate, Verdict
 from ironkv.state.commands.table import LOCAL, WRITE, Args, Command, Route
 
 COMMAND_BYTES: Final = 200
@@ -31,7 +31,7 @@ class TransactionQueue(Gate):
         "routes",
     )
 
-    def __init__(self, enqueue: Step, checked_by: Gate | None = None) -> None:
+    def __init__(self, enqueue: Executor, checked_by: Gate | None = None) -> None:
         self._enqueue = enqueue
         self.checked_by = checked_by
         """The client's ACL guard at MULTI.

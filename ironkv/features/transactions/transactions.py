@@ -105,7 +105,7 @@ class Transactions(Feature):
         self.unwatch(client)
 
     def _enqueue(self, client: Client, command: Command, args: Args) -> bool:
-        """Queue a request. This is a `Step`."""
+        """Queue a request. This is an `Executor`."""
         queue = client.state(TransactionQueue)
         assert queue is not None
         if (tracked := client.state(TrackedClient)) is not None:
@@ -207,7 +207,7 @@ class Transactions(Feature):
     # -- EXEC
 
     def _exec(self, client: Client, command: Command, args: Args) -> bool:
-        """Run EXEC. This is a `Step`."""
+        """Run EXEC. This is an `Executor`."""
         queue = client.state(TransactionQueue)
         if queue is None:
             command.usage.failed += 1
@@ -452,7 +452,7 @@ class Transactions(Feature):
     # -- WATCH
 
     def _run_watch(self, client: Client, command: Command, args: Args) -> bool:
-        """Run WATCH once the state is current. This is a `Step`."""
+        """Run WATCH once the state is current. This is an `Executor`."""
         if client.pending:
             return False
         reads = self.server.reads

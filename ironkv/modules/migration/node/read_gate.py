@@ -58,7 +58,7 @@ class MigrationReadGate(Gate, Observer):
         return command
 
     def _refuse(self, client: Client, command: Command, args: Args) -> bool:
-        """Refuse a read once the state is current. This is a `Step`.
+        """Refuse a read once the state is current. This is an `Executor`.
 
         A follower may not have applied the switch yet. It must not refuse a client that comes after it.
         """

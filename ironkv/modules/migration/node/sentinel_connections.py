@@ -59,7 +59,7 @@ class SentinelConnections(Feature):
         server.clients.refused.subscribe(self._on_refusal)
 
     def _run_setname(self, client: Client, command: Command, args: Args) -> bool:
-        """Run CLIENT SETNAME. This is a `Step`."""
+        """Run CLIENT SETNAME. This is an `Executor`."""
         _recognize(client, args)
         return self.server.loop.run_local(client, command, args)
 

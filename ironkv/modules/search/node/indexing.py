@@ -34,7 +34,7 @@ from ironkv.modules.search.state.indexes import INDEXES
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
-from ironkv.server.states import State, Step
+from ironkv.server.states import Executor, State
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.table import WRITE, Args, Command
 from ironkv.state.commands.traits import OwnTrait
@@ -254,9 +254,9 @@ class Indexing(Feature, Observer):
     # -- queries
 
     def _run_query(self, client: Client, command: Command, args: Args) -> bool:
-        """Run a command that `queries_index`. This is a `Step`."""
+        """Run a command that `queries_index`. This is an `Executor`."""
         reads = self.server.reads
-        run: Step = reads.run
+        run: Executor = reads.run
         if command.route is WRITE:
             run = self.server.writes.run
             if not (self.group.leading and _is_query(command, args)):

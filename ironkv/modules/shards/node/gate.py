@@ -186,7 +186,7 @@ class SlotGate(Gate):
         return NotAvailable(f"MOVED {slot} {leader.host}:{leader.port}")
 
     def _discard(self, error: ReplyError, client: Client, command: Command, args: Args) -> bool:
-        """Discard a transaction, and answer its EXEC with `error`. This is a `Step`.
+        """Discard a transaction, and answer its EXEC with `error`. This is an `Executor`.
 
         An ordinary refusal of EXEC would be reported as EXECABORT, and clients would not follow the redirect.
         """
@@ -219,7 +219,7 @@ class SlotGate(Gate):
 
 
 def _end_poll(error: NotAvailable, client: Client, command: Command, args: Args) -> bool:
-    """Refuse the poll of a proxy, and close its connection. This is a `Step`.
+    """Refuse the poll of a proxy, and close its connection. This is an `Executor`.
 
     The proxy must take a stopped node for lost, or it would never look for the nodes that have replaced it.
     After a mere error, it would keep the node's last answer.

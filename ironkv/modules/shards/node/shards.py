@@ -30,7 +30,7 @@ from ironkv.replication.events import Event
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
-from ironkv.server.states import Step
+from ironkv.server.states import Executor
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.commands.traits import OwnTrait
@@ -133,7 +133,7 @@ class Shards(Feature, Observer):
             return future
         return self.node.first_shard_commands.after_spreading(future)
 
-    def _run_shared(self, here: Step, client: Client, command: Command, args: Args) -> bool:
+    def _run_shared(self, here: Executor, client: Client, command: Command, args: Args) -> bool:
         if self.node is None:
             return run_without_shards(here, client, command, args)
         if client.in_session and is_routed(client) and self.node.own.sharding.is_first:

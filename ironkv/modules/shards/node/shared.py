@@ -31,7 +31,7 @@ from ironkv.resp.replies import Reply, Status
 from ironkv.server.client import HELD, Client
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.server import Server
-from ironkv.server.states import Step
+from ironkv.server.states import Executor
 from ironkv.state.commands.acl.permissions import permissions_of
 from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.commands.reply_future import ReplyFuture
@@ -74,7 +74,7 @@ class _ForAllShards(ConsoleClient):
         self.user = user or DEFAULT_NAME  # for the audit log
 
 
-def run_without_shards(here: Step, client: Client, command: Command, args: Args) -> bool:
+def run_without_shards(here: Executor, client: Client, command: Command, args: Args) -> bool:
     """Run a command in a cluster without shards. This is a `Wrapper`.
 
     A `SharedRequest` may have waited behind a change of users until after SHARDS DISABLE. It must not run
@@ -113,8 +113,8 @@ class SharedCommands:
         self._asked: dict[int, _Asked] = {}
         directory.on(SharedResponse, self._on_response)
 
-    def run(self, here: Step, client: Client, command: Command, args: Args) -> bool:
-        """Send a command to the first shard, or run the step `here` for it. This is a `Step`."""
+    def run(self, here: Executor, client: Client, command: Command, args: Args) -> bool:
+        """Send a command to the first shard, or run the step `here` for it. This is an `Executor`."""
         if isinstance(client, _ForAllShards):
             return self._run_here(here, client, command, args)
         if client.pending:
@@ -130,7 +130,7 @@ class SharedCommands:
             client.wait_for(self.submit(client, args))
         return True
 
-    def _run_here(self, here: Step, client: _ForAllShards, command: Command, args: Args) -> bool:
+    def _run_here(self, here: Executor, client: _ForAllShards, command: Command, args: Args) -> bool:
         """Run a request at the first shard, if its user has the permission now.
 
         A request may have to wait behind a change of users (`server.writes.UserChanges`). It then passes here
@@ -253,7 +253,7 @@ class FirstShardCommands:
         server.group.events.role_changed.subscribe(self._loaded.clear)
         directory.on(SharedRequest, self._on_request)
 
-    def run_recorded(self, here: Step, client: Client, command: Command, args: Args) -> bool:
+    def run_recorded(self, here: Executor, client: Client, command: Command, args: Args) -> bool:
         """Run a command of a proxy's request group on the proxy's own connection. This is a `Wrapper`.
 
         An internal client has no receipt, so the proxy would repeat the command after a failover. The reply

@@ -40,7 +40,7 @@ def stop_if_routed(client: Client, verdict: Verdict) -> Verdict:
 
 
 def stop_link(client: Client, command: Command, args: Args) -> bool:
-    """Tell the proxy, behind all earlier replies, that no further request runs. This is a `Step`."""
+    """Tell the proxy, behind all earlier replies, that no further request runs. This is an `Executor`."""
     if not client.pending:
         client.push(STOP_NOTICE)
         client.push_own()

@@ -18,31 +18,31 @@ from typing import TypeAlias
 
 from ironkv.server.client import Client
 from ironkv.server.extension_point import SecondOwner
-from ironkv.server.states import Step
+from ironkv.server.states import Executor
 from ironkv.state.commands.table import Args, Command
 
-Wrapper: TypeAlias = Callable[[Step, Client, Command, Args], bool]
-"""A `Step` that first gets the step which it wraps."""
+Wrapper: TypeAlias = Callable[[Executor, Client, Command, Args], bool]
+"""An `Executor` that first gets the step which it wraps."""
 
 
-class StepTable:
+class ExecutorTable:
     """Steps of all commands. Commands are named by `Command.name`."""
 
-    def __init__(self, defaults: Mapping[str, Step], wrapper_order: Sequence[type]) -> None:
+    def __init__(self, defaults: Mapping[str, Executor], wrapper_order: Sequence[type]) -> None:
         """Create the table. `wrapper_order` lists the features that may wrap steps, outermost first."""
-        self.steps = dict(defaults)
+        self.executors = dict(defaults)
         """Step of each command with all its wrappers. The request loop calls these."""
         self._defaults = defaults
         self._wrapper_order = wrapper_order
-        self._routed: dict[str, Step] = {}
+        self._routed: dict[str, Executor] = {}
         self._wrappers: dict[str, dict[type, Wrapper]] = {}
         self._wrapped: set[str] = set()
 
-    def route(self, name: str, step: Step) -> None:
+    def route(self, name: str, executor: Executor) -> None:
         """Replace the default step of a command. Its wrappers stay. Raises SecondOwner."""
         if name in self._routed:
             raise SecondOwner(f"the step of {name}")
-        self._routed[name] = step
+        self._routed[name] = executor
         self._compose(name)
 
     def wrap(self, name: str, feature: type, wrapper: Wrapper) -> None:
@@ -71,9 +71,9 @@ class StepTable:
         return name in self._wrapped
 
     def _compose(self, name: str) -> None:
-        step = self._routed.get(name, self._defaults[name])
+        executor = self._routed.get(name, self._defaults[name])
         wrappers = self._wrappers.get(name, {})
         for feature in reversed(self._wrapper_order):
             if feature in wrappers:
-                step = partial(wrappers[feature], step)
-        self.steps[name] = step
+                executor = partial(wrappers[feature], executor)
+        self.executors[name] = executor
