@@ -72,7 +72,7 @@ class NotAvailable(ReplyError):
     """The request cannot be served now or by this node. Nothing was done."""
 
 
-class NoRoom(NotAvailable):
+class OutOfSpace(NotAvailable):
     """Disk or memory lack room for the request. Nothing was done, and another node must not be asked."""
 
 
@@ -100,11 +100,11 @@ LOADING: Final = NotAvailable("LOADING Redis is loading the dataset in memory")
 """Reply while the state is not loaded yet, or may differ from that of the other replicas."""
 WAITING: Final = "LOADING Redis is waiting for an operator: "
 """Beginning of the reply that replaces `LOADING` if no time will end it. Proxies match its first words."""
-OUT_OF_MEMORY: Final = NoRoom("OOM command not allowed when used memory > 'maxmemory'.")
+OUT_OF_MEMORY: Final = OutOfSpace("OOM command not allowed when used memory > 'maxmemory'.")
 """Reply to commands that add data while the leader's memory is full."""
-MACHINE_IS_FULL: Final = NoRoom("OOM command not allowed: a node has too little free memory")
+MACHINE_IS_FULL: Final = OutOfSpace("OOM command not allowed: a node has too little free memory")
 """Reply to a write that the leader could not hold, whatever `maxmemory` is."""
-NO_ROOM_FOR_QUERY: Final = (
+NO_MEMORY_FOR_QUERY: Final = (
     "OOM the node has too little free memory for this query: ask for fewer or smaller values"
 )
 """Reply to a search query for which this node's machine lacks the memory."""

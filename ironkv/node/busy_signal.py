@@ -16,7 +16,7 @@ from ironkv.features.pubsub.exchange import MessageExchange
 from ironkv.features.scripts.runner import Runner, TakesLong
 from ironkv.interruption import interrupt, reader_of
 from ironkv.replication.batch import RUNNING
-from ironkv.server.read_timer import ReadInterrupted, ReadLacksMemory
+from ironkv.server.read_timer import ReadInterrupted, ReadOutOfMemory
 from ironkv.server.server import Server
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.costs.write_meter import WriteMeter, meter_of
@@ -106,4 +106,4 @@ class BusySignal:
         elif self._has_grown and free_for_query() < 0:
             # A read can take hundreds of megabytes before its time is up. Without the growth, any GET that a
             # signal happens to meet would fail on a full machine.
-            interrupt(frame, ReadLacksMemory)
+            interrupt(frame, ReadOutOfMemory)

@@ -121,7 +121,6 @@ class Batch:
         "database",
         "deadline",
         "decision",
-        "enlarging",
         "error",
         "held_from_ms",
         "index",
@@ -138,6 +137,7 @@ class Batch:
         "term",
         "ticks",
         "typed",
+        "unpack_count",
         "unprepared",
         "work",
     )
@@ -159,8 +159,8 @@ class Batch:
         """Approximate bytes of its items and receipts; once it is proposed, at least those of its entry."""
         self.work = self.memory = 0
         """Estimated nanoseconds and bytes that applying it takes (`server.admission`)."""
-        self.enlarging = 0
-        """Sum of `Cost.enlarging` for its items."""
+        self.unpack_count = 0
+        """Sum of `Cost.unpack_count` for its items."""
         self.needs_dry_run = False
         """Whether it may have a write that must run on a draft before it is logged (`server.dry_runs`)."""
         self.ticks = False
@@ -335,7 +335,7 @@ class Batch:
         rest.unprepared = self.unprepared
         self.unprepared = 0
         rest.needs_dry_run = self.needs_dry_run
-        rest.enlarging = self.enlarging
+        rest.unpack_count = self.unpack_count
         rest.work = self.work  # the clients of the rest must still wait for their turn
         del self.items[position:]
         rest.memory = _memory_of(rest.items)  # the other writes behind it run on the draft

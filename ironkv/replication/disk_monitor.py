@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from ironkv.errors import NoRoom
+from ironkv.errors import OutOfSpace
 from ironkv.storage.disk_space import GROWTH_MIN, LARGE, DiskSpace, DiskUsage
 from ironkv.storage.journal import Journal
 from ironkv.storage.snapshots.policy import SnapshotPolicy
@@ -40,7 +40,7 @@ class DiskMonitor:
         self._journal = journal
         self._snapshots = snapshots
         self._policy = policy
-        snapshots.room.allows = self._allows_snapshot
+        snapshots.space.allows = self._allows_snapshot
         self.usage = self._measure()
         """Result of the last check."""
         self.lacking: str | None = None
@@ -63,7 +63,7 @@ class DiskMonitor:
     @property
     def wants_snapshot(self) -> bool:
         """Whether the disk is short of space, or was so for the last snapshot."""
-        return self.lacking is not None or self._snapshots.room.refused_bytes > 0
+        return self.lacking is not None or self._snapshots.space.refused_bytes > 0
 
     @property
     def snapshots_max(self) -> int:
@@ -110,11 +110,11 @@ class DiskMonitor:
             self._check()
 
     def check_entry(self, size: int) -> None:
-        """Raise NoRoom if the disk has no space for an entry of `size` bytes."""
+        """Raise OutOfSpace if the disk has no space for an entry of `size` bytes."""
         if size < LARGE:
             return
         if lacking := self.space.for_entry(size, self._measure(), refusing=self.lacking is not None):
-            raise NoRoom(f"MISCONF {lacking}. The command was not executed")
+            raise OutOfSpace(f"MISCONF {lacking}. The command was not executed")
 
     def has_room_for_history(self, snapshot_bytes: int) -> bool:
         """Return whether the whole journal and an older snapshot of this size can stay for now."""
@@ -122,7 +122,7 @@ class DiskMonitor:
             return False
         usage = self._measure()
         # The older snapshot shares all unchanged images with the newest one.
-        beside_newest = usage.snapshots_used - usage.saved - self._snapshots.room.written_bytes
+        beside_newest = usage.snapshots_used - usage.saved - self._snapshots.space.written_bytes
         return self.space.for_history(usage, max(min(snapshot_bytes, beside_newest), 0))
 
     def on_write(self) -> bool:
@@ -142,7 +142,7 @@ class DiskMonitor:
     def _measure(self) -> DiskUsage:
         journal = self._journal.view()
         snapshots = self._snapshots.view()
-        room = self._snapshots.room
+        room = self._snapshots.space
         # A snapshot that did not fit has shown what the sizes cannot: that short writes such as COPY have
         # added much data, or that the free pages are too scattered.
         scattered = room.scattered_bytes if room.refused_bytes else 0

@@ -22,7 +22,7 @@ class DriverEnv(Protocol):
         """Return whether waiting batches must not be proposed yet (`replication.write_pacing`)."""
 
     def check_room(self, size: int) -> None:
-        """Raise NoRoom if this node's disk has no space for an entry of `size` bytes."""
+        """Raise OutOfSpace if this node's disk has no space for an entry of `size` bytes."""
 
     def persist(self, persist: Persist) -> None:
         """Start a journal write, and call `Driver.persisted` when it is durable."""

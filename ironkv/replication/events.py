@@ -60,7 +60,7 @@ class GroupEvents:
         Whatever a callback submits goes directly behind these writes.
         """
         self.copying_entry: Event[[int]] = Event()
-        """A large entry is about to be copied: (bytes of the copies). A callback may raise NoRoom."""
+        """A large entry is about to be copied: (bytes of the copies). A callback may raise OutOfSpace."""
         self.batch_applied: Event[[Batch, int, bool]] = Event()
         """A batch of this node was applied: (the batch, nanoseconds, whether a command has failed)."""
         self.refused: Event[[list[Batch]]] = Event()

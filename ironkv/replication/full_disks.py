@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
-from ironkv.errors import NoRoom, NotAvailable
+from ironkv.errors import NotAvailable, OutOfSpace
 from ironkv.replication import messages
 from ironkv.replication.channel import Channel
 from ironkv.replication.cron import Cron
@@ -79,7 +79,9 @@ class FullDisks:
     def refusal(self) -> NotAvailable | None:
         """Return the error for a request that needs a leader or an entry, if full disks are the obstacle."""
         if self.cannot_commit:
-            return NoRoom(f"MISCONF {self._own_reason}. Nothing can be written, not even the expiry of a key")
+            return OutOfSpace(
+                f"MISCONF {self._own_reason}. Nothing can be written, not even the expiry of a key"
+            )
         if reason := self.why_no_leader():
             return NotAvailable(f"CLUSTERDOWN no leader can be elected: {reason}")
         return None

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from itertools import islice, takewhile
 from typing import Final
 
-from ironkv.errors import LOADING, UNKNOWN, NoRoom, NotAvailable, OutcomeUnknown, ReplyError
+from ironkv.errors import LOADING, UNKNOWN, NotAvailable, OutcomeUnknown, OutOfSpace, ReplyError
 from ironkv.raft.messages import Entry
 from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
 from ironkv.replication.events import GroupEvents
@@ -95,7 +95,7 @@ class InFlight:
 
     def _replies_after_failure(self, batch: Batch, error: ReplyError) -> list[Reply]:
         """Return the replies of the oldest batch, which has failed. Observers may take its requests first."""
-        if isinstance(error, NotAvailable) and not isinstance(error, NoRoom):
+        if isinstance(error, NotAvailable) and not isinstance(error, OutOfSpace):
             failed = takewhile(lambda each: type(each.error) is NotAvailable, self.batches)
             self._events.refused([batch, *failed])
         owned = [*batch.owned()]

@@ -452,7 +452,7 @@ class Persistence:
             self.save_soon()  # clients that have sent SAVE wait for that snapshot
             return
         now = self._env.steady_ms()
-        self.compaction.finished(manifest, self.snapshots.room.newest_bytes, now, self._snapshotting.work_ms)
+        self.compaction.finished(manifest, self.snapshots.space.newest_bytes, now, self._snapshotting.work_ms)
         if manifest is not None:
             self._saved_ms = self._env.wall_ms()
             self._saved_changes = self._begun_changes
@@ -540,7 +540,7 @@ class Persistence:
 
     def continue_from(self, manifest: Manifest) -> None:
         """Note that the state is now that of this snapshot."""
-        self.compaction.recovered(manifest.index, self.snapshots.room.newest_bytes)
+        self.compaction.recovered(manifest.index, self.snapshots.space.newest_bytes)
         self._saved_ms = manifest.taken_ms
         self._saved_changes = self._machine.keyspace.counters.changes
 
@@ -552,7 +552,7 @@ class Persistence:
             if self.refetching.active:
                 self.refetching.end()
         elif self.refetching.active:
-            self.compaction.recovered(manifest.index, self.snapshots.room.newest_bytes)
+            self.compaction.recovered(manifest.index, self.snapshots.space.newest_bytes)
             self.refetching.received(manifest, keyspace)
         else:
             keyspace.close()

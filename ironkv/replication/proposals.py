@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, cast
 
-from ironkv.errors import FatalError, NoRoom, NotAvailable, reply_for
+from ironkv.errors import FatalError, NotAvailable, OutOfSpace, reply_for
 from ironkv.raft.config import Overloaded, Transferring
 from ironkv.raft.messages import Entry
 from ironkv.replication.batch import (
@@ -148,7 +148,7 @@ class Proposals:
         owner.pending += count
         batch.work += cost.work  # as `charge`, without a call
         batch.memory += cost.memory
-        batch.enlarging += cost.enlarging
+        batch.unpack_count += cost.unpack_count
         batch.needs_dry_run |= cost.needs_dry_run
         self.credit -= cost.memory
         if not owner.counts_bytes or owner.recorder is not None:
@@ -167,7 +167,7 @@ class Proposals:
             batch.decision = decision
         batch.work += cost.work  # as `charge`, without a call
         batch.memory += cost.memory
-        batch.enlarging += cost.enlarging
+        batch.unpack_count += cost.unpack_count
         batch.needs_dry_run |= cost.needs_dry_run
         self.credit -= cost.memory
         if not owner.counts_bytes or owner.recorder is not None:
@@ -217,7 +217,7 @@ class Proposals:
         """Add a cost to a batch."""
         batch.work += cost.work
         batch.memory += cost.memory
-        batch.enlarging += cost.enlarging
+        batch.unpack_count += cost.unpack_count
         batch.needs_dry_run |= cost.needs_dry_run
         self.credit -= cost.memory
 
@@ -354,14 +354,14 @@ class Proposals:
                 if self.waiting and log.must_wait():
                     return
 
-    def _refusal_after(self, work: object, error: Exception) -> NoRoom:
+    def _refusal_after(self, work: object, error: Exception) -> OutOfSpace:
         """Report an exception on a batch's way to the log, and return the error for its receivers.
 
-        Only a draft can have changed so far, so the node can continue. The error is a NoRoom, because
+        Only a draft can have changed so far, so the node can continue. The error is a OutOfSpace, because
         forwarding does not repeat such requests at another node, where they would fail in the same way.
         """
         self._report(work, error)
-        return NoRoom(str(reply_for(error)))
+        return OutOfSpace(str(reply_for(error)))
 
     def _prepare(self, batch: Batch, stamp_ms: int, log: ProposalLog) -> bool:
         """Advance the oldest waiting batch as far as possible. Return False if it has to wait."""

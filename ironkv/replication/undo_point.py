@@ -64,7 +64,7 @@ class UndoPoint:
         if not self._settings.undo_flush_s or self._is_over(time_ms):
             return
         if present is None or keys > present.keys or self._is_over(present.time_ms):
-            self._store(KeptFlush(index, time_ms, keys, self._snapshots.room.newest_bytes))
+            self._store(KeptFlush(index, time_ms, keys, self._snapshots.space.newest_bytes))
 
     @property
     def pinned(self) -> frozenset[int]:
@@ -89,7 +89,7 @@ class UndoPoint:
         elif newest is None or newest.index < flush.index:
             # So far the node keeps nothing that it would not keep anyway. But a snapshot that began before
             # the flush may have ended since.
-            if (size := self._snapshots.room.newest_bytes) != flush.snapshot_bytes:
+            if (size := self._snapshots.space.newest_bytes) != flush.snapshot_bytes:
                 self._store(msgspec.structs.replace(flush, snapshot_bytes=size))
         elif not self._is_complete():
             self._drop(flush, "the snapshot or the journal from before it was replaced")

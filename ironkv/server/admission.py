@@ -42,8 +42,8 @@ from ironkv.errors import (
     MACHINE_IS_FULL,
     OUT_OF_MEMORY,
     CommandError,
-    NoRoom,
     NotAvailable,
+    OutOfSpace,
     ReplyError,
     internal_error,
 )
@@ -97,19 +97,19 @@ Commands = Sequence[tuple[Command, Args, int]]
 """Commands of one request, each with the index of its database."""
 
 
-class MemoryRoom(NamedTuple):
+class Headroom(NamedTuple):
     """Bytes that writes may add to the memory of the leader."""
 
-    data: int
+    below_maxmemory: int
     """Up to `maxmemory` and the margin above it."""
-    machine: int
+    below_host_limit: int
     """Up to what the machine or the container can hold, on the voter that has the least."""
-    table: int
+    for_rehash: int
     """Bytes that one new hash table may take on every voter, or `UNKNOWN` if any table would fit."""
-    unnoticed: int
-    """Up to the point at which `Admission.no_room` must be checked again."""
+    until_recheck: int
+    """Up to the point at which `Admission.space_error` must be checked again."""
     evictable: int
-    """Further bytes of `data` if all keys were evicted; 0 without an eviction policy."""
+    """Further bytes of `below_maxmemory` if all keys were evicted; 0 without an eviction policy."""
     is_ample: bool = False
     """Whether `maxmemory` and the machine's limit are both so far away that a rough measure is enough."""
 
@@ -121,19 +121,22 @@ class MemoryGauge(Protocol):
         """Return the error for commands that add data if the disk or the memory is full, else None."""
 
     def recheck(self) -> None:
-        """Renew `no_room` because a write is about to be refused. Some memory may have been freed."""
+        """Renew `space_error` because a write is about to be refused. Some memory may have been freed."""
 
-    def room(self, admitted: int) -> MemoryRoom:
-        """Measure the memory, and renew `no_room`. Writes of `admitted` bytes came since the last call."""
+    def headroom(self, admitted: int) -> Headroom:
+        """Measure the memory, and renew `space_error`.
+
+        Writes of `admitted` bytes came since the last call.
+        """
 
     def process_bytes(self) -> int:
         """Return the present size of the process, in some microseconds."""
 
-    def room_for_import(self, *, is_frozen: bool) -> int:
-        """Return the bytes that the keys of a move may add (`RoomForWrites.room_for_import`)."""
+    def headroom_for_import(self, *, is_frozen: bool) -> int:
+        """Return the bytes that the keys of a move may add (`WriteHeadroom.headroom_for_import`)."""
 
     def free_at_once(self) -> bool:
-        """Free deleted data now if `room` has held back bytes for that data. Return whether it has."""
+        """Free deleted data now if `headroom` has held back bytes for that data. Return whether it has."""
 
     def make_room(self, size: int, spared: set[bytes]) -> int:
         """Evict about `size` bytes, but none of these keys, ahead of a run. Return the bytes, 0 if none."""
@@ -165,7 +168,7 @@ class Undecided(Enum):
     AS_SCRIPT = "as a script"
     """The leader must run the write on a draft, and log the effects in place of the request."""
     LACKS_ROOM = "lacks room"
-    """The write may not fit into the memory, and must be tried alone (`server.dry_runs.WaitsForRoom`)."""
+    """The write may not fit into the memory, and must be tried alone (`server.dry_runs.AwaitingHeadroom`)."""
 
 
 class Need(Enum):
@@ -203,7 +206,7 @@ class Admission:
         self._group = group
         self._proposals = group.proposals
         self._keyspace = group.keyspace
-        self.no_room: NotAvailable | None = None
+        self.space_error: NotAvailable | None = None
         """Error for commands that add data while the disk or the leader's memory is full, otherwise None."""
         self.memory = ExtensionPoint[MemoryGauge]("Admission.memory")
         self.limits = Limits()
@@ -218,10 +221,10 @@ class Admission:
         """Credit at the last measurement. The difference to `Proposals.credit` was spent since then."""
         self._is_fresh = False
         """Whether there was a measurement since the last call of `forget`."""
-        self._room = MemoryRoom(0, 0, 0, 0, 0)
+        self._headroom = Headroom(0, 0, 0, 0, 0)
         """Room at the last measurement, minus the charges of the writes that were not yet applied then."""
-        self._enlarging = 0
-        """Sum of `Cost.enlarging` for the writes that the last measurement has not seen."""
+        self._unpack_count = 0
+        """Sum of `Cost.unpack_count` for the writes that the last measurement has not seen."""
         self.surcharges: tuple[Surcharge, ...] = ()
         self.entry_ended: Event[[Batch, Command, Args]] = Event()
         """Fires when a command with the trait `ends_entry`, such as CHANGEFEED CREATE, has joined a batch.
@@ -249,9 +252,9 @@ class Admission:
         self._proposals.credit = 0
         self._is_fresh = False
 
-    def renew_no_room(self) -> None:
+    def refresh_space_error(self) -> None:
         """Refuse commands that add data while the disk or the memory is full, or accept them again."""
-        self.no_room = self.memory.current.refusal()
+        self.space_error = self.memory.current.refusal()
 
     def limit_replies(self, size: int) -> None:
         """Refuse reads whose reply would exceed `size` bytes."""
@@ -267,29 +270,35 @@ class Admission:
         A measurement is too slow to make for each SET. With a credit of 32 MB, for example, the next 32 MB of
         writes only subtract their sizes from a counter.
         """
-        room = self.memory.current.room(self._granted - self._proposals.credit)
+        headroom = self.memory.current.headroom(self._granted - self._proposals.credit)
         self._is_fresh = True
         # Writes in flight are not in the memory yet, but they will be. Without this subtraction, two writes
         # of 60 MB could both be admitted into 100 MB of room.
         in_flight = self._proposals.unresolved()
         charged = sum(batch.memory for batch in in_flight)
-        self._enlarging = sum(batch.enlarging for batch in in_flight)
-        table = room.table if room.table == UNKNOWN else room.table - charged
-        self._room = room._replace(data=room.data - charged, machine=room.machine - charged, table=table)
+        self._unpack_count = sum(batch.unpack_count for batch in in_flight)
+        table = headroom.for_rehash if headroom.for_rehash == UNKNOWN else headroom.for_rehash - charged
+        self._headroom = headroom._replace(
+            below_maxmemory=headroom.below_maxmemory - charged,
+            below_host_limit=headroom.below_host_limit - charged,
+            for_rehash=table,
+        )
         # A write within the credit skips the exact checks, so the credit must be safe for a single write of
         # that size. Such a write needs three further copies of the request, and takes about 10 ns a byte.
-        free = min(self._room.data, self._room.machine // 4, self.limits.write_ns // 10)
-        self._proposals.credit = self._granted = max(0, min(free, room.unnoticed, CREDIT_MAX))
+        free = min(
+            self._headroom.below_maxmemory, self._headroom.below_host_limit // 4, self.limits.write_ns // 10
+        )
+        self._proposals.credit = self._granted = max(0, min(free, headroom.until_recheck, CREDIT_MAX))
 
     @property
     def limits_data(self) -> bool:
         """Whether a meter must add up the values that a write stores. If not, the process size is enough."""
-        return self._group.settings.limits.maxmemory > 0 and not self._room.is_ample
+        return self._group.settings.limits.maxmemory > 0 and not self._headroom.is_ample
 
     @property
     def table_bytes(self) -> int:
         """Bytes that one new hash table may take; `UNKNOWN` if any table would fit."""
-        table = self._room.table
+        table = self._headroom.for_rehash
         return table if table == UNKNOWN else table - (self._granted - self._proposals.credit)
 
     def process_bytes(self) -> int:
@@ -304,8 +313,8 @@ class Admission:
         """
         spent = self._granted - self._proposals.credit
         return (
-            cost.memory <= max(self._room.data - spent, promised)
-            and cost.memory + cost.scratch <= self._room.machine - spent
+            cost.memory <= max(self._headroom.below_maxmemory - spent, promised)
+            and cost.memory + cost.scratch <= self._headroom.below_host_limit - spent
         )
 
     def machine_holds(self, cost: Cost) -> bool:
@@ -314,7 +323,7 @@ class Admission:
         if needed <= max(self._proposals.credit, 0):
             return True
         self._measure()
-        return needed <= self._room.machine
+        return needed <= self._headroom.below_host_limit
 
     # -- when a request arrives
 
@@ -330,11 +339,11 @@ class Admission:
             Invalid     A request has wrong arguments.
             ReplyError  The requests are refused, for example with OOM.
         """
-        if self.no_room is not None and command.adds_data:
+        if self.space_error is not None and command.adds_data:
             # After DEL big, SET k v in one pipeline, the DEL may free the memory that the SET needs.
             if owner.pending:
                 return Undecided.WAIT
-            if (error := self.refusal_for_room(command)) is not None:
+            if (error := self.space_error_for(command)) is not None:
                 return error
         if (refusal := self._refusal_of_arguments(command, requests)) is not None:
             return refusal
@@ -345,15 +354,15 @@ class Admission:
             return Undecided.WAIT
         if cost.work < ENTRY_WORK_NS and (cost.memory <= self._proposals.credit or self._has_credit(cost)):
             if command.enlarges and not cost.needs_dry_run:
-                if self._room.table != UNKNOWN and self._lacks_table(command, requests, index):
+                if self._headroom.for_rehash != UNKNOWN and self._lacks_table(command, requests, index):
                     cost += Cost(self._dry_run_ns, needs_dry_run=True)
-                cost = self._with_enlarging(cost, len(requests))
+                cost = self._with_unpack_growth(cost, len(requests))
                 # A pipeline waits instead. That is cheaper than a trial, and if the memory does fill up, its
                 # other writes are refused here, and not one by one with a draft each.
                 if cost.needs_dry_run and (owner.pending or len(requests) > 1):
                     return Undecided.WAIT
-            elif cost.enlarging:
-                cost = self._with_enlarging(cost, cost.enlarging)
+            elif cost.unpack_count:
+                cost = self._with_unpack_growth(cost, cost.unpack_count)
             return cost
         # The requests are too large together. One by one, each gets its own verdict.
         if len(requests) > 1:
@@ -387,16 +396,16 @@ class Admission:
         if command.takes_memory:
             memory = sum(map(len, words)) + WORD_BYTES * len(words) + command.key_bytes * count
         needs_dry_run = longest >= command.dry_run_from and any(map(command.needs_dry_run, requests))
-        enlarging = 0
+        unpack_count = 0
         if needs_dry_run:
             extra = self._cost_if_small(zip(repeat(command), requests, repeat(index)), memory)
             if extra is None:
                 work += count * self._dry_run_ns
             else:
                 memory += extra.memory
-                enlarging = extra.enlarging
+                unpack_count = extra.unpack_count
                 needs_dry_run = False
-        cost = Cost(work, memory, 0, needs_dry_run, enlarging)
+        cost = Cost(work, memory, 0, needs_dry_run, unpack_count)
         for surcharge in self.surcharges:
             cost += surcharge.bound(command, requests, index)
         return cost
@@ -412,13 +421,13 @@ class Admission:
 
         Nor does a small form see that an earlier write takes its string away. In a pipeline of SETBIT and
         RENAME in turns, each SETBIT builds a whole bitmap. So there must be time for that, and the caller
-        must check the room for it (`_with_enlarging`). It can happen to each key once, and again after each
-        of the `others`, which are the further commands between these writes.
+        must check the room for it (`_with_unpack_growth`). It can happen to each key once, and again after
+        each of the `others`, which are the further commands between these writes.
         """
-        enlarging = 0
+        unpack_count = 0
         for batch in self._proposals.unresolved():
             memory += batch.memory
-            enlarging += batch.enlarging
+            unpack_count += batch.unpack_count
         extra = 0
         worst = 0
         sizes: dict[tuple[int, bytes], int] = {}
@@ -440,9 +449,9 @@ class Admission:
             worst = min(worst, (1 + others) * sum(sizes.values()))
         # Round up, or a pipeline would lose up to a whole unit for each of its requests.
         count = ceil(worst / UNPACKED_BYTES) if worst > LARGE else 0
-        if count and BYTE_NS * UNPACKED_BYTES * (enlarging + count) > self.limits.write_ns:
+        if count and BYTE_NS * UNPACKED_BYTES * (unpack_count + count) > self.limits.write_ns:
             return None
-        return Cost(0, extra, enlarging=count)
+        return Cost(0, extra, unpack_count=count)
 
     def _has_credit(self, cost: Cost) -> bool:
         """Return whether a cost that exceeds the credit needs no memory, or fits into a new credit."""
@@ -451,7 +460,7 @@ class Admission:
             self._measure()
         return cost.memory <= max(self._proposals.credit, 0)
 
-    def _with_enlarging(self, cost: Cost, count: int) -> Cost:
+    def _with_unpack_growth(self, cost: Cost, count: int) -> Cost:
         """Return the charge for writes of which `count` may each take `UNPACKED_BYTES` beyond `cost`.
 
         Hardly any of them does. Charging these bytes would therefore evict keys, or refuse writes, without
@@ -459,14 +468,14 @@ class Admission:
         """
         if cost.needs_dry_run or not count:
             return cost
-        worst = cost.memory + (self._enlarging + count) * UNPACKED_BYTES
+        worst = cost.memory + (self._unpack_count + count) * UNPACKED_BYTES
         if worst > self._proposals.credit and not self.fits(Cost(0, worst)):
             # If the batch has a trial anyway, a measurement for each of its writes would gain nothing.
             if not self._proposals.open_batch.needs_dry_run:
                 self._measure()
-            if not self._holds_unpacked(self._enlarging + count, cost.memory):
+            if not self._holds_unpacked(self._unpack_count + count, cost.memory):
                 return Cost(cost.work + self._dry_run_ns, cost.memory, cost.scratch, needs_dry_run=True)
-        self._enlarging += count
+        self._unpack_count += count
         return Cost(cost.work, cost.memory, cost.scratch, False, count)
 
     def _lacks_table(self, command: Command, requests: list[Args], index: int) -> bool:
@@ -490,16 +499,16 @@ class Admission:
         self.entry_ended(owner.batch, command, args)
         self._proposals.close_batch()
 
-    def refusal_for_room(self, command: Command) -> NotAvailable | None:
+    def space_error_for(self, command: Command) -> NotAvailable | None:
         """Return the error for a command while the disk or the memory is full, or None."""
-        no_room = self.confirmed_no_room() if command.adds_data else None
-        return no_room if command.is_refused_for(no_room) else None
+        space_error = self.recheck_space_error() if command.adds_data else None
+        return space_error if command.is_refused_for(space_error) else None
 
-    def confirmed_no_room(self) -> NotAvailable | None:
-        """Return `no_room` after checking that it still holds: memory may be free or evictable by now."""
-        if self.no_room is not None:
+    def recheck_space_error(self) -> NotAvailable | None:
+        """Return `space_error` after checking that it still holds: memory may be free or evictable by now."""
+        if self.space_error is not None:
             self.memory.current.recheck()
-        return self.no_room
+        return self.space_error
 
     def complaint(self, command: Command, args: Args) -> CommandError | None:
         """Return the error in the arguments of a write, or None. So an invalid request is never logged."""
@@ -529,12 +538,12 @@ class Admission:
         cost = FREE
         tried = []
         writes = 0
-        enlarging = 0
+        unpack_count = 0
         reads = []
         for command, args, index in commands:
             if command.route is WRITE:
                 writes += 1
-                enlarging += command.enlarges
+                unpack_count += command.enlarges
                 cost += cost_of_request(command, args)
                 if command.needs_dry_run(args):
                     tried.append((command, args, index))
@@ -552,7 +561,7 @@ class Admission:
             cost += extra
         if not self._has_room(cost):
             return None
-        if enlarging and self._room.table != UNKNOWN and not needs_dry_run:
+        if unpack_count and self._headroom.for_rehash != UNKNOWN and not needs_dry_run:
             adding = (each for each in commands if each[0].route is WRITE and each[0].enlarges)
             needs_dry_run = any(self._lacks_table(command, [args], index) for command, args, index in adding)
         # Any plain write may take longer than its estimate. So transactions fill an entry with no more writes
@@ -561,8 +570,8 @@ class Admission:
         work += needs_dry_run * self._dry_run_ns
         if reads:
             work += self.work_of_reads(reads)
-        enlarging += cost.enlarging
-        return self._with_enlarging(Cost(work, cost.memory, cost.scratch, needs_dry_run), enlarging)
+        unpack_count += cost.unpack_count
+        return self._with_unpack_growth(Cost(work, cost.memory, cost.scratch, needs_dry_run), unpack_count)
 
     def _has_room(self, cost: Cost) -> bool:
         """Return whether there is room for a cost. This measures the memory if the credit is not enough."""
@@ -655,7 +664,7 @@ class Admission:
         *,
         need: Need = Need.ROOM,
         size_max: int | None = None,
-    ) -> NoRoom | None:
+    ) -> OutOfSpace | None:
         """Log effects that the leader itself has made, such as the opening of a session.
 
         Return None if the effects have joined a batch: `owner` then gets a reply later. Otherwise return the
@@ -668,16 +677,18 @@ class Admission:
         if need is not Need.NOTHING:
             size_max = size_max or EFFECTS_MAX
             if size > size_max:
-                return NoRoom(f"ERR an item of {size} bytes is too large for the log, which takes {size_max}")
+                return OutOfSpace(
+                    f"ERR an item of {size} bytes is too large for the log, which takes {size_max}"
+                )
             if (refusal := self._lack_of_room(cost, need)) is not None:
                 return refusal
         self._group.submit_item(owner, effects, cost)
         self.close_if_full()
         return None
 
-    def _lack_of_room(self, cost: Cost, need: Need) -> NoRoom | None:
-        if need is Need.ROOM and (no_room := self.confirmed_no_room()) is not None:
-            return NoRoom(str(no_room))
+    def _lack_of_room(self, cost: Cost, need: Need) -> OutOfSpace | None:
+        if need is Need.ROOM and (space_error := self.recheck_space_error()) is not None:
+            return OutOfSpace(str(space_error))
         if not self.machine_holds(cost):
             return MACHINE_IS_FULL
         # `fits` needs a fresh measurement. If the cost exceeds the credit, `machine_holds` has just made one.
@@ -709,11 +720,13 @@ class Admission:
         That is so if half of the credit is spent or withdrawn, or if values that are no longer packed may
         have taken a quarter of the room.
         """
-        may_have_grown = self._enlarging and not self._holds_unpacked(4 * self._enlarging)
+        may_have_grown = self._unpack_count and not self._holds_unpacked(4 * self._unpack_count)
         if self._proposals.credit < self._granted // 2 or not self._is_fresh or may_have_grown:
             self._measure()
 
-    def before_rerun(self, shortage: Shortage, spared: set[bytes], *, may_need_more: bool) -> bool | NoRoom:
+    def before_rerun(
+        self, shortage: Shortage, spared: set[bytes], *, may_need_more: bool
+    ) -> bool | OutOfSpace:
         """Make room for a request whose run on a draft has lacked memory.
 
         Return True if the request may begin again now. Return False if an eviction was started, for which the
@@ -729,17 +742,19 @@ class Admission:
         # better than evicting live keys or refusing the request.
         if not self.fits(needs) and self.memory.current.free_at_once():
             self._measure()
-        if needs.memory + needs.scratch > self._room.machine:
+        if needs.memory + needs.scratch > self._headroom.below_host_limit:
             return MACHINE_IS_FULL
-        room = shortage.promised = max(self._room.data, shortage.promised)
-        possible = self._room.data + self._room.evictable
+        headroom = shortage.promised = max(self._headroom.below_maxmemory, shortage.promised)
+        possible = self._headroom.below_maxmemory + self._headroom.evictable
         wanted = min(needs.memory + may_need_more * max(needs.memory // 4, RESERVED_MIN), possible)
         # Evict only if that can satisfy the request. Otherwise keys would be lost for a write that fails
         # anyway.
-        if needs.memory <= wanted > room and (freed := self.memory.current.make_room(wanted - room, spared)):
+        if needs.memory <= wanted > headroom and (
+            freed := self.memory.current.make_room(wanted - headroom, spared)
+        ):
             shortage.promised += freed
             return False
-        return needs.memory <= room or OUT_OF_MEMORY
+        return needs.memory <= headroom or OUT_OF_MEMORY
 
     def after_run(self, memory: int) -> None:
         """Charge the batch that is being prepared with the memory that a run on its draft has taken."""

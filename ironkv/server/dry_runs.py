@@ -6,12 +6,12 @@ writes are logged unseen. A batch with any other write waits until the whole log
 Its writes then run on a draft, in order and by the same code as on the replicas, and a `WriteMeter` measures
 those that are not plain.
 Plain writes are tried, too, if they might fill the memory by making packed values too large
-(`Cost.enlarging`), or by making a hash table double.
+(`Cost.unpack_count`), or by making a hash table double.
 
 The trial of a batch stops at the first request that does not simply pass. The batch ends there:
 
     it exceeds a limit, or raises an exception   It is replaced by its refusal.
-    it lacks room below `maxmemory`              It becomes a `WaitsForRoom`, and is tried again in the next
+    it does not fit below `maxmemory`            It becomes `AwaitingHeadroom`, and runs again in the next
                                                  entry. An eviction can go ahead of it there.
     the entry has enough work already            It begins the next entry.
 
@@ -36,7 +36,7 @@ from ironkv.server.client import Client
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.state.commands.costs.meter import HELD_FREE
 from ironkv.state.commands.costs.model import Cost
-from ironkv.state.commands.costs.write_meter import LacksMemory, Refused, WriteMeter
+from ironkv.state.commands.costs.write_meter import InsufficientMemory, Refused, WriteMeter
 from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.commands.registry import WRITE_HANDLERS
 from ironkv.state.commands.table import NEVER, TABLE, Args, Command, Handler, find
@@ -117,7 +117,7 @@ class MeteredRequest(NeedsState):
         return None if verdict else Later.NEXT_ENTRY
 
 
-class WaitsForRoom(MeteredRequest):
+class AwaitingHeadroom(MeteredRequest):
     """Write or transaction that may not fit into the memory. It is tried alone, even if it is plain."""
 
     __slots__ = ("_dry_runs",)
@@ -192,7 +192,7 @@ class DryRuns:
             meter.read_keys = {*_keys_of_deferred_reads(items)}
         try:
             is_exact = self._apply(meter, draft, database, _writes(items) if batch.typed else items)
-        except (_EntryIsFull, LacksMemory, Refused) as end:
+        except (_EntryIsFull, InsufficientMemory, Refused) as end:
             logged = (position for position in positions if _is_logged(batch.items[position]))
             position = next(islice(logged, len(self._replies), None))
             return self._stop(batch, position, end)
@@ -209,11 +209,11 @@ class DryRuns:
         if isinstance(end, Refused):
             batch.replace(position, self._refusal(request, end.reply))
             return position + 1
-        if isinstance(end, LacksMemory):
-            batch.replace(position, WaitsForRoom(self, client, request))
+        if isinstance(end, InsufficientMemory):
+            batch.replace(position, AwaitingHeadroom(self, client, request))
         return position
 
-    def run_alone(self, item: WaitsForRoom, draft: Draft, database: int) -> Outcome:
+    def run_alone(self, item: AwaitingHeadroom, draft: Draft, database: int) -> Outcome:
         """Try a request with a meter of its own, which also counts its arguments and its records."""
         if (outcome := item.check_runnable(self._admission, draft)) is not None:
             return outcome
@@ -228,7 +228,7 @@ class DryRuns:
             for surcharge in self._admission.surcharges:
                 for cost in surcharge.on_draft(draft, [database, *commands]):
                     meter.add(cost)
-        except LacksMemory as lack:
+        except InsufficientMemory as lack:
             item.lacks(lack.cost)
             return Later.NEXT_ENTRY
         except Refused as refused:
@@ -247,7 +247,7 @@ class DryRuns:
     def _apply(self, meter: WriteMeter, draft: Draft, database: int, writes: Sequence[object]) -> bool:
         """Apply writes to a draft. Return whether all replicas will certainly get the same result.
 
-        Raises Refused, LacksMemory and `_EntryIsFull`. `_replies` then shows which write it was.
+        Raises Refused, InsufficientMemory and `_EntryIsFull`. `_replies` then shows which write it was.
         """
         applier = Applier(draft, self._handlers, draft.now_ms)
         self._meter = meter
@@ -283,7 +283,7 @@ class DryRuns:
         else:
             reply = self._run_plain(command.handler, db, args, now_ms)
         if command.enlarges:
-            self._meter.count_enlarging(command, db, args)
+            self._meter.count_unpack_growth(command, db, args)
         return reply
 
     def _try_subcommand(self, db: Database, args: Args, now_ms: int) -> Reply:
@@ -321,7 +321,7 @@ class DryRuns:
         if meter.stored and not is_metered:
             meter.release(command, db, args)
         if command.enlarges:
-            meter.count_enlarging(command, db, args)
+            meter.count_unpack_growth(command, db, args)
         return reply
 
     def _begin_request(self) -> None:

@@ -27,7 +27,7 @@ class ReadInterrupted(BaseException):
     """Ends a read whose time is up. It is a BaseException, so that no handler takes it for its own error."""
 
 
-class ReadLacksMemory(ReadInterrupted):
+class ReadOutOfMemory(ReadInterrupted):
     """Ends a read that has taken the free memory of the machine."""
 
 
@@ -87,7 +87,7 @@ class ReadTimer:
 
     def error(self, end: ReadInterrupted | None = None) -> ReadEnded:
         """Return the reply to a read that was refused, or ended by `end`."""
-        if isinstance(end, ReadLacksMemory):
+        if isinstance(end, ReadOutOfMemory):
             return ReadEnded(
                 "OOM the node has too little free memory for this read: ask for fewer or smaller values"
             )

@@ -22,7 +22,7 @@ from ironkv.resp.replies import Reply
 from ironkv.server.admission import Admission, Invalid, Undecided
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
-from ironkv.server.dry_runs import DraftItemMaker, DryRuns, WaitsForRoom
+from ironkv.server.dry_runs import AwaitingHeadroom, DraftItemMaker, DryRuns
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.reads import Reads
 from ironkv.server.states import Executor
@@ -184,7 +184,7 @@ class Writes:
             cost = self.admission.cost_on_draft
         item: NeedsState
         if lacks_room:
-            item = WaitsForRoom(self.dry_runs, client, args)
+            item = AwaitingHeadroom(self.dry_runs, client, args)
         else:
             item = self.on_draft.current(client, command, args)
         self._group.submit_item(client, item, cost, client.db_index)

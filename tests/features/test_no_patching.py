@@ -98,7 +98,7 @@ def test_no_feature_assigns_an_attribute_of_a_part() -> None:
     [
         ("self.server.writes.to_leader = self.run", 1),
         ("transactions.elsewhere = self.run", 1),
-        ("self._admission.no_room = None", 1),
+        ("self._admission.space_error = None", 1),
         ("proposals = self.group.proposals; proposals.credit -= 1", 1),
         ("client.db_index = 1", 0),
         ("self._admission = None", 0),

@@ -181,7 +181,7 @@ PLANTS: Final = (
     ),
     Plant(
         "default maxmemory: a nearly full machine does not count a write's values",
-        "features/memory/room.py",
+        "features/memory/headroom.py",
         "AMPLE_MIN <= machine <= data",
         "machine <= data",
         DEFAULT_LIMIT,
@@ -2619,7 +2619,7 @@ PLANTS: Final = (
     ),
     Plant(
         "writes get the room that deleted data is only estimated to free",
-        "features/memory/room.py",
+        "features/memory/headroom.py",
         " - used - memory.uncertain",
         " - used",
         LAZY_FREE,
@@ -3570,7 +3570,7 @@ PLANTS: Final = (
     ),
     Plant(
         "V8: an import fills the target up to maxmemory",
-        "features/memory/room.py",
+        "features/memory/headroom.py",
         "else import_limit(limit, memory.empty)",
         "else limit",
         LARGE_VALUES,
@@ -3736,8 +3736,8 @@ PLANTS: Final = (
     Plant(
         "free memory: the gaps of one follower stop all writes",
         "features/memory/free_memory.py",
-        "without_gaps(GAPS_MAX))",
-        "free)",
+        "without_fragmentation(FRAGMENTATION_MAX)",
+        "free",
         FREE_MEMORY,
     ),
     Plant(

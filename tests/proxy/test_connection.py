@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from ironkv.errors import NoRoom
+from ironkv.errors import OutOfSpace
 from ironkv.proxy.client_socket import ClientSocket
 from tests.node.exceptions import Planted
 from tests.node.virtual import Cluster, Maker
@@ -363,7 +363,7 @@ def test_a_transaction_that_the_log_refuses_selects_no_database(
     cluster: Cluster, app: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(size: int) -> None:
-        raise NoRoom("MISCONF the disk is full")
+        raise OutOfSpace("MISCONF the disk is full")
 
     app.ask("SET k 0")
     with monkeypatch.context() as patch:

@@ -122,10 +122,10 @@ def test_only_a_repair_may_take_the_space_that_the_journal_will_need(
     node = cluster.elect()
     write_and_save(cluster, node)
     snapshots = node.persistence.snapshots
-    assert snapshots.room.allows(800 << 20, 0, False)
-    assert not snapshots.room.allows(900 << 20, 0, False)
+    assert snapshots.space.allows(800 << 20, 0, False)
+    assert not snapshots.space.allows(900 << 20, 0, False)
     snapshots.damaged_index = node.state_machine.applied
-    assert snapshots.room.allows(900 << 20, 0, False)
+    assert snapshots.space.allows(900 << 20, 0, False)
 
 
 @pytest.mark.parametrize("is_backed_up", [False, True])

@@ -129,5 +129,5 @@ def test_values_that_are_packed_again_need_none(
 
 
 def test_pipeline_waits_instead_of_a_trial(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    with mock.patch.object(WriteMeter, "count_enlarging", side_effect=AssertionError):
+    with mock.patch.object(WriteMeter, "count_unpack_growth", side_effect=AssertionError):
         assert change_full_hashes(node, monkeypatch, "pipeline", "HSET f0") == HASHES

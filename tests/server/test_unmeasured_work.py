@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytest
 
-from ironkv.errors import OUT_OF_MEMORY, NoRoom
+from ironkv.errors import OUT_OF_MEMORY, OutOfSpace
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.transactions import watched_keys
 from ironkv.modules.search.state import indexer
@@ -180,7 +180,7 @@ def test_a_pipeline_of_slow_refusals_waits_for_the_raft_timer(
     """A refusal has no estimate and no entry, so only the signal of the blocked event loop notices it."""
     times = []
 
-    def refuse_slowly(*_: object) -> NoRoom:
+    def refuse_slowly(*_: object) -> OutOfSpace:
         node.busy_signal.on_blocked(sys._getframe(), 0.3, 0.1)
         times.append(node.group.cron.now_s)
         return OUT_OF_MEMORY

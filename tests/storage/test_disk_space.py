@@ -120,20 +120,20 @@ def test_repeated_failures_of_a_snapshot_leave_the_reserve(
     space = DiskSpace(tmp_path, 0, 4 * MB, 1 << 30)
     with closing(SnapshotStore(tmp_path / "snapshots")) as store:
         monkeypatch.setattr(disk_space, "free_bytes", lambda path: 10 * MB - store.view()["bytes_used"])
-        store.room.allows = space.for_snapshot
+        store.space.allows = space.for_snapshot
         if is_scattered:  # replace every second image, which leaves small holes
             for index in (1, 2):
                 store.clear_leftovers()
                 store.put(index, images(200, 10_000, step=index))
                 store.finish(Manifest(index, 1, 1, 0, b""))
             store.prune(1)
-            assert 200 * 10_000 < store.room.newest_bytes <= 200 * 16_384
+            assert 200 * 10_000 < store.space.newest_bytes <= 200 * 16_384
         for index in range(3, 9):
             store.clear_leftovers()
             with suppress(FatalError):
                 for chunk in images(40, 200_000):
                     store.put(index, [chunk])
-            assert store.room.refused_bytes > MB, "each attempt reuses the pages of the last one"
+            assert store.space.refused_bytes > MB, "each attempt reuses the pages of the last one"
             assert space.free >= 4 * MB
 
 

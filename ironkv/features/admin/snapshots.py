@@ -147,7 +147,7 @@ class Snapshots(Feature):
         yield "aof_rewrite_in_progress", 0
         yield "aof_rewrite_scheduled", 0
         yield "aof_last_write_status", "err" if snapshot.journal_waits else "ok"
-        full = "maxmemory is reached" if self.server.admission.no_room is OUT_OF_MEMORY else "no"
+        full = "maxmemory is reached" if self.server.admission.space_error is OUT_OF_MEMORY else "no"
         yield "ironkv_writes_refused", snapshot.lacking or full
         yield "ironkv_disk_bytes_spare", max(0, persistence.disk.usage.spare_at_best)
         yield "aof_current_size", journal["bytes_used"]

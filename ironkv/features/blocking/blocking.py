@@ -26,7 +26,15 @@ from functools import partial
 from itertools import count, takewhile
 from typing import Final
 
-from ironkv.errors import SLOT_IS_MOVING, CommandError, NoRoom, NotAvailable, ReplyError, WrongType, reply_for
+from ironkv.errors import (
+    SLOT_IS_MOVING,
+    CommandError,
+    NotAvailable,
+    OutOfSpace,
+    ReplyError,
+    WrongType,
+    reply_for,
+)
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.blocking.claims import Claims
 from ironkv.features.blocking.pacing import SHORT_PATIENCE_MS, Pacing
@@ -36,7 +44,7 @@ from ironkv.features.limits.client_memory import ClientMemory
 from ironkv.refusals import is_abandoned
 from ironkv.resp.replies import NULL_ARRAY, Reply, size_of
 from ironkv.server.client import Client
-from ironkv.server.dry_runs import WaitsForRoom
+from ironkv.server.dry_runs import AwaitingHeadroom
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.state.commands.blocking import pop_count, wait_ms, with_less_time
@@ -192,7 +200,7 @@ class Blocking(Feature, Observer):
             if cost.work and not follows:
                 admission.close_if_full()
         else:
-            waiter.item = WaitsForRoom(self.server.writes.dry_runs, waiter.client, args)
+            waiter.item = AwaitingHeadroom(self.server.writes.dry_runs, waiter.client, args)
             group.submit_item(waiter, waiter.item, admission.cost_on_draft, waiter.database)
 
     def _read_in_batch(self, waiter: Waiter) -> Reply:
@@ -217,7 +225,7 @@ class Blocking(Feature, Observer):
         nothing = reply is None or reply is NULL_ARRAY
         if reply is SLOT_IS_MOVING and waiter.queued:  # the attempt was logged behind the freeze of its slot
             reply = _SENT_BACK if waiter.overdue is None else waiter.overdue
-        elif isinstance(reply, NotAvailable) and not isinstance(reply, NoRoom) and waiter.queued:
+        elif isinstance(reply, NotAvailable) and not isinstance(reply, OutOfSpace) and waiter.queued:
             reply = STEPPED_DOWN if waiter.overdue is None else waiter.overdue  # the attempt had no effect
         elif isinstance(reply, WrongType) and waiter.queued and waiter.type_name != b"stream":
             nothing = not self._wakes_to_wrong_type(waiter)

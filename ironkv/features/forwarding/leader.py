@@ -26,7 +26,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
-from ironkv.errors import CommandError, NoRoom, NotAvailable
+from ironkv.errors import CommandError, NotAvailable, OutOfSpace
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.sessions.request_groups import DividedGroup
 from ironkv.features.sessions.sessions import NO_SESSION, SessionManager
@@ -396,7 +396,7 @@ class RemoteConnections(Feature):
         session: bytes | None
         if type(reply) is bytes:
             session = reply
-        elif isinstance(reply, NoRoom | CommandError):  # no other leader would do better
+        elif isinstance(reply, OutOfSpace | CommandError):  # no other leader would do better
             session = b""
         else:
             session = None

@@ -5,7 +5,7 @@ whatever their own limits are.
 
 Read in this order:
     memory           the feature: what admission asks, the MEMORY commands, and INFO memory
-    room             how much more writes may add, and the error when they may not
+    headroom         how much more writes may add, and the error when they may not
     free_memory      what the limits of this node and of its followers leave
     counted_memory   what counts against the limit; `buffers` and `held_memory` do not
     limit            how much of `limits.maxmemory` the container and fragmentation leave

@@ -16,7 +16,7 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from ironkv.features.memory.room import PROMISED_MARGIN, margin_of
+from ironkv.features.memory.headroom import PROMISED_MARGIN, margin_of
 from ironkv.system import units
 
 if TYPE_CHECKING:

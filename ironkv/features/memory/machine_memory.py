@@ -89,7 +89,7 @@ def below_limits() -> int:
     return min(free, default=UNLIMITED) - RESERVE
 
 
-def without_gaps(counted: int) -> int:
+def without_fragmentation(counted: int) -> int:
     """Return what `below_limits` would be if gaps took only `counted` bytes of the addresses under `ulimit`.
 
     Gaps in a container always count. They are pages in use, and no large value fits into them.

@@ -36,7 +36,7 @@ from ironkv.server.read_timer import ReadEnded, ReadTimer
 from ironkv.server.server import Server
 from ironkv.state.commands.costs.meter import HELD_FREE
 from ironkv.state.commands.costs.model import Cost
-from ironkv.state.commands.costs.write_meter import Interrupted, LacksMemory, Refused
+from ironkv.state.commands.costs.write_meter import InsufficientMemory, Interrupted, Refused
 from ironkv.state.commands.scripting import redis_call
 from ironkv.state.commands.scripting.call_stats import CallStats
 from ironkv.state.commands.scripting.lua_state import LuaState
@@ -352,7 +352,7 @@ class Runner:
         if now_s >= self._limited_until_s:
             self.limit_lua()
         context = Context(calls, poll, now_s + redis_call.POLL_S, self.lua)
-        context.no_room = admission.confirmed_no_room()
+        context.space_error = admission.recheck_space_error()
         context.env = self
         context.client = call.client
         context.meter = admission.new_meter(call.promised, take_interruption)
@@ -385,10 +385,10 @@ class Runner:
                 return ScriptResult(self, call, refusal, context, None)
         # The memory may have filled up since the admission. The scripts of a transaction must not fail for
         # that while its other writes take effect: Redis judges them all at once.
-        if (no_room := context.no_room) is not None and isinstance(original, Transaction):
+        if (space_error := context.space_error) is not None and isinstance(original, Transaction):
             commands = (find(part) for part in original.parts if type(part) is list)
-            if any(command.is_refused_for(no_room) for command in commands):
-                return ScriptResult(self, call, aborted(no_room.as_reply()), context, None)
+            if any(command.is_refused_for(space_error) for command in commands):
+                return ScriptResult(self, call, aborted(space_error.as_reply()), context, None)
         value: Reply
         self.context = context
         encoding_limits.active = db.keyspace.tables.encoding_limits
@@ -406,7 +406,7 @@ class Runner:
             value = end.reply.as_reply()
         except Refused as end:
             value = _refusal(call, end.reply.as_reply())
-        except LacksMemory as lack:
+        except InsufficientMemory as lack:
             call.lacks(lack.cost)
             value = Later.NEXT_ENTRY
         except ExpiryNotLogged:

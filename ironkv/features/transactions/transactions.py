@@ -24,7 +24,7 @@ from ironkv.replication.events import Event
 from ironkv.replication.item_keys import may_touch
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply, Status
 from ironkv.server.client import Client, Encoded
-from ironkv.server.dry_runs import WaitsForRoom
+from ironkv.server.dry_runs import AwaitingHeadroom
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
@@ -140,10 +140,10 @@ class Transactions(Feature):
                 self.group.leading or self.elsewhere.is_provided or runs_at_follower(client, command, args)
             ):
                 return self.server.writes.not_leader(client, command, args)
-            if self._admission.no_room is not None:
-                no_room = self._admission.refusal_for_room(command)
-                if no_room is not None and (self.group.leading or no_room is OUT_OF_MEMORY):
-                    return no_room  # a follower's full disk is no reason: the leader checks its own
+            if self._admission.space_error is not None:
+                space_error = self._admission.space_error_for(command)
+                if space_error is not None and (self.group.leading or space_error is OUT_OF_MEMORY):
+                    return space_error  # a follower's full disk is no reason: the leader checks its own
         queue.add(command, args)
         if queue.bytes > self.settings.limits.client_query_buffer_limit:
             queue.commands.clear()
@@ -247,10 +247,10 @@ class Transactions(Feature):
                     return False
             except CommandError as error:
                 return self._abort(client, error.as_reply())
-        if self._admission.no_room is not None:
+        if self._admission.space_error is not None:
             for each, _ in queue.commands:
-                if (no_room := self._admission.refusal_for_room(each)) is not None:
-                    return self._abort(client, no_room)
+                if (space_error := self._admission.space_error_for(each)) is not None:
+                    return self._abort(client, space_error)
         if WRITE not in queue.routes and not (leading and (queue.has_script or client.next_reply_is_kept)):
             return self._read(client, queue)
         if not leading:
@@ -350,7 +350,7 @@ class Transactions(Feature):
                 call = self._scripts.on_draft(client, self._command_for(client, queue), item)
                 charge = FREE
             else:
-                call = WaitsForRoom(self.server.writes.dry_runs, client, item)
+                call = AwaitingHeadroom(self.server.writes.dry_runs, client, item)
                 charge = self._admission.cost_on_draft
             owner = self._receiver(client, queue)
             group.submit_item(owner, call, charge, index, decision)

@@ -359,9 +359,13 @@ class Command(Traits):
             return WrongArity(f"EXECABORT Transaction discarded because of: {complaint}", self.usage)
         return WrongArity(f"ERR {complaint}", self.usage)
 
-    def is_refused_for(self, no_room: NotAvailable | None) -> bool:
+    def is_refused_for(self, space_error: NotAvailable | None) -> bool:
         """Return whether a full disk or memory refuses it. A script is judged by its commands instead."""
-        return no_room is not None and self.adds_data and not (self.runs_lua and no_room is OUT_OF_MEMORY)
+        return (
+            space_error is not None
+            and self.adds_data
+            and not (self.runs_lua and space_error is OUT_OF_MEMORY)
+        )
 
     def needs_dry_run(self, args: Args) -> bool:
         """Return whether a request of this write is measured on a draft. A `small_form` may need no draft."""

@@ -14,8 +14,8 @@ from ironkv.errors import (
     LOCAL_FAILURES,
     CommandError,
     FatalError,
-    NoRoom,
     NotAvailable,
+    OutOfSpace,
     ReplyError,
     internal_error,
 )
@@ -71,7 +71,7 @@ def aborted(reason: ReplyError) -> ReplyError:
     """Return the reply to an EXEC that is refused as a whole. It says the same about a retry as `reason`."""
     if str(reason).startswith(ABORTED):
         return reason
-    kind = next((each for each in (NoRoom, NotAvailable) if isinstance(reason, each)), CommandError)
+    kind = next((each for each in (OutOfSpace, NotAvailable) if isinstance(reason, each)), CommandError)
     return kind(f"{ABORTED}: {reason}")
 
 

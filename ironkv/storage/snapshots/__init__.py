@@ -8,7 +8,7 @@ Guarantees
 Reading order
     capture, chunks  a consistent view of a changing keyspace, in images (`state.keyspace.slot_codec`)
     store            snapshots on disk
-    room             how much of the disk they take
+    space            how much of the disk they take
     encoder          encoding a capture in slices, beside the clients
     writer           the steps of taking one
     hasher           the digest alone, for the comparison of replicas

@@ -50,7 +50,7 @@ from ironkv.state.slots import slot_of
 from ironkv.storage.advice import FULL_DISK_GUIDE
 from ironkv.storage.disk_space import is_full, preallocated_bytes
 from ironkv.storage.lmdb_env import open_env
-from ironkv.storage.snapshots.room import GroupBytes, SnapshotRoom
+from ironkv.storage.snapshots.space import GroupBytes, SnapshotSpace
 
 log = logging.getLogger(__name__)
 
@@ -208,7 +208,7 @@ class SnapshotStore:
         except BaseException:
             self._env.close()
             raise
-        self.room = SnapshotRoom(self._env.stat()["psize"])
+        self.space = SnapshotSpace(self._env.stat()["psize"])
         self.digests: dict[Group, bytes] = {}
         """Digests of the newest snapshot's groups, set by `load` and by `SnapshotWriter`."""
         self.expected: dict[Group, int] = {}
@@ -256,7 +256,7 @@ class SnapshotStore:
             self._remove_misplaced()
         with self.noting_damage():
             self._remove(key for key, index in self._all_keys() if index > newest)
-        self.room.begin()
+        self.space.begin()
 
     def _remove_misplaced(self) -> None:
         """Remove damaged records whose keys are out of order. They mislead LMDB's search for other keys."""
@@ -281,9 +281,9 @@ class SnapshotStore:
         """
         images: GroupBytes = Counter()
         for key, record in records:
-            images[self.group_of(key)] += self.room.on_disk(record)
+            images[self.group_of(key)] += self.space.on_disk(record)
         before = self.view()
-        if not self.room.take(images, before["bytes_free"], is_last=EXTRAS in images):
+        if not self.space.take(images, before["bytes_free"], is_last=EXTRAS in images):
             raise FatalError(
                 f"no room for a snapshot in {self.path}: the disk is too full. See {FULL_DISK_GUIDE}"
             )
@@ -294,7 +294,7 @@ class SnapshotStore:
             raise FatalError(self._explain(error)) from error
         after = self.view()
         if after["bytes_used"] > before["bytes_used"]:
-            self.room.scattered_bytes = after["bytes_free"]
+            self.space.scattered_bytes = after["bytes_free"]
         return sum(len(record) for _, record in records)
 
     def _explain(self, error: lmdb.Error) -> str:
@@ -331,7 +331,7 @@ class SnapshotStore:
                 txn.put(key, manifest.packed(_RECEIVED if received else 0))
         except lmdb.Error as error:
             raise FatalError(self._explain(error)) from error
-        self.room.finish(shares_images=manifest.base < manifest.index)
+        self.space.finish(shares_images=manifest.base < manifest.index)
         self.received = self.received | {manifest.index} if received else self.received - {manifest.index}
         self.manifests = [*(each for each in self.manifests if each.index < manifest.index), manifest]
 
@@ -471,14 +471,14 @@ class SnapshotStore:
 
         def measured(group: Group, index: int) -> Iterator[Record]:
             for key, record in self._image(group, index):
-                sizes[group] += self.room.on_disk(record)
+                sizes[group] += self.space.on_disk(record)
                 yield key, record
 
         held = (measured(group, index) for group, index in plan)
         for done in loading(self.path, manifest, held, keyspace, digests):
             yield done / len(plan)
         self.digests = digests
-        self.room.set_newest(sizes)
+        self.space.set_newest(sizes)
         self.expected = dict(plan)
 
     def verify(self, manifest: Manifest) -> Iterator[float]:

@@ -105,7 +105,7 @@ class SnapshotWriter:
         job = self._job
         if job is None:
             return 0.0
-        size = max(self._snapshots.room.newest_bytes, 1)
+        size = max(self._snapshots.space.newest_bytes, 1)
         if job.finishing:
             return WRITING_SHARE + (1 - WRITING_SHARE) * min(job.check_steps * CHECK_BYTES / size, 1.0)
         # The groups alone would mislead if one hash tag has most of the data.

@@ -340,7 +340,7 @@ def test_exec_says_that_the_disk_of_the_leader_is_full(
     leader = cluster.leader()
     monkeypatch.setattr(leader.persistence.disk.space, "shortage", lambda *_, **__: "the disk is nearly full")
     leader.persistence.disk.lacking = "the disk is nearly full"
-    leader.server.admission.renew_no_room()
+    leader.server.admission.refresh_space_error()
     replies = _client(cluster).ask(*ADD, "MULTI", "DEL n", "EXEC")
     assert replies.pop(2).startswith("-EXECABORT Transaction discarded because of: MISCONF the disk is")
     assert replies == [OK, QUEUED, OK, QUEUED, [0]]

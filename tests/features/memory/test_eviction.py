@@ -357,7 +357,9 @@ def test_script_is_not_refused_once_there_are_keys_to_evict_again(
     cluster.advance(1_000)
     assert client.ask("SET a 1") == [OOM]
     client.ask(*[f"EXPIRE k{n} 1000" for n in range(200)])
-    leader.server.admission.no_room = None  # so that only the measurement for the run finds the memory full
+    leader.server.admission.space_error = (
+        None  # so that only the measurement for the run finds the memory full
+    )
     leader.server.admission.forget()
     client.raw(encode([b"EVAL", b"return redis.call('set', 'a', 1)", b"0"]))
     cluster.settle()

@@ -41,7 +41,9 @@ def process(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> SimpleNames
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 1 << 40)
     monkeypatch.setattr(machine_memory, "reusable", lambda unused: 0)
     monkeypatch.setattr(free_memory, "below_limits", lambda: process.free)
-    monkeypatch.setattr(free_memory, "without_gaps", lambda counted: process.free + process.gaps - counted)
+    monkeypatch.setattr(
+        free_memory, "without_fragmentation", lambda counted: process.free + process.gaps - counted
+    )
     return process
 
 
@@ -93,7 +95,7 @@ def test_large_gaps_of_a_follower_count_only_in_part(
     cluster: Cluster, leader: VirtualNode, process: SimpleNamespace
 ) -> None:
     process.free = -40 * MB
-    process.gaps = free_memory.GAPS_MAX + 100 * MB
+    process.gaps = free_memory.FRAGMENTATION_MAX + 100 * MB
     cluster.advance(1_500)
     assert leader.features.memory.free.for_writes() == 60 * MB
 
@@ -106,7 +108,7 @@ def test_gaps_count_fully_against_a_container(
     monkeypatch.setattr(machine_memory, "_container_limit", lambda: container)
     monkeypatch.setattr(process_memory, "own_bytes", lambda: 300 * MB)
     monkeypatch.setattr(process_memory, "bytes", lambda *_: 100 * MB)
-    assert machine_memory.without_gaps(128 * MB) == free
+    assert machine_memory.without_fragmentation(128 * MB) == free
 
 
 def test_new_leader_learns_of_its_followers_at_once(

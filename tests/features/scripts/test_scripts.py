@@ -629,7 +629,7 @@ def test_a_transaction_is_refused_as_a_whole_if_the_memory_fills_up_before_it_ru
 
     def when_full(*arguments: Any) -> object:
         context = make_context(*arguments)
-        context.no_room = OUT_OF_MEMORY
+        context.space_error = OUT_OF_MEMORY
         return context
 
     monkeypatch.setattr(runner, "_context", when_full)

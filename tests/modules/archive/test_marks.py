@@ -164,7 +164,7 @@ def test_lack_of_room_for_snapshots_gives_the_archive_no_gap(cluster: Cluster) -
     leader = cluster.leader()
     uploaded = report(leader)
     write_and_trim(cluster)
-    leader.persistence.snapshots.room.newest_bytes = 1 << 50
+    leader.persistence.snapshots.space.newest_bytes = 1 << 50
     cluster.advance(1_500)
     assert leader.persistence.lacking
     assert leader.journal.first_index == uploaded

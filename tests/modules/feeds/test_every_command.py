@@ -14,7 +14,7 @@ import pytest
 from ironkv.errors import CommandError, LimitExceeded
 from ironkv.modules.feeds.state.change_feeds import ChangeFeed, ChangeFeeds, FeedRule
 from ironkv.state.commands.costs.meter import Limits
-from ironkv.state.commands.costs.write_meter import LacksMemory, WriteMeter
+from ironkv.state.commands.costs.write_meter import InsufficientMemory, WriteMeter
 from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.commands.table import WRITE, Args, Command, every
 from ironkv.state.keyspace.draft import Draft
@@ -143,7 +143,7 @@ def _is_short(row: Command, data: Data, args: Args) -> bool:
         sys.setprofile(on_event)
         try:
             WriteMeter(Limits(), room).run(row, draft.database(0), [*args], NOW_MS)
-        except (TooLong, LimitExceeded, LacksMemory):
+        except (TooLong, LimitExceeded, InsufficientMemory):
             return False
         except CommandError:
             pass

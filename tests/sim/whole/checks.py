@@ -11,7 +11,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
-from ironkv.errors import CommandError, FatalError, NoRoom, NotAvailable
+from ironkv.errors import CommandError, FatalError, NotAvailable, OutOfSpace
 from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import AppendReply, Entry, EntryKind, Message, Persist, TimeoutNow, Vote, VoteReply
@@ -148,7 +148,7 @@ class Checks:
         def watched_open(done: Callable[[Any], None], *, user: bytes | None) -> None:
             def opened(reply: Any) -> None:
                 self.has_refused_session |= user not in (None, INTRUDER) and isinstance(
-                    reply, CommandError | NoRoom
+                    reply, CommandError | OutOfSpace
                 )
                 done(reply)
 

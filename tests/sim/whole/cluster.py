@@ -696,7 +696,9 @@ class Cluster:
             mock.patch.object(pressure, "_has_room_for_snapshot", has_room_for_snapshot),
             mock.patch.object(DiskMonitor, "allowance", allowance),
             mock.patch.object(free_memory, "below_limits", below_limits),
-            mock.patch.object(free_memory, "without_gaps", return_value=-free_memory.GAPS_MAX),
+            mock.patch.object(
+                free_memory, "without_fragmentation", return_value=-free_memory.FRAGMENTATION_MAX
+            ),
             mock.patch("ironkv.system.clock.may_stop", return_value=self.reads == "read_index"),
         ):
             try:

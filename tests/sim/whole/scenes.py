@@ -26,7 +26,7 @@ Actors do not wait for replies. With one command in each entry, they send more t
 the queue would grow until every client times out.
 """
 TIGHT_SETTINGS: Final = {"limits.max_write_work_ms": 1}
-TIGHT_CONSTANTS: Final = {"features.memory.room.MARGIN_MIN": 3_000}
+TIGHT_CONSTANTS: Final = {"features.memory.headroom.MARGIN_MIN": 3_000}
 TIGHT_MACHINE_BYTES: Final = 4 << 20
 """Free memory of the machines in runs with tight limits."""
 REFUSALS: Final = ("OOM", "Script killed", "this read was ended", "this write was ended", "BUSY", "LIMITED")

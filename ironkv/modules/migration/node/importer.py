@@ -429,8 +429,8 @@ class RedisImporter(Feature, ReplyReceiver):
     def _log(self, link: SourceLink, token: bytes, received: Received, arrived_s: float) -> bool:
         """Log a part. Return False if it must wait, or if the link has ended."""
         admission = self.server.admission
-        if (no_room := admission.confirmed_no_room()) is not None:
-            self._end(link, str(no_room))
+        if (space_error := admission.recheck_space_error()) is not None:
+            self._end(link, str(space_error))
             return False
         values = received.values
         if not has_own_libraries(self.keyspace):

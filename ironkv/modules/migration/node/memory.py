@@ -15,7 +15,7 @@ from ironkv.modules.json.state.large_documents import LargeDocuments
 from ironkv.modules.migration.commands import source_commands
 from ironkv.state.commands.costs.meter import Limits
 from ironkv.state.commands.costs.model import UNKNOWN, Cost, cost_of_request
-from ironkv.state.commands.costs.write_meter import LacksMemory, Refused, WriteMeter, WriteRoom
+from ironkv.state.commands.costs.write_meter import InsufficientMemory, MemoryLimits, Refused, WriteMeter
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import TABLE, Args, Command
 from ironkv.state.keyspace.draft import Draft
@@ -26,7 +26,7 @@ from ironkv.state.slots import slot_of
 
 
 class _Machine:
-    """Room in the machine, whatever `maxmemory` says. Implements `WriteRoom`."""
+    """Room in the machine, whatever `maxmemory` says. Implements `MemoryLimits`."""
 
     limits_data = True
     """Makes the meter note what each write stores, so that a later delete can give it back."""
@@ -34,7 +34,7 @@ class _Machine:
     table_bytes = UNKNOWN
     """The writes of a source cannot be refused one by one, so their hash tables are not checked."""
 
-    def __init__(self, room: WriteRoom) -> None:
+    def __init__(self, room: MemoryLimits) -> None:
         self._room = room
 
     def fits(self, cost: Cost, promised: int = 0) -> bool:
@@ -77,7 +77,7 @@ class PartWrites:
             elif (row := TABLE.get(item[0])) is not None and not row.subcommands:
                 yield row, item, database
 
-    def dry_run(self, keyspace: Keyspace, room: WriteRoom, take: Callable[[Cost], bool]) -> bool:
+    def dry_run(self, keyspace: Keyspace, room: MemoryLimits, take: Callable[[Cost], bool]) -> bool:
         """Run the writes on a draft. All earlier parts must have been applied to `keyspace`.
 
         `take` is called with the cost of each request before it runs, and at the end with the measured rest.
@@ -106,7 +106,7 @@ class PartWrites:
                         source_commands.apply(db, [*args], draft.now_ms)
                         if meter.stored:
                             meter.release(row, db, args)
-            except (MemoryError, LacksMemory):
+            except (MemoryError, InsufficientMemory):
                 return False
             except Refused as refused:
                 return not str(refused).startswith("OOM")

@@ -14,7 +14,7 @@ from typing import Final
 
 from pyroaring import BitMap
 
-from ironkv.errors import NO_ROOM_FOR_QUERY, CommandError
+from ironkv.errors import NO_MEMORY_FOR_QUERY, CommandError
 from ironkv.modules.search.state.contents import IndexContents
 from ironkv.modules.search.state.extraction_timer import ExtractionOverrun
 from ironkv.resp.quoting import c_text
@@ -83,7 +83,7 @@ class IndexView:
         if self._room is None:
             self._room = math.inf if self._free_bytes is None else self._free_bytes()
         if size > self._room:
-            raise CommandError(NO_ROOM_FOR_QUERY)
+            raise CommandError(NO_MEMORY_FOR_QUERY)
 
     def __len__(self) -> int:
         """Return the number of documents."""

@@ -115,7 +115,7 @@ class Importer:
 
     def _room_for(self, part: Part) -> int:
         """Return the number of bytes that this shard may still import."""
-        return self._admission.memory.current.room_for_import(is_frozen=part.frozen_at_ms > 0)
+        return self._admission.memory.current.headroom_for_import(is_frozen=part.frozen_at_ms > 0)
 
     def _obstacle(self, offer: PartOffer) -> str:
         """Return a reason other than memory why a part cannot be logged now, or an empty string."""
@@ -221,7 +221,7 @@ class Importer:
             # A snapshot is running. It would keep the deleted keys in memory, so discarding gains nothing
             # now. Its end may also free enough memory for the import to continue.
             return
-        is_full = self._lacks_room or self._admission.memory.current.room_for_import(is_frozen=False) <= 0
+        is_full = self._lacks_room or self._admission.memory.current.headroom_for_import(is_frozen=False) <= 0
         if is_full and has_keys(self._group.keyspace, move.slots):
             log.warning("move %d: discarding the keys that have arrived, for lack of room", move.id)
             # Discarding needs no step of its own. Opening a later attempt turns the keys of this one into

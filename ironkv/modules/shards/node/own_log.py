@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable
 
-from ironkv.errors import NoRoom, ReplyError
+from ironkv.errors import OutOfSpace, ReplyError
 from ironkv.modules.shards.machine.effects import ShardStep, effect_of
 from ironkv.modules.shards.machine.shared_state import SharedState
 from ironkv.modules.shards.state.shard_map import ShardMember
@@ -102,7 +102,7 @@ class OwnLog(ReplyReceiver):
         *,
         need: Need = Need.ROOM,
         size_max: int | None = None,
-    ) -> NoRoom | None:
+    ) -> OutOfSpace | None:
         """Log a step as an entry of its own. Return the error if admission refuses it, else None.
 
         The parts ask for the same step at every poll until the state shows its effect. `name` identifies the

@@ -162,7 +162,7 @@ def commands_for(
         raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
     elif flags is not None and context.redirect is not None:
         raise Abandoned(context.redirect)
-    may_add = context.no_room is None or (flags is not None and "allow-oom" in flags)
+    may_add = context.space_error is None or (flags is not None and "allow-oom" in flags)
     if not may_add and flags is not None and not read_only:
         raise CommandError(_MUST_NOT_RUN)
     commands = ScriptCommands(context, db, now_ms, read_only, may_add)

@@ -150,7 +150,7 @@ class Context(Struct):
     """Whether a command has found a poll due."""
     permissions: Permissions | None = None
     """Permissions of the script's user. None allows everything."""
-    no_room: NotAvailable | None = None
+    space_error: NotAvailable | None = None
     """Error for commands that add data while the memory or the disk is full, else None."""
     redirect: NotAvailable | None = None
     """On a follower, the reply that ends the script before its first write; None on the leader."""
@@ -243,7 +243,7 @@ class Context(Struct):
                 self.meter.add(Cost(0, 0, EFFECT_COPIES * self.size + self.decoded_bytes))
 
     def add_surcharge(self, costs: Iterable[Cost]) -> None:
-        """Charge what the effects will cost beyond the draft. Raises Refused or LacksMemory."""
+        """Charge what the effects will cost beyond the draft. Raises Refused or InsufficientMemory."""
         if self.meter is None:
             return
         for cost in costs:
@@ -461,8 +461,8 @@ class ScriptCommands:
             raise CommandError("ERR Write commands are not allowed from read-only scripts.")
         if command.route is WRITE and self._context.redirect is not None:
             raise Abandoned(self._context.redirect)
-        if not self._may_add and command.is_refused_for(self._context.no_room):
-            raise CommandError(str(self._context.no_room))
+        if not self._may_add and command.is_refused_for(self._context.space_error):
+            raise CommandError(str(self._context.space_error))
         if self._declared is not None:
             self._judge(self._declared, command, args)
         if (sharding := self.db.keyspace.slot_ownership) is not None:
@@ -572,7 +572,7 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
     if draft.packing_due:
         draft.pack_oldest()
     if command.enlarges and context.meter is not None:
-        context.meter.count_enlarging(command, db, args)
+        context.meter.count_unpack_growth(command, db, args)
     if draft.counters.changes != before or COUNTS_CHANGES not in command.own_traits:
         context.changed(db.index, draft.logged_form or args)
     return reply

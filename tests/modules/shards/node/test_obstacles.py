@@ -110,7 +110,9 @@ def test_full_target_deletes_the_keys_of_an_abandoned_attempt(
     monkeypatch.setattr(parts, "PART_KEYS", 1)
     first.ask(*(f"SET {{a}}{n} 1" for n in range(3)))
     admission = second.leader().server.admission
-    monkeypatch.setattr(admission, "confirmed_no_room", lambda: OUT_OF_MEMORY if stored(second) > 1 else None)
+    monkeypatch.setattr(
+        admission, "recheck_space_error", lambda: OUT_OF_MEMORY if stored(second) > 1 else None
+    )
     begin(shards, second, lambda envelope, to: True)
     assert stored(second) == 2
     first.ask("DEL {a}0 {a}1")

@@ -13,7 +13,7 @@ RECORD_OVERHEAD: Final = 32
 """Approximate bytes of a record's key and of LMDB's headers."""
 
 
-class SnapshotRoom:
+class SnapshotSpace:
     """Sizes of one `SnapshotStore`, in bytes. The thread that writes reports them; any thread may read.
 
     The size of the file does not tell that of the newest snapshot, because the file also holds older and

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from ironkv.errors import OUT_OF_MEMORY, NoRoom, NotAvailable
+from ironkv.errors import OUT_OF_MEMORY, NotAvailable, OutOfSpace
 from ironkv.features.memory import machine_memory
-from ironkv.server.admission import MemoryRoom
+from ironkv.server.admission import Headroom
 from ironkv.state.commands.admin.process_memory import URGENT, USUAL, process_memory
 from ironkv.state.import_limit import import_limit
 
@@ -31,7 +31,7 @@ The resident size is an upper bound, and takes microseconds to read. Measuring t
 large node for 80 ms.
 """
 AMPLE_MIN: Final = 256 << 20
-"""Fewest bytes that the machine must leave to writes for `MemoryRoom.is_ample`."""
+"""Fewest bytes that the machine must leave to writes for `Headroom.is_ample`."""
 UNNOTICED_MIN: Final = 4 << 20
 """Bytes of writes after which a leader near its limit checks the memory again."""
 IMPORTING: Final = 0.05
@@ -43,7 +43,7 @@ def margin_of(limit: int) -> int:
     return max(MARGIN_MIN, int(limit * MARGIN_SHARE))
 
 
-class RoomForWrites:
+class WriteHeadroom:
     """Decision whether commands may add data."""
 
     def __init__(self, settings: Settings, memory: CountedMemory, free: FreeMemory) -> None:
@@ -58,7 +58,7 @@ class RoomForWrites:
         that memory instead, because Redis lets some writes pass in this case, too.
         """
         self._measurement = self._unmeasured = 0
-        """Value of `CountedMemory.measurements` at the last call of `room`, and the bytes admitted since."""
+        """`CountedMemory.measurements` at the last call of `headroom`, and the bytes admitted since."""
 
     def check_memory(self, *, urgent: bool = False) -> None:
         """Compare the memory in use with `limits.maxmemory`.
@@ -74,7 +74,7 @@ class RoomForWrites:
             self._memory.notice_clears()
         self._memory_full = limit > 0 and self._memory.bytes(share) > limit
 
-    def room(self, admitted: int, *, evicts: bool) -> MemoryRoom:
+    def headroom(self, admitted: int, *, evicts: bool) -> Headroom:
         """Return the room for writes, after writes of `admitted` bytes. This includes `check_memory`."""
         limit = self._settings.limits.maxmemory
         memory = self._memory
@@ -83,7 +83,7 @@ class RoomForWrites:
         if not limit:
             self._limit = 0
             self._memory_full = False
-            return MemoryRoom(machine_memory.UNLIMITED, machine, table, machine_memory.UNLIMITED, 0)
+            return Headroom(machine_memory.UNLIMITED, machine, table, machine_memory.UNLIMITED, 0)
         margin = margin_of(limit)
         if (resident := process_memory.own_bytes()) < FAR_SHARE * limit:
             self._limit = self._base = limit
@@ -92,7 +92,7 @@ class RoomForWrites:
             data = limit + margin - resident
             # A meter stops a write that makes the process grow by `machine` bytes, which is before `data`.
             is_ample = AMPLE_MIN <= machine <= data
-            return MemoryRoom(data, machine, table, limit - resident, evictable, is_ample)
+            return Headroom(data, machine, table, limit - resident, evictable, is_ample)
         if self._measurement != memory.measurements:
             self._unmeasured = 0
         self._unmeasured += admitted
@@ -110,10 +110,10 @@ class RoomForWrites:
         # If deleted data frees less than estimated, the writes that took its room would exceed the margin.
         data = self._base + margin - used - memory.uncertain
         if evicts:
-            return MemoryRoom(data, machine, table, data, max(0, used - memory.empty))
-        return MemoryRoom(data, machine, table, max(limit - used, UNNOTICED_MIN), 0)
+            return Headroom(data, machine, table, data, max(0, used - memory.empty))
+        return Headroom(data, machine, table, max(limit - used, UNNOTICED_MIN), 0)
 
-    def room_for_import(self, *, is_frozen: bool) -> int:
+    def headroom_for_import(self, *, is_frozen: bool) -> int:
         """Return the bytes that the keys of a move may add, which may be negative. Nothing is evicted for it.
 
         Once the moving slots are frozen, their clients wait for the move to end. So the last keys may also
@@ -136,7 +136,7 @@ class RoomForWrites:
         the log whatever its own limit is.
         """
         if lacking is not None:
-            return NoRoom(f"MISCONF {lacking}. Commands that add data are refused until there is room")
+            return OutOfSpace(f"MISCONF {lacking}. Commands that add data are refused until there is room")
         if self._memory_full and may_be_full:
             return OUT_OF_MEMORY
         return None
