@@ -165,7 +165,7 @@ class Pause(Feature):
 
     @reports("health")
     def _info(self) -> Fields:
-        now_ms = self.group.scheduler.steady_ms()
+        now_ms = self.group.scheduler.monotonic_ms()
         for name, gate in (("all", self._all), ("writes", self._writes)):
             if gate in self._ends_ms:
                 yield f"paused_{name}_milliseconds", max(int(self._ends_ms[gate] - now_ms), 0)
@@ -184,12 +184,12 @@ class Pause(Feature):
 
     def _close(self, gate: Gate, timeout_ms: float) -> None:
         scheduler = self.group.scheduler
-        self._ends_ms[gate] = max(self._ends_ms.get(gate, 0.0), scheduler.steady_ms() + timeout_ms)
+        self._ends_ms[gate] = max(self._ends_ms.get(gate, 0.0), scheduler.monotonic_ms() + timeout_ms)
         self.server.clients.close_gate(gate)
         scheduler.call_later(timeout_ms / 1000, lambda: self._open_if_due(gate))
 
     def _open_if_due(self, gate: Gate) -> None:
-        left_ms = self._ends_ms.get(gate, 0.0) - self.group.scheduler.steady_ms()
+        left_ms = self._ends_ms.get(gate, 0.0) - self.group.scheduler.monotonic_ms()
         if left_ms <= 0:
             self._open(gate)
         else:  # a shorter pause has ended, or the timer used another clock and fired early

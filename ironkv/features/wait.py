@@ -96,7 +96,7 @@ class Waits(Feature):
         future = ReplyFuture()
         attached = client.state(Attached)
         entry = max(client.batch.index if client.batch else 0, attached.written_index if attached else 0)
-        now_ms = self.group.scheduler.steady_ms()
+        now_ms = self.group.scheduler.monotonic_ms()
         wait = Wait(entry, local, replicas, aof, future, attached is not None, client, now_ms)
         if client.in_exec or wait.is_over(driver):  # a transaction cannot wait, and gets the present numbers
             return wait.reply(driver)
@@ -127,7 +127,7 @@ class Waits(Feature):
 
         Redis does that at once. But `printf 'SET k v\r\nWAIT 1 0\r\n' | nc` should get both replies.
         """
-        began_by_ms = self.group.scheduler.steady_ms() - WAIT_GRACE_S * 1000
+        began_by_ms = self.group.scheduler.monotonic_ms() - WAIT_GRACE_S * 1000
         for wait in [*self.waits]:
             if wait.client.ending and wait.began_ms <= began_by_ms:
                 wait.client.close_while_blocked()

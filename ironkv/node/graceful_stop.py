@@ -73,7 +73,7 @@ class _Resignation:
 
     def _successors(self) -> list[str]:
         core = self._group.driver.core
-        successors = core.successors(self._group.scheduler.steady_ms())
+        successors = core.successors(self._group.scheduler.monotonic_ms())
         return [peer for peer in successors if peer not in self._asked]
 
     def _check(self) -> None:
@@ -94,10 +94,10 @@ async def _close_clients(server: Server, features: Features) -> None:
     applications = [each for each in connections if not each.is_proxied]
     for application in applications:
         application.wind_down()
-    ends_ms = group.scheduler.steady_ms() + 1000 * FINISH_S
+    ends_ms = group.scheduler.monotonic_ms() + 1000 * FINISH_S
 
     async def finish(is_done: Callable[[], bool]) -> None:
-        left_s = (ends_ms - group.scheduler.steady_ms()) / 1000
+        left_s = (ends_ms - group.scheduler.monotonic_ms()) / 1000
         await wait_until(group, lambda: is_done() or features.shutdown.abandons_script, left_s)
 
     await finish(lambda: all(each.has_sent_all for each in applications))

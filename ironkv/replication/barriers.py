@@ -65,13 +65,13 @@ class Barriers:
         if index <= group.machine.applied:
             work()
         else:
-            self.waiting.append((index, group.scheduler.steady_ms() + group.timeout_ms, work))
+            self.waiting.append((index, group.scheduler.monotonic_ms() + group.timeout_ms, work))
 
     def release(self) -> None:
         """End the waits of `at` that are over."""
         if self.waiting:
             applied = self._group.machine.applied
-            now = self._group.scheduler.steady_ms()
+            now = self._group.scheduler.monotonic_ms()
             waiting = self.waiting
             self.waiting = []
             for wait in waiting:

@@ -113,7 +113,7 @@ class ReplicaComparison(ReplyReceiver):
         """Record the digest of this node's state at entry `index`, and compare it."""
         self._reports[self._me] = index, digest
         self._report_at = 0.0
-        self._retry_at = self._group.scheduler.steady_ms() + self._retry_ms
+        self._retry_at = self._group.scheduler.monotonic_ms() + self._retry_ms
         self.check()
         self._compare()
 
@@ -154,7 +154,7 @@ class ReplicaComparison(ReplyReceiver):
         self.differing = ()
         self._missed = {}
         self._requested_at = 0
-        now = group.scheduler.steady_ms()
+        now = group.scheduler.monotonic_ms()
         leader = group.leader()
         is_due = now >= self._report_at or group.is_suspect
         if leader is not None and self._me in self._reports and is_due:
@@ -180,7 +180,7 @@ class ReplicaComparison(ReplyReceiver):
                 group.links.send_snapshot_part(peer, [transfer.DIGEST, VERSION, 0, b""])
             case [transfer.SUSPECT, bytes(), int(index)] if group.is_member(peer):
                 is_new = peer not in self._suspects
-                self._suspects[peer] = index, group.scheduler.steady_ms()
+                self._suspects[peer] = index, group.scheduler.monotonic_ms()
                 self._reports.pop(peer, None)  # its digest follows, unless it has restarted since
                 if is_new and group.leading:
                     self._request_comparison()
@@ -200,7 +200,7 @@ class ReplicaComparison(ReplyReceiver):
         if not self._has_other_voters():
             self._trust("this node is the only voter")
             return
-        self._suspects[self._me] = index, group.scheduler.steady_ms()
+        self._suspects[self._me] = index, group.scheduler.monotonic_ms()
         for peer in peers:
             group.links.send_snapshot_part(peer, [transfer.SUSPECT, VERSION, index])
 
@@ -258,7 +258,7 @@ class ReplicaComparison(ReplyReceiver):
     def _request_comparison(self) -> None:
         """Log a request for a comparison if a member is suspect and the known digests cannot decide."""
         group = self._group
-        now = group.scheduler.steady_ms()
+        now = group.scheduler.monotonic_ms()
         applied = group.machine.applied
         self._suspects = {name: each for name, each in self._suspects.items() if now - each[1] < SUSPECT_MS}
         if not self._suspects:

@@ -36,7 +36,7 @@ class Confirmations:
         """Whether this node leads with a lease, and so knows without a round that its state is current."""
         group = self._group
         # `Group.has_lease` would also set the time of the keyspace, and an entry may be half applied.
-        return group.leading and group.scheduler.steady_ms() < group.driver.readable_until
+        return group.leading and group.scheduler.monotonic_ms() < group.driver.readable_until
 
     def request(self) -> int:
         """Return a number for `has`, which stands for all that the cluster has acknowledged until now."""

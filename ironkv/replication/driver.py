@@ -147,7 +147,7 @@ class Driver:
     def persisted(self, mark: WriteId) -> None:
         """Handle the journal's report that the write `mark` is on disk."""
         self._writing = False
-        now = self._env.steady_ms()
+        now = self._env.monotonic_ms()
         self.core.persisted(mark, now)
         if self.leading:
             self._propose(now)
@@ -159,7 +159,7 @@ class Driver:
         An entry costs much more than the commands in it. So while fewer items have arrived than expected,
         wait for another iteration of the event loop, until one brings nothing new.
         """
-        now = self._env.steady_ms()
+        now = self._env.monotonic_ms()
         waiting = len(self.proposals.open_batch.items)
         if self._gathered < waiting < self._expected and self.leading and not self._writing:
             self._gathered = waiting
@@ -171,7 +171,7 @@ class Driver:
 
     def on_link_change(self, peer: str, up: bool) -> None:
         """Handle a broken or restored connection to a peer."""
-        now = self._env.steady_ms()
+        now = self._env.monotonic_ms()
         if up:
             self.core.peer_back(peer, now)
         else:
@@ -180,13 +180,13 @@ class Driver:
 
     def peer_met(self, peer: str, incarnation: int) -> None:
         """Handle the incarnation of a peer's data directory, which a new connection reports."""
-        now = self._env.steady_ms()
+        now = self._env.monotonic_ms()
         self.core.peer_met(peer, incarnation, now)
         self._process_ready(now)
 
     def on_busy_heartbeat(self, peer: str, term: int) -> None:
         """Handle a busy heartbeat: `peer` runs, and leads `term` (0 if it does not lead)."""
-        now = self._env.steady_ms()
+        now = self._env.monotonic_ms()
         self.core.on_busy_heartbeat(peer, term, now)
         if peer == self.core.leader and term == self.core.term:
             self._progress_at = max(self._progress_at, now)
@@ -203,7 +203,7 @@ class Driver:
         elect another leader. Followers that apply the same write are just as busy, and do not.
         """
         if messages := self.core.commit_notices(peer):
-            self._transport.send(messages, self.clock.now_ms(self._env.steady_ms()))
+            self._transport.send(messages, self.clock.now_ms(self._env.monotonic_ms()))
 
     def install(
         self, index: int, term: int, configuration: Configuration | None, adopt: Callable[[], None]
@@ -212,7 +212,7 @@ class Driver:
 
         Return False, without calling `adopt`, if the log has caught up meanwhile.
         """
-        now = self._env.steady_ms()
+        now = self._env.monotonic_ms()
         if not self.core.install(index, term, now, configuration):
             return False
         adopt()
@@ -226,7 +226,7 @@ class Driver:
 
         Raises NotAvailable.
         """
-        now = self._env.steady_ms()
+        now = self._env.monotonic_ms()
         self.core.change(wanted(self.core.configuration), now)
         self._env.guard(self._process_ready, now)
 
@@ -236,7 +236,7 @@ class Driver:
         Writes wait until the next leader is known, as with Redis's FAILOVER. Without `drains`, earlier
         writes get no time to reach the log. Raises NotAvailable if no follower can take over.
         """
-        now = self._env.steady_ms()
+        now = self._env.monotonic_ms()
         self._transfer.request(target, now, drains=drains)
         if self.machine.is_within_entry:  # no script, read or further entry may see this state
             self._env.wake()
@@ -264,7 +264,7 @@ class Driver:
 
         `paused_ms` is how long the event loop was blocked before this call.
         """
-        now = self._env.steady_ms()
+        now = self._env.monotonic_ms()
         if paused_ms:
             self.core.resumed(paused_ms, now)
         for peer in self.core.silent(now):
@@ -327,7 +327,7 @@ class Driver:
         would lose it twice. In this order of the readings, a further pause can only make the result earlier.
         """
         wall_ms = self._env.wall_ms()
-        return wall_ms - (self._env.steady_ms() - now)
+        return wall_ms - (self._env.monotonic_ms() - now)
 
     def _guard_deadlines(self) -> None:
         """Have the deadlines in clients' writes checked, but only while the cluster's time is far ahead."""
@@ -338,7 +338,7 @@ class Driver:
 
         The write would reply OK and delete its key. The thread of a script may call this, too.
         """
-        now_ms = self.clock.now_ms(self._env.steady_ms())
+        now_ms = self.clock.now_ms(self._env.monotonic_ms())
         skew_ms = self.clock.skew_ms
         if now_ms - skew_ms < deadline_ms <= now_ms:
             raise CommandError(
@@ -400,7 +400,7 @@ class Driver:
             self._begin_transfer()
 
     def _begin_transfer(self) -> None:
-        self._transfer.begin_if_due(self._env.steady_ms(), is_drained=not self.proposals.waiting)
+        self._transfer.begin_if_due(self._env.monotonic_ms(), is_drained=not self.proposals.waiting)
 
     def _needs_disk(self) -> bool:
         """Return whether the open batch waits for this node's own journal write.
@@ -442,7 +442,7 @@ class Driver:
 
     def must_wait(self) -> bool:
         """Return whether the next batch must wait for disk space. Before a leadership transfer, none does."""
-        return self._transfer.drains_until is None and self._env.must_wait_for_disk(self._env.steady_ms())
+        return self._transfer.drains_until is None and self._env.must_wait_for_disk(self._env.monotonic_ms())
 
     def append(self, data: bytes) -> Entry:
         """Append an entry to the log. Raises NotAvailable or Overloaded."""
@@ -455,7 +455,7 @@ class Driver:
 
     def confirm(self, confirmed: Callable[[NotAvailable | None], None]) -> None:
         """Call `confirmed` once the state is known to be current: under a lease now, else after a round."""
-        if self._env.steady_ms() < self.readable_until:
+        if self._env.monotonic_ms() < self.readable_until:
             confirmed(None)
         else:
 
@@ -550,7 +550,7 @@ class Driver:
         """Apply entries, and return the steady time in ms at the end."""
         size = 0
         meter = self.proposals.stats
-        meter.now_ms = began = self._env.steady_ms()
+        meter.now_ms = began = self._env.monotonic_ms()
         self._is_applying = True
         for entry in entries:
             try:
@@ -562,7 +562,7 @@ class Driver:
         self._is_applying = False
         if self.leading:
             self._advance_clock(began)
-        ended = self._env.steady_ms()
+        ended = self._env.monotonic_ms()
         self._env.applied(entries[-1].index, size, ended - began)
         meter.applies.add(int(1000 * (ended - began)))
         # The leader applies the same entries, and is silent meanwhile. Allow it twice the time that this node

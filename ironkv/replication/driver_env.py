@@ -12,7 +12,7 @@ from ironkv.raft.messages import Entry, Message, Persist
 class DriverEnv(Protocol):
     """What the driver needs from outside."""
 
-    def steady_ms(self) -> float:
+    def monotonic_ms(self) -> float:
         """Return the time of the steady clock (`clock.boot_ms`)."""
 
     def wall_ms(self) -> float:

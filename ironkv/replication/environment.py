@@ -48,7 +48,7 @@ class Environment:
     def driver(self) -> Driver:
         return self._group.driver
 
-    def steady_ms(self) -> float:
+    def monotonic_ms(self) -> float:
         return clock.boot_s() * 1000.0
 
     def wall_ms(self) -> float:

@@ -249,11 +249,11 @@ class Group:
         This is a ReadIndex round (Raft thesis, section 6.4). If no leader confirms the round, it is repeated
         for `patience_ms`, and then `done` gets False. A node that is not a member does not wait.
         """
-        self._begin_round(done, self.scheduler.steady_ms() + patience_ms)
+        self._begin_round(done, self.scheduler.monotonic_ms() + patience_ms)
 
     def _begin_round(self, done: Callable[[bool], None], until_ms: float) -> None:
         def ended(is_current: bool) -> None:
-            if is_current or self.scheduler.steady_ms() >= until_ms or self.address_book.is_removed:
+            if is_current or self.scheduler.monotonic_ms() >= until_ms or self.address_book.is_removed:
                 done(is_current)
             else:
                 self.scheduler.call_later(ASK_AGAIN_S, lambda: self._begin_round(done, until_ms))

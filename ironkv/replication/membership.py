@@ -41,7 +41,7 @@ Wanted = Callable[[Configuration], Configuration]
 class MembershipEnv(Protocol):
     """What membership changes need from outside."""
 
-    def steady_ms(self) -> float: ...
+    def monotonic_ms(self) -> float: ...
 
     def member_addresses(self) -> Mapping[str, Address]:
         """Return the known addresses of all members."""
@@ -143,7 +143,7 @@ class Membership:
             respond(str(self._env.not_leader()))
             return
         # The leader's own timeout ends before this one, so that the leader reports the outcome.
-        deadline = self._env.steady_ms() + 1.2 * TIMEOUT_MS
+        deadline = self._env.monotonic_ms() + 1.2 * TIMEOUT_MS
         self._passed_on[self._number] = _PendingChange(
             arguments, respond, deadline, yielded=yielded, leader=leader
         )
@@ -177,7 +177,7 @@ class Membership:
         for request in self._passed_on.values():
             if request.leader == peer and not request.is_lost:
                 request.is_lost = True
-                request.deadline = min(request.deadline, self._env.steady_ms() + CHECK_MS)
+                request.deadline = min(request.deadline, self._env.monotonic_ms() + CHECK_MS)
 
     # -- on the leader
 
@@ -185,7 +185,7 @@ class Membership:
         if arguments[0] == b"TRANSFER":
             self._transfer(arguments, respond)
             return
-        self._requests.append(_PendingChange(arguments, respond, self._env.steady_ms() + TIMEOUT_MS))
+        self._requests.append(_PendingChange(arguments, respond, self._env.monotonic_ms() + TIMEOUT_MS))
         self.poll()
 
     def _transfer(self, arguments: list[bytes], respond: Callable[[str], None]) -> None:
@@ -215,7 +215,7 @@ class Membership:
 
     def poll(self) -> None:
         """Continue with the oldest request. The node calls this often, and when the members have changed."""
-        now = self._env.steady_ms()
+        now = self._env.monotonic_ms()
         for number, request in list(self._passed_on.items()):
             # A node that passed on its own removal (`yielded`) was the leader when the request came, so its
             # state was current then. If it sees the removal now, that is the result of this request, and no

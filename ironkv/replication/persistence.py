@@ -77,7 +77,7 @@ class PersistenceEnv(Protocol):
     def driver(self) -> Driver:
         """Driver of the Raft core. It exists once the state is recovered."""
 
-    def steady_ms(self) -> float: ...
+    def monotonic_ms(self) -> float: ...
 
     def wall_ms(self) -> float: ...
 
@@ -113,7 +113,7 @@ class Persistence:
         cluster = settings.cluster
         path = Path(settings.node.data_dir)
         self.directory = DataDirectory(path, settings.node.id, cluster.name, first)
-        self.locked_ms = env.steady_ms()
+        self.locked_ms = env.monotonic_ms()
         """Steady time in ms since which no other process has used the data directory."""
         self.configured = first
         """Members that the settings name."""
@@ -145,7 +145,7 @@ class Persistence:
         self.hasher = StateHasher(self, machine, self._hashed)
         self._snapshotting = SnapshotWriter(self, machine, self.snapshots, self._finished)
         self._snapshotting.keep = settings.snapshot.retain
-        self.compaction = SnapshotPolicy(settings.snapshot, env.steady_ms())
+        self.compaction = SnapshotPolicy(settings.snapshot, env.monotonic_ms())
         self._sending = SnapshotSender(self, self.snapshots)
         self._receiving = SnapshotReceiver(self, self.snapshots, self._before_replacing, self._install)
         self.refetching = StateRefetch(self, machine, path, self.journal, self.snapshots)
@@ -294,7 +294,7 @@ class Persistence:
         self._snapshotting.pinned |= self.undo_point.pinned  # the flush may be newer than `run_periodic`
         if not self._snapshotting.begin(self._env.driver.applied_term):
             return False
-        self.compaction.begun(self._env.steady_ms())
+        self.compaction.begun(self._env.monotonic_ms())
         self._begun_changes = self._machine.keyspace.counters.changes
         log.info("taking a snapshot at entry %d", self._machine.applied)
         log.debug(
@@ -451,7 +451,7 @@ class Persistence:
         if manifest is None and self._snapshotting.has_met_damage:
             self.save_soon()  # clients that have sent SAVE wait for that snapshot
             return
-        now = self._env.steady_ms()
+        now = self._env.monotonic_ms()
         self.compaction.finished(manifest, self.snapshots.space.newest_bytes, now, self._snapshotting.work_ms)
         if manifest is not None:
             self._saved_ms = self._env.wall_ms()
@@ -493,7 +493,7 @@ class Persistence:
                 self._receiving.offered(peer, index, manifest, self._held_index, self._env.driver.core.term)
             case [transfer.WANT, int(index)] if peer in self._env.driver.core.configuration.everybody:
                 if index <= self._machine.applied + 1 and not self.refetching.active:
-                    self.requests.add(peer, index, self._env.steady_ms())
+                    self.requests.add(peer, index, self._env.monotonic_ms())
             case [transfer.FETCH, int(index), bytes(after)]:
                 log.debug("%s fetches a part of snapshot %d", peer, index)
                 self._sending.fetched(peer, index, after)
@@ -569,8 +569,8 @@ class Persistence:
 
     # -- for its parts
 
-    def steady_ms(self) -> float:
-        return self._env.steady_ms()
+    def monotonic_ms(self) -> float:
+        return self._env.monotonic_ms()
 
     def wall_ms(self) -> float:
         return self._env.wall_ms()

@@ -102,7 +102,7 @@ class Priority:
 
     def _run_periodic(self) -> None:
         group = self._group
-        if group.scheduler.steady_ms() - self._failed_ms >= FORGOTTEN_MS:
+        if group.scheduler.monotonic_ms() - self._failed_ms >= FORGOTTEN_MS:
             self._failures.clear()
         if group.leading and not group.driver.transferring:  # so any transfer has failed
             self._is_drained = False
@@ -120,7 +120,7 @@ class Priority:
 
     def _on_role_changed(self) -> None:
         core = self._group.driver.core
-        now = self._group.scheduler.steady_ms()
+        now = self._group.scheduler.monotonic_ms()
         self._offers.clear()
         self._stop_waiting()
         if core.leader is None or (self._reign is not None and self._reign[:2] == (core.leader, core.term)):
@@ -141,7 +141,7 @@ class Priority:
 
     def _count_failure(self, node: str) -> None:
         self._failures[node] = min(self._failures.get(node, 0) + 1, DOUBLINGS_MAX)
-        self._failed_ms = self._group.scheduler.steady_ms()
+        self._failed_ms = self._group.scheduler.monotonic_ms()
         self._forget_offers(node)
 
     def _forget_offers(self, node: str) -> None:
@@ -213,7 +213,7 @@ class Priority:
                     self._sickness(),
                 )
             return []
-        voters = core.successors(group.scheduler.steady_ms())
+        voters = core.successors(group.scheduler.monotonic_ms())
         for peer in voters:
             group.channel.send(peer, [messages.OFFERS_WANTED])
         return voters
@@ -254,7 +254,7 @@ class Priority:
         priority = int(message[1])
         applied = int(message[2])
         is_fit = bool(message[3]) if len(message) > 3 else priority > 0
-        now = group.scheduler.steady_ms()
+        now = group.scheduler.monotonic_ms()
         sickness = self._sickness()
         progress = core.followers.get(peer)
         is_wanted = is_fit and (bool(sickness) or priority > group.settings.raft.priority)

@@ -135,12 +135,14 @@ class Recovery:
         count = journal.last_index + 1 - first
         for entry in journal.replay(first):
             if entry.index <= known:
-                began = persistence.steady_ms()
+                began = persistence.monotonic_ms()
                 try:
                     machine.apply(entry)
                 except FatalError as fault:
                     raise persistence.cannot_apply(entry, fault) from fault
-                persistence.compaction.advanced(entry.index, len(entry.data), persistence.steady_ms() - began)
+                persistence.compaction.advanced(
+                    entry.index, len(entry.data), persistence.monotonic_ms() - began
+                )
             if entry.kind is EntryKind.CONFIG:  # it is in force even if it is not committed
                 persistence.members.append((entry.index, Configuration.decode(entry.data)))
             # Uncommitted entries are read, too: a damaged one must be found before it is sent to other nodes.

@@ -52,7 +52,7 @@ class Scheduler:
         """Drop guarded and contained work from now on: it must not meet a closed journal."""
         self._closed = True
 
-    def steady_ms(self) -> float:
+    def monotonic_ms(self) -> float:
         return clock.boot_ms()
 
     def wall_ms(self) -> float:

@@ -57,7 +57,7 @@ class Scrubber:
         """Unix time at which the last pass ended; 0 before the first one."""
         self._steps: Iterator[None] | None = None
         """Pass in progress."""
-        self._began_ms = env.steady_ms()
+        self._began_ms = env.monotonic_ms()
         """Steady time in ms at which the last pass began. The start, which reads the files, counts as one."""
         self._next_step_ms = 0.0
         self._is_reading = False
@@ -68,7 +68,7 @@ class Scrubber:
         self.damage_count += 1
         if self.is_damaged:  # the repair may end before `watch_repair` looks again
             self._was_damaged = True
-        self._damage_ms = self._env.steady_ms()
+        self._damage_ms = self._env.monotonic_ms()
         log.error("%s. The node tries to repair this from memory. Check its disk", what)
 
     @property
@@ -76,7 +76,7 @@ class Scrubber:
         """Seconds since damage was last found; -1 if none was."""
         if self._damage_ms is None:
             return -1
-        return int((self._env.steady_ms() - self._damage_ms) / 1000)
+        return int((self._env.monotonic_ms() - self._damage_ms) / 1000)
 
     # -- repair
 
@@ -136,7 +136,7 @@ class Scrubber:
 
         def done(error: BaseException | None) -> None:
             self._is_reading = False
-            self._next_step_ms = self._env.steady_ms() + 1000 * PAUSE_FACTOR * took_s
+            self._next_step_ms = self._env.monotonic_ms() + 1000 * PAUSE_FACTOR * took_s
             if error is not None:
                 self._fail(error)
             elif has_ended:

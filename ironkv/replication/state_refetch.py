@@ -43,7 +43,7 @@ def _difference_in(file: Path) -> int:
 class RefetchEnv(Protocol):
     """What a refetch needs of its node."""
 
-    def steady_ms(self) -> float: ...
+    def monotonic_ms(self) -> float: ...
 
     def run_later(self, ms: float, work: Callable[[], None]) -> None: ...
 
@@ -124,11 +124,11 @@ class StateRefetch:
             return
         env = self._env
         machine = self._machine
-        until = env.steady_ms() + SLICE_MS
+        until = env.monotonic_ms() + SLICE_MS
         while copy.applied < (last := min(machine.applied, env.durable_index())):
             for entry in self._journal.entries(copy.applied + 1, last, READ_BYTES):
                 copy.apply(entry)
-            if env.steady_ms() >= until:
+            if env.monotonic_ms() >= until:
                 env.run_later(0.0, lambda: self._replay(copy))
                 return
         if copy.applied != machine.applied or not env.may_replace_state():

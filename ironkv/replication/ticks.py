@@ -48,7 +48,7 @@ class Ticks:
         """Call `done` with True once `is_logged(time_ms)` holds, or with False after a timeout."""
         group = self._group
         self.waiting.append(
-            _TickWait(time_ms, group.scheduler.steady_ms() + group.patience_ms + BUCKET_MS, done)
+            _TickWait(time_ms, group.scheduler.monotonic_ms() + group.patience_ms + BUCKET_MS, done)
         )
         if time_ms != self._asked_ms:
             self.ask(time_ms)
@@ -71,7 +71,7 @@ class Ticks:
     def _check(self) -> None:
         """Repeat the request, which may be lost, and fail reads that have waited too long or in vain."""
         if self.waiting:
-            now = self._group.scheduler.steady_ms()
+            now = self._group.scheduler.monotonic_ms()
             is_in_vain = self._group.full_disks.cannot_commit
             self._end(lambda wait: is_in_vain or now >= wait.gives_up_ms, is_logged=False)
         if self.waiting:

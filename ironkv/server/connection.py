@@ -329,7 +329,7 @@ class Connection(Client, asyncio.Protocol):
             return
         self._is_finishing = True
         self.resume_reading(WINDING_DOWN)
-        self._limit_blocking(group.scheduler.steady_ms() + 1000 * planned_close.BLOCKED_MAX_S)
+        self._limit_blocking(group.scheduler.monotonic_ms() + 1000 * planned_close.BLOCKED_MAX_S)
         self.schedule_flush()
 
     def _limit_blocking(self, until_ms: float) -> None:
@@ -341,7 +341,7 @@ class Connection(Client, asyncio.Protocol):
         if not self.blocked:
             return
         begun = self.pipelined - self.queued
-        is_overdue = scheduler.steady_ms() >= until_ms
+        is_overdue = scheduler.monotonic_ms() >= until_ms
         if self.future is None:  # the first queued request waits at a gate
             if is_overdue and not begun:
                 self.close_while_blocked()

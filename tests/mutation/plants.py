@@ -1861,7 +1861,7 @@ PLANTS: Final = (
     Plant(
         "a pause of the leader looks like a step of its clock",
         "replication/driver.py",
-        "return wall_ms - (self._env.steady_ms() - now)",
+        "return wall_ms - (self._env.monotonic_ms() - now)",
         "return wall_ms",
         ("tests/replication/test_corrected_clocks.py",),
     ),

@@ -33,7 +33,7 @@ class World:
         self.timers: deque[Callable[[], None]] = deque()
         self.has_keys = True
 
-    def steady_ms(self) -> float:
+    def monotonic_ms(self) -> float:
         self.now += 0.1
         return self.now
 

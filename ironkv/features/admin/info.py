@@ -53,13 +53,13 @@ class Info(Feature):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
-        self._started_ms = self.group.scheduler.steady_ms()
+        self._started_ms = self.group.scheduler.monotonic_ms()
         self.version = version.full_version()
         """Version of IronKV, not of Redis."""
 
     @property
     def uptime_s(self) -> int:
-        return int((self.group.scheduler.steady_ms() - self._started_ms) / 1000)
+        return int((self.group.scheduler.monotonic_ms() - self._started_ms) / 1000)
 
     def fields(self, section: str) -> Fields:
         """Yield the fields of a section, from all features."""

@@ -297,13 +297,13 @@ class RdbTransfer:
         if client.is_slow or client.out:
             scheduler.call_later(SLOW_PAUSE_S, self._step)
             return
-        until = scheduler.steady_ms() + self._pacer.begin_slice()
+        until = scheduler.monotonic_ms() + self._pacer.begin_slice()
         try:
             for work in self._work:
                 if work is not None:
                     self._group.persistence.in_thread(work, self._worked)
                     return
-                if encoded or scheduler.steady_ms() >= until:
+                if encoded or scheduler.monotonic_ms() >= until:
                     break
             else:
                 return  # the next records are on their way, or the transfer has ended

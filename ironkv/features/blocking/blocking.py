@@ -157,7 +157,7 @@ class Blocking(Feature, Observer):
         elif waiter.reading is None:
             waiter.count = pop_count(waiter.command, waiter.args)
         if max_ms:
-            waiter.began_ms = self.group.scheduler.steady_ms()
+            waiter.began_ms = self.group.scheduler.monotonic_ms()
             waiter.until_ms = waiter.began_ms + max_ms
         waiter.arrival = next(self._tickets)
         waiter.suspend_client()
@@ -308,7 +308,7 @@ class Blocking(Feature, Observer):
         is_refused = is_local and type(reply) is NotAvailable and not client.in_session
         if (is_refused or reply is _SENT_BACK) and not waiter.future.done:
             waiter.future.cancel()
-            waited_ms = self.group.scheduler.steady_ms() - waiter.began_ms
+            waited_ms = self.group.scheduler.monotonic_ms() - waiter.began_ms
             client.put_back(with_less_time(waiter.command, waiter.resolved_args, waited_ms))
             client.resume()
         else:
@@ -355,7 +355,7 @@ class Blocking(Feature, Observer):
         self.group.events.submitted.subscribe(self._retry_blocked)
         self.server.clients.flushing.subscribe(self._serve)
         if waiter.until_ms is not None:
-            delay_ms = max(0.0, waiter.until_ms - self.group.scheduler.steady_ms())
+            delay_ms = max(0.0, waiter.until_ms - self.group.scheduler.monotonic_ms())
             waiter.timer = self.group.scheduler.call_later(delay_ms / 1000, lambda: self._time_is_up(waiter))
 
     def _time_is_up(self, waiter: Waiter) -> None:

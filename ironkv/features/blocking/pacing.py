@@ -59,11 +59,11 @@ class Pacing:
         self._bytes += size - self._unread.get(waiter, 0)
         self._unread[waiter] = size
         self._keys.update(waiter.keys)
-        self._added_ms = self._group.scheduler.steady_ms()
+        self._added_ms = self._group.scheduler.monotonic_ms()
 
     def _check(self) -> None:
         was_full = self._is_full
-        now_ms = self._group.scheduler.steady_ms()
+        now_ms = self._group.scheduler.monotonic_ms()
         for waiter in [each for each in self._unread if not (each.pending or each.client.buffer_sizes()[1])]:
             del self._unread[waiter]
             if not waiter.client.lost:

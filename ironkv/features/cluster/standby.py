@@ -42,13 +42,13 @@ class Standby(Feature):
         if self._current_ms is None:
             # No round has succeeded since the start. Fall back on the age of the last applied entry.
             return max(self.group.clock_us() // 1000 - self.keyspace.stamp_ms, 0)
-        return int(self.group.scheduler.steady_ms() - self._current_ms)
+        return int(self.group.scheduler.monotonic_ms() - self._current_ms)
 
     def _ask(self) -> None:
         if self._is_asking or not self.is_active:
             return
         self._is_asking = True
-        began_ms = self.group.scheduler.steady_ms()
+        began_ms = self.group.scheduler.monotonic_ms()
 
         def ended(is_current: bool) -> None:
             self._is_asking = False

@@ -109,7 +109,7 @@ class Forwarder:
         """Forward a request group. The client must have no other one."""
         client = forwarded.client
         forwarded.request_group = request_group
-        request_group.began_ms = self._group.scheduler.steady_ms()
+        request_group.began_ms = self._group.scheduler.monotonic_ms()
         request_group.deadline = request_group.began_ms + self._group.patience_ms
         request_group.user = client.user if client.authenticated else NO_USER
         self._ask_leader(forwarded, request_group)
@@ -250,7 +250,7 @@ class Forwarder:
         # A change of leader must not restart the timeout: after 20 s, BLPOP jobs 30 leaves with 10 s.
         if request_group.blocks:
             command, args = request_group.commands[0]
-            waited_ms = self._group.scheduler.steady_ms() - request_group.began_ms
+            waited_ms = self._group.scheduler.monotonic_ms() - request_group.began_ms
             requests = [with_less_time(command, args, waited_ms)]
         elif (transaction := request_group.lone_transaction) is not None:
             flags |= messages.TRANSACTION
@@ -322,7 +322,7 @@ class Forwarder:
             request_group.is_running = False
         # A BLPOP may have been blocked for hours, so the deadline from its start has long passed.
         if request_group.blocks:
-            request_group.deadline = self._group.scheduler.steady_ms() + self._group.patience_ms
+            request_group.deadline = self._group.scheduler.monotonic_ms() + self._group.patience_ms
         request_group.term = 0
         request_group.is_done = False
         self.waiting[forwarded] = request_group
@@ -482,7 +482,7 @@ class Forwarder:
         the refusals instead.
         """
         client = forwarded.client
-        may_wait = request_group.blocks or self._group.scheduler.steady_ms() < request_group.deadline
+        may_wait = request_group.blocks or self._group.scheduler.monotonic_ms() < request_group.deadline
         answered = without_refusals(data, refused) if refused and may_wait else None
         if answered is None:
             self._complete(forwarded, request_group, b"".join([*request_group.parts, data]))
@@ -600,7 +600,7 @@ class Forwarder:
         if not (self.connections or self.waiting):
             return
         group = self._group
-        now_ms = group.scheduler.steady_ms()
+        now_ms = group.scheduler.monotonic_ms()
         leader = group.leader_to_ask()
         term = group.driver.core.term
         if (leader, term) != self._all_groups_at:
@@ -673,7 +673,7 @@ class Forwarder:
             return
         without_leader_since_ms = request_group.deposed_at_ms
         if without_leader_since_ms is None:
-            without_leader_since_ms = self._group.scheduler.steady_ms()
+            without_leader_since_ms = self._group.scheduler.monotonic_ms()
         self._wait_for_leader(forwarded, request_group)
         request_group.deadline = without_leader_since_ms + self._group.patience_ms
 

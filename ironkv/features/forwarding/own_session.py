@@ -39,7 +39,7 @@ class OwnSession:
     def is_ready(self, leader: str) -> bool:
         """Return whether a group that writes may be sent now. If not, ask the leader for a session."""
         group = self._group
-        if self._id or group.scheduler.steady_ms() < self._without_until_ms:
+        if self._id or group.scheduler.monotonic_ms() < self._without_until_ms:
             return True
         if self._asked != (leader, group.driver.core.term):
             self._asked = leader, group.driver.core.term
@@ -50,7 +50,7 @@ class OwnSession:
         """Handle the answer to OPEN: the id, b"" for lack of room, or None if the node does not lead."""
         self._asked = None
         if session == b"":
-            self._without_until_ms = self._group.scheduler.steady_ms() + WITHOUT_MS
+            self._without_until_ms = self._group.scheduler.monotonic_ms() + WITHOUT_MS
         elif session is not None and not self._id:  # two leaders may have answered, and the first one counts
             self._id = session
 

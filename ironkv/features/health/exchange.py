@@ -98,7 +98,7 @@ class FactsExchange(Feature):
 
     def own_facts(self) -> bytes:
         """Return the facts about this node, as in `FactsOfNode.facts`."""
-        now_ms = self.group.scheduler.steady_ms()
+        now_ms = self.group.scheduler.monotonic_ms()
         if now_ms - self._own_ms >= REUSE_MS:
             sections = (each for each in SECTIONS if each not in BY_COMMAND)
             self._own = {

@@ -47,13 +47,13 @@ class ProxyReports(Feature):
             return
         ip = client.address.rpartition(":")[0]
         self._reports.pop(match["id"], None)
-        self._reports[match["id"]] = _LastReport(match[0].decode(), ip, self.group.scheduler.steady_ms())
+        self._reports[match["id"]] = _LastReport(match[0].decode(), ip, self.group.scheduler.monotonic_ms())
         if len(self._reports) > PROXIES_MAX:
             del self._reports[next(iter(self._reports))]
 
     @reports("health")
     def _info(self) -> Fields:
-        now_ms = self.group.scheduler.steady_ms()
+        now_ms = self.group.scheduler.monotonic_ms()
         for number, report in enumerate(reversed(self._reports.values())):
             silent_s = (now_ms - report.at_ms) / 1000
             if silent_s > KEPT_S:

@@ -149,11 +149,11 @@ class RecentPast(Feature):
         while indexes and indexes[-1][1] > last_index:  # a new leader has replaced these entries
             indexes.pop()
         if not indexes or indexes[-1][1] < last_index:
-            indexes.append((self.group.scheduler.steady_ms(), last_index))
+            indexes.append((self.group.scheduler.monotonic_ms(), last_index))
 
     def _age_s(self, index: int) -> int:
         """Return the seconds, at least, for which this node's log has had entries beyond `index`."""
-        now_ms = self.group.scheduler.steady_ms()
+        now_ms = self.group.scheduler.monotonic_ms()
         since_ms = now_ms
         for at_ms, last_index in reversed(self._last_indexes):
             if last_index <= index:

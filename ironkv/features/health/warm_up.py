@@ -95,7 +95,7 @@ class WarmUp(Feature):
         """Begin the next period, and return whether the last one has brought progress."""
         before = self._progress
         self._progress = [gauge() for gauge in self._gauges]
-        self._until_ms = self.group.scheduler.steady_ms() + 1000 * LIMIT_S
+        self._until_ms = self.group.scheduler.monotonic_ms() + 1000 * LIMIT_S
         return self._progress != before
 
     def _catch_up_progress(self) -> object:
@@ -110,7 +110,7 @@ class WarmUp(Feature):
     def _check(self) -> None:
         """End the warm-up if its work is done or stands still. The Raft timer also leads here."""
         work = self._unfinished()
-        if work and (self.group.scheduler.steady_ms() < self._until_ms or self._begin_period()):
+        if work and (self.group.scheduler.monotonic_ms() < self._until_ms or self._begin_period()):
             return
         if work:
             log.warning(

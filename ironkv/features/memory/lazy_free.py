@@ -52,13 +52,13 @@ class LazyFree:
 
     def _free_some(self) -> None:
         keyspace = self._keyspace
-        late_s = 0.0 if self._due_ms is None else (self._scheduler.steady_ms() - self._due_ms) / 1000
+        late_s = 0.0 if self._due_ms is None else (self._scheduler.monotonic_ms() - self._due_ms) / 1000
         self._due_ms = None
         had_databases = bool(keyspace.garbage.flushed)
         for _ in range(min(1 + int(max(late_s, 0.0) / LATE_S), SLICES_MAX)):
             keyspace.sweep(SLICE_SLOTS)
         if keyspace.garbage.is_pending:
             self._scheduler.call_later(INTERVAL_S, self._free_some)
-            self._due_ms = self._scheduler.steady_ms() + 1000 * INTERVAL_S
+            self._due_ms = self._scheduler.monotonic_ms() + 1000 * INTERVAL_S
         if had_databases and not keyspace.garbage.flushed:
             process_memory.return_pages()

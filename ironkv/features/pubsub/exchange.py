@@ -64,7 +64,7 @@ class MessageExchange:
         An age may be too low, but never too high. The proxy ignores a missing message if the message is older
         than the subscription, so an age that is too high could hide a real loss.
         """
-        now_ms = self._group.scheduler.steady_ms()
+        now_ms = self._group.scheduler.monotonic_ms()
         heard = [(origin, number, int(now_ms - at_ms)) for origin, (number, at_ms) in self._heard.items()]
         return [*heard, (self._origin, self._number, 0)]
 
@@ -114,6 +114,6 @@ class MessageExchange:
     def _remember(self, origin: int, number: int) -> None:
         """Record an origin's last message. Beyond `ORIGINS_MAX`, forget the longest silent origin."""
         self._heard.pop(origin, None)  # so that the origin moves to the end
-        self._heard[origin] = (number, self._group.scheduler.steady_ms())
+        self._heard[origin] = (number, self._group.scheduler.monotonic_ms())
         if len(self._heard) > ORIGINS_MAX:
             del self._heard[next(iter(self._heard))]

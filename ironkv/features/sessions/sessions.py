@@ -189,14 +189,14 @@ class SessionManager(Feature):
     def keep_alive(self, session: bytes) -> None:
         """Count a session as active now. An unknown session is ignored."""
         if session in self._active_at_ms:
-            self._active_at_ms[session] = self.group.scheduler.steady_ms()
+            self._active_at_ms[session] = self.group.scheduler.monotonic_ms()
 
     def note_member(self, member: str, session: bytes) -> None:
         """Count a session as active for as long as the member that uses it is connected."""
         self._of_members[member] = session
 
     def _note_use(self, session: bytes, user: bytes) -> None:
-        self._active_at_ms[session] = self.group.scheduler.steady_ms()
+        self._active_at_ms[session] = self.group.scheduler.monotonic_ms()
         if self.keyspace.tables.sessions.openers.get(session, user) != user:
             self._shared.add(session)
 
@@ -211,7 +211,7 @@ class SessionManager(Feature):
         sessions = self.keyspace.tables.sessions.reply_limits
         if not sessions or self._unavailable():
             return
-        now_ms = group.scheduler.steady_ms()
+        now_ms = group.scheduler.monotonic_ms()
         active = {recorded.ticket.session for recorded in self._recorded}
         active.update(session for member, session in self._of_members.items() if group.links.online(member))
         earlier = self._active_at_ms

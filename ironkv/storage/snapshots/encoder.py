@@ -38,7 +38,7 @@ class AppliedState(Protocol):
 class EncoderEnv(Protocol):
     """Everything that the encoder needs from outside."""
 
-    def steady_ms(self) -> float: ...
+    def monotonic_ms(self) -> float: ...
 
     def in_thread(self, work: Callable[[], object], done: Done) -> None:
         """Run `work` outside the event loop, in order. `done` is then called on the loop."""
@@ -105,7 +105,7 @@ class CaptureEncoder:
             return False
         began_s = clock.cpu_s()
         try:
-            self._encode(self._walk, self._env.steady_ms() + slice_ms)
+            self._encode(self._walk, self._env.monotonic_ms() + slice_ms)
         except MemoryError:  # the walk only reads, so the state is not in doubt
             self.error = NO_MEMORY
             self.stop()
@@ -164,7 +164,7 @@ class CaptureEncoder:
                 self._chunks.append(chunk)
                 if self._chunks_bytes >= ORDER_BYTES:
                     self._hand_over()
-            if self._env.steady_ms() >= until_ms:
+            if self._env.monotonic_ms() >= until_ms:
                 return
         self._walk = None
         self._chunks.append(extras(self.capture.extras))

@@ -65,7 +65,7 @@ SKIPS to `replication.skip_check`."""
 class TransferEnv(Protocol):
     """Everything that a transfer needs from outside."""
 
-    def steady_ms(self) -> float: ...
+    def monotonic_ms(self) -> float: ...
 
     def send_snapshot_part(self, peer: str, part: list[Any]) -> None:
         """Send a snapshot part to a peer. It may be lost."""
@@ -131,12 +131,12 @@ class SnapshotSender:
 
     def pin(self, manifest: Manifest) -> None:
         """Keep a snapshot for a client that backs it up, while the client continues to read."""
-        self._pinned[manifest.index] = manifest, self._env.steady_ms()
+        self._pinned[manifest.index] = manifest, self._env.monotonic_ms()
 
     def renew_pin(self, index: int) -> None:
         """Record that a pinned snapshot is being read."""
         if index in self._pinned:
-            self._pinned[index] = self._pinned[index][0], self._env.steady_ms()
+            self._pinned[index] = self._pinned[index][0], self._env.monotonic_ms()
 
     def pinned_records(self, index: int, after: bytes) -> list[Record]:
         """Return the next records of a pinned snapshot, or none at its end.
@@ -149,7 +149,7 @@ class SnapshotSender:
 
     def offer(self, needs_snapshot: tuple[str, ...]) -> None:
         """Offer the newest snapshot to the connected ones of these followers. Call it often."""
-        now = self._env.steady_ms()
+        now = self._env.monotonic_ms()
         self._pinned = {index: each for index, each in self._pinned.items() if now - each[1] <= TIMEOUT_MS}
         for peer, offer in list(self._offered.items()):
             if not (self._holds(offer.manifest) and offer.stays(now, wanted=peer in needs_snapshot)):
@@ -185,7 +185,7 @@ class SnapshotSender:
             # again and again, and would otherwise keep this node from trimming its journal for ever.
             del self._offered[peer]
             return
-        offer.at = self._env.steady_ms()
+        offer.at = self._env.monotonic_ms()
         found: list[Record] = []
 
         def read() -> None:
@@ -315,7 +315,7 @@ class SnapshotReceiver:
         It also repeats the last fetch while the snapshot is loaded, which may take minutes. From that the
         leader knows that it must keep the log after the snapshot.
         """
-        if self._manifest is not None and self._env.steady_ms() - self._asked_at > RETRY_MS:
+        if self._manifest is not None and self._env.monotonic_ms() - self._asked_at > RETRY_MS:
             self._ask()
 
     def caught_up_to(self, applied: int) -> None:
@@ -329,7 +329,7 @@ class SnapshotReceiver:
     def _ask(self) -> None:
         assert self._manifest is not None
         self._arrived = []
-        self._asked_at = self._env.steady_ms()
+        self._asked_at = self._env.monotonic_ms()
         self._env.send_snapshot_part(self._from, [FETCH, self._manifest.index, self._after])
 
     def received(self, peer: str, index: int, after: bytes, pairs: list[Any], more: int) -> None:
@@ -346,7 +346,7 @@ class SnapshotReceiver:
                 raise Damaged("records of a snapshot were sent out of order")
             last = key
             self._arrived.append((key, record))
-        self._asked_at = self._env.steady_ms()
+        self._asked_at = self._env.monotonic_ms()
         if more == 2:
             return
         records = self._arrived
@@ -434,10 +434,10 @@ class SnapshotReceiver:
         Then call `done`, or `failed` if the snapshot is damaged.
         """
         self.steps += 1
-        until = self._env.steady_ms() + LOAD_SLICE_MS
+        until = self._env.monotonic_ms() + LOAD_SLICE_MS
         try:
             for _ in steps:
-                if self._env.steady_ms() >= until:
+                if self._env.monotonic_ms() >= until:
                     self._env.run_later(0.0, lambda: self._in_slices(manifest, steps, done, failed))
                     return
         except FatalError as damage:  # the sender's data is damaged, not this node's disk

@@ -119,7 +119,7 @@ class SnapshotWriter:
         newest = self._snapshots.newest
         if self.active or self._machine.applied <= (newest.index if newest is not None else 0):
             return False
-        now = self._env.steady_ms()
+        now = self._env.monotonic_ms()
         is_whole = self._snapshots.is_damaged
         if is_whole:
             for database in self._machine.keyspace.used():
@@ -149,10 +149,10 @@ class SnapshotWriter:
         job = self._job
         if job is None:
             return
-        started = self._env.steady_ms()
+        started = self._env.monotonic_ms()
         if job.encoder.step(slice_ms):
             self.steps += 1
-            self.longest_slice_ms = max(self.longest_slice_ms, self._env.steady_ms() - started)
+            self.longest_slice_ms = max(self.longest_slice_ms, self._env.monotonic_ms() - started)
         if job.encoder.error is not None:
             self._fail(job, job.encoder.error)
         elif job.encoder.is_complete:
@@ -213,7 +213,7 @@ class SnapshotWriter:
             digest=b"",
             membership=job.membership,
             taken_ms=int(self._env.wall_ms()),
-            took_ms=int(self._env.steady_ms() - job.started_ms),
+            took_ms=int(self._env.monotonic_ms() - job.started_ms),
             keys=job.encoder.capture.keys,
             bytes_written=job.encoder.bytes_written,
         )

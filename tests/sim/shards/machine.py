@@ -84,7 +84,7 @@ class Machine:
 
     # -- what `tests.sim.whole` asks of a computer
 
-    def steady_ms(self) -> float:
+    def monotonic_ms(self) -> float:
         return self._booted_ms + self.world.now
 
     def wall_ms(self) -> float:

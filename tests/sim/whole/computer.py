@@ -125,7 +125,7 @@ class Computer:
         self._stood_at: float | None = None
         """Time at which the clock stopped, as in a paused virtual machine; None while it runs."""
 
-    def steady_ms(self) -> float:
+    def monotonic_ms(self) -> float:
         now = self.world.now if self._stood_at is None else self._stood_at
         return self._offset + self.rate * now
 
@@ -402,7 +402,7 @@ class Process(OpenNode):
         backlogs = computer.cluster.knobs.chance(f"backlogs of {computer.name}")
         self.links.has_backlog = lambda: backlogs.random() < 0.7  # type: ignore[method-assign]
         self._creep = 0.0
-        self.persistence.steady_ms = self._creeping_ms  # type: ignore[method-assign]
+        self.persistence.monotonic_ms = self._creeping_ms  # type: ignore[method-assign]
 
     def _creeping_ms(self) -> float:
         """Return a time that advances with each call.
@@ -410,7 +410,7 @@ class Process(OpenNode):
         Otherwise a snapshot would be taken in one time slice.
         """
         self._creep += CREEP_MS
-        return self.group.environment.steady_ms() + self._creep
+        return self.group.environment.monotonic_ms() + self._creep
 
     def begin(self) -> None:
         """Do what `Node._start` does, without the sockets."""

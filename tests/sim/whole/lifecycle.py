@@ -82,8 +82,8 @@ def _sleep(seconds: float) -> Generator[float, None, None]:
 async def _wait_until(
     group: Group, reached: Callable[[], bool], limit_s: float = graceful_stop.DRAIN_S
 ) -> None:
-    until_ms = group.scheduler.steady_ms() + 1000 * limit_s
-    while not reached() and group.scheduler.steady_ms() < until_ms:
+    until_ms = group.scheduler.monotonic_ms() + 1000 * limit_s
+    while not reached() and group.scheduler.monotonic_ms() < until_ms:
         await _sleep(POLL_MS / 1000)
 
 

@@ -282,7 +282,7 @@ def transfer(cluster: Cluster, computer: Computer) -> None:
             driver = leader.process.driver
             cluster.tell(f"{leader.name} is asked to hand over to {target}")
             try:
-                driver.core.transfer(target, leader.steady_ms())
+                driver.core.transfer(target, leader.monotonic_ms())
             except NotAvailable:
                 return
             driver.on_client_requests()

@@ -102,9 +102,9 @@ class World:
 
     # -- the view of a node
 
-    def steady_ms(self) -> float:
+    def monotonic_ms(self) -> float:
         assert self.turn_of is not None
-        return self.turn_of.steady_ms()
+        return self.turn_of.monotonic_ms()
 
     def wall_ms(self) -> float:
         assert self.turn_of is not None
@@ -124,12 +124,12 @@ class World:
         Only one world may do so.
         """
         simulated = clock.Clock(
-            boot_s=lambda: self.steady_ms() / 1000.0,
+            boot_s=lambda: self.monotonic_ms() / 1000.0,
             wall_s=lambda: self.wall_ms() / 1000.0,
             stopwatch_ns=self.stopwatch.read_ns,
             stopwatch_s=self.stopwatch.read_s,
             cpu_s=self.stopwatch.read_s,
-            other_cpu_s=lambda: self.steady_ms() / 1000.0,
+            other_cpu_s=lambda: self.monotonic_ms() / 1000.0,
             sleep=self.stopwatch.advance,
             thread_times=lambda: {1: clock.ThreadTime(0.0, 0.0)} if self.reports_threads else {},
         )

@@ -36,7 +36,7 @@ class World:
         self.now = 0.0
         self.ended: list[Manifest | None] = []
 
-    def steady_ms(self) -> float:
+    def monotonic_ms(self) -> float:
         self.now += 0.3
         return self.now
 

@@ -166,7 +166,8 @@ class Cursors(Feature):
         if id_ is None:
             raise CommandError("Bad cursor ID")
         cursor = self._by_id.get(id_)
-        if cursor is None or cursor.user != client.user or cursor.ends_ms <= self.group.scheduler.steady_ms():
+        now_ms = self.group.scheduler.monotonic_ms()
+        if cursor is None or cursor.user != client.user or cursor.ends_ms <= now_ms:
             return id_, None
         # The user must still have access to the keys from which the rows come.
         named = definition_of(database, args[2])
@@ -188,14 +189,14 @@ class Cursors(Feature):
 
     def _keep(self, cursor: AggregationCursor) -> None:
         idle_ms = min(cursor.result.max_idle_ms or IDLE_MAX_MS, IDLE_MAX_MS)
-        cursor.ends_ms = self.group.scheduler.steady_ms() + idle_ms
+        cursor.ends_ms = self.group.scheduler.monotonic_ms() + idle_ms
 
     def _close(self, cursor: AggregationCursor) -> None:
         del self._by_id[cursor.id]
         self._by_id.pop(cursor.first_id, None)
 
     def _close_idle(self) -> None:
-        now_ms = self.group.scheduler.steady_ms()
+        now_ms = self.group.scheduler.monotonic_ms()
         for cursor in self._all():
             if cursor.ends_ms <= now_ms:
                 self._close(cursor)

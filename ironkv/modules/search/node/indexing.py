@@ -301,7 +301,7 @@ class Indexing(Feature, Observer):
 
     def _suspend(self, client: Client, request: Args, name: bytes, timeout_ms: float) -> None:
         """Suspend a client until an index is ready. Raises NotBuilt if its request has waited long enough."""
-        now_ms = self.group.scheduler.steady_ms()
+        now_ms = self.group.scheduler.monotonic_ms()
         waiting = client.state(WaitingQuery)
         if waiting is None or waiting.request is not request:
             waiting = client.enter(WaitingQuery(request, now_ms, self._waiting))
@@ -317,7 +317,7 @@ class Indexing(Feature, Observer):
 
     def _resume_queries(self) -> None:
         """Resume the clients whose index is ready or gone, or whose time is up. They check all again."""
-        now_ms = self.group.scheduler.steady_ms()
+        now_ms = self.group.scheduler.monotonic_ms()
         for client, waiting in [*self._waiting.items()]:
             index = self.indexer.indexes.get(waiting.name)
             if index is None or self._is_ready(index) or now_ms >= waiting.until_ms:

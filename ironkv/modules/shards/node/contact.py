@@ -38,7 +38,7 @@ class Contact:
     def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:
         first = self._own.sharding.map.shards[0]
         if self._directory.is_from(envelope, first.name) and heartbeat.shared == self._own.shared.digest:
-            now = self._scheduler.steady_ms()
+            now = self._scheduler.monotonic_ms()
             if self._current_ms is not None and self._has_gap(now):
                 # One heartbeat does not prove that the gap is over. It may be old, for example if it has
                 # waited in a socket buffer while this process was paused.
@@ -52,7 +52,7 @@ class Contact:
         """Return whether the change of users that is being applied may follow changes that were missed."""
         if self._own.sharding.is_first:
             return False
-        now = self._scheduler.steady_ms()
+        now = self._scheduler.monotonic_ms()
         if now < self._doubt_until_ms or self._has_gap(now):
             return True
         # The change itself counts as contact. During a rapid series of changes, no heartbeat may happen to

@@ -62,7 +62,7 @@ class Directory:
         self._own = own
         self._group = own.group
         self._presence = presence
-        self._began_ms = own.group.scheduler.steady_ms()
+        self._began_ms = own.group.scheduler.monotonic_ms()
         self.links = ShardLinks(own.group.links)
         self.heard: dict[str, Heard] = {}
         """Newest heartbeat of each shard, by name. The leader of the first shard also hears its own."""
@@ -155,7 +155,7 @@ class Directory:
         known = self.fresh(envelope.shard)
         if known is not None and heartbeat.term < known.heartbeat.term:
             return
-        self.heard[envelope.shard] = Heard(envelope.node, heartbeat, self._group.scheduler.steady_ms())
+        self.heard[envelope.shard] = Heard(envelope.node, heartbeat, self._group.scheduler.monotonic_ms())
         for member, report in zip(heartbeat.members, heartbeat.reports, strict=False):
             self._group.address_book.learn_of_other_shard((member.host, member.port), report.ports)
         if self._group.leading:
@@ -166,13 +166,13 @@ class Directory:
     def fresh(self, name: str) -> Heard | None:
         """Return the newest heartbeat of a shard, or None if there is none from the last `silent_ms`."""
         heard = self.heard.get(name)
-        if heard is not None and self._group.scheduler.steady_ms() < heard.at_ms + self.silent_ms:
+        if heard is not None and self._group.scheduler.monotonic_ms() < heard.at_ms + self.silent_ms:
             return heard
         return None
 
     def is_silent(self, name: str) -> bool:
         """Return whether a shard has not been heard for `silent_ms`, although this node has listened."""
-        has_listened = self._group.scheduler.steady_ms() >= self._began_ms + self.silent_ms
+        has_listened = self._group.scheduler.monotonic_ms() >= self._began_ms + self.silent_ms
         return has_listened and self.fresh(name) is None
 
     def members(self, shard: Shard) -> tuple[ShardMember, ...]:
@@ -271,7 +271,7 @@ class Directory:
 
     def poll(self) -> None:
         """Send the heartbeats that are due, and ask for those that are missing."""
-        now = self._group.scheduler.steady_ms()
+        now = self._group.scheduler.monotonic_ms()
         version = self._own.sharding.map.version
         if now >= self._ask_ms or version != self._version:
             self._ask_ms = now + HEARTBEAT_MS

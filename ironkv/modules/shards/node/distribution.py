@@ -145,7 +145,7 @@ class Distribution:
             self._wanted.clear()
         if not digest:
             return
-        now = self._group.scheduler.steady_ms()
+        now = self._group.scheduler.monotonic_ms()
         lagging = self.lagging()
         for name in lagging:
             self._begin(name, now)

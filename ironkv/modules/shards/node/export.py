@@ -286,7 +286,7 @@ class Export(Observer):
             target_level=transfer.target_level,
             room=transfer.first_room,
             wait_ms=wait_ms,
-            retry_at_ms=self._group.scheduler.steady_ms() + wait_ms,
+            retry_at_ms=self._group.scheduler.monotonic_ms() + wait_ms,
             is_frozen=self._own.sharding.is_frozen,
         )
         log.warning("move %d waits, and will begin again: %s", transfer.move.id, reason)
@@ -299,7 +299,7 @@ class Export(Observer):
         again in an endless loop. The setback ends early if the target has been upgraded or given more memory.
         """
         setback = self._setback
-        now = self._group.scheduler.steady_ms()
+        now = self._group.scheduler.monotonic_ms()
         if setback is None or not setback.reason:
             return False
         # The estimate of `_lack_of_room` may be too high. So if the target has gained much room, try again
@@ -364,7 +364,7 @@ class Export(Observer):
 
     def _await_ack(self, transfer: _SlotTransfer, leader: ShardMember | None) -> None:
         """Send the unacknowledged part again if that is due. Give up if clients wait for a refused part."""
-        now = self._group.scheduler.steady_ms()
+        now = self._group.scheduler.monotonic_ms()
         is_refused = transfer.obstacle and now >= transfer.taken_at_ms + REFUSED_MAX_MS
         if is_refused and self._own.sharding.is_frozen and not self._needs_restart:
             self._fail(transfer, transfer.obstacle)
@@ -379,7 +379,7 @@ class Export(Observer):
         The target reports these only in answer to a part. Without the probe, a waiting source would never
         notice that the obstacle has gone.
         """
-        if self._group.scheduler.steady_ms() >= transfer.resend_at_ms:
+        if self._group.scheduler.monotonic_ms() >= transfer.resend_at_ms:
             self._send(transfer, transfer.opening, leader)
 
     def _freeze(self, transfer: _SlotTransfer) -> None:
@@ -453,7 +453,7 @@ class Export(Observer):
             self._fail(transfer, "the name of a key is too long to move")
         else:
             transfer.part = part
-            transfer.taken_at_ms = self._group.scheduler.steady_ms()
+            transfer.taken_at_ms = self._group.scheduler.monotonic_ms()
             transfer.level = level
             transfer.is_confirmed = False
             self._send(transfer, part, to)
@@ -490,7 +490,7 @@ class Export(Observer):
 
     def _send(self, transfer: _SlotTransfer, part: Part, to: ShardMember | None) -> None:
         transfer.sent_to = to
-        transfer.resend_at_ms = self._group.scheduler.steady_ms() + transfer.resend_ms
+        transfer.resend_at_ms = self._group.scheduler.monotonic_ms() + transfer.resend_ms
         if to is not None:
             self._directory.send([to], PartOffer(part, self._own.shared_digest(), transfer.level))
 

@@ -92,7 +92,7 @@ class SlotGate(Gate):
         if held != self._held:
             self._held = held
             self._refuses = False
-            self._held_ms = self._clients.group.scheduler.steady_ms()
+            self._held_ms = self._clients.group.scheduler.monotonic_ms()
             self._clients.release(self)
 
     @property
@@ -100,7 +100,7 @@ class SlotGate(Gate):
         """Seconds for which the current hand-over has lasted; 0 if there is none."""
         if self._held is None:
             return 0.0
-        return (self._clients.group.scheduler.steady_ms() - self._held_ms) / 1000
+        return (self._clients.group.scheduler.monotonic_ms() - self._held_ms) / 1000
 
     @property
     def _awaits_slots(self) -> bool:

@@ -78,7 +78,7 @@ class GrowthCheck(Feature, Observer):
         self._counts = RequestCounts()
         self._observed_ms = 0.0
         """Time for which this node has served and counted in this round, over all its starts."""
-        self._looked_at_ms = self.group.scheduler.steady_ms()
+        self._looked_at_ms = self.group.scheduler.monotonic_ms()
         self._is_saved = True
         """Whether the file has these rows and this round, or is being written with them."""
         self._is_sharing_soon = False
@@ -119,7 +119,7 @@ class GrowthCheck(Feature, Observer):
         self._note_time()
 
     def _note_time(self) -> None:
-        now_ms = self.group.scheduler.steady_ms()
+        now_ms = self.group.scheduler.monotonic_ms()
         if self._is_counting and self.group.is_serving and not self._unjoined.refuses:
             self._observed_ms += now_ms - self._looked_at_ms
         self._looked_at_ms = now_ms
@@ -138,7 +138,7 @@ class GrowthCheck(Feature, Observer):
     def _begin_round(self, round_number: int) -> None:
         self._counts = RequestCounts(round_number)
         self._observed_ms = 0.0
-        self._looked_at_ms = self.group.scheduler.steady_ms()
+        self._looked_at_ms = self.group.scheduler.monotonic_ms()
         self._changed(is_urgent=True)
 
     # -- the commands

@@ -119,7 +119,7 @@ class HistoryCheck:
 
     def poll(self) -> None:
         """On a stopped node, write the file `stopped` and pass the evidence on to the other members."""
-        now = self._group.scheduler.steady_ms()
+        now = self._group.scheduler.monotonic_ms()
         if self._record is None or now < self._repeat_at_ms:
             return
         self._repeat_at_ms = now + REPEAT_MS

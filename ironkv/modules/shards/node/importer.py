@@ -193,7 +193,7 @@ class Importer:
 
     def _follow_progress(self, move: Move, imported: ImportState) -> None:
         """Acknowledge the import if it has advanced. If it has long been stuck, consider discarding it."""
-        now = self._group.scheduler.steady_ms()
+        now = self._group.scheduler.monotonic_ms()
         if (move, imported) != self._confirmed:
             self._confirmed = (move, imported)
             self._discard_at_ms = now + DISCARD_MS

@@ -22,7 +22,7 @@ class ShardMonitor:
     def __init__(self, own: OwnLog, directory: Directory) -> None:
         self._own = own
         self._directory = directory
-        self._now_ms = own.group.scheduler.steady_ms
+        self._now_ms = own.group.scheduler.monotonic_ms
         self._version = 0
         self._version_ms = self._now_ms()
         """Steady time at which this node first saw `_version` of the map."""

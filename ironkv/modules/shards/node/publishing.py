@@ -33,7 +33,7 @@ class ShardPublishing:
         """Number of messages that this process has sent."""
         self._unsent: list[tuple[bytes, bytes]] = []
         """(channel, message) of the messages that were published in this turn of the event loop."""
-        self._began_ms = self._scheduler.steady_ms()
+        self._began_ms = self._scheduler.monotonic_ms()
         self._published_ms = self._began_ms
         """Steady time at which the last message was sent."""
         self._announce_at_ms = self._began_ms
@@ -48,7 +48,7 @@ class ShardPublishing:
         self._pubsub.throttle.backlogs.remove(self._directory.links.has_backlog)
 
     def poll(self) -> None:
-        if self._number and self._scheduler.steady_ms() >= self._announce_at_ms:
+        if self._number and self._scheduler.monotonic_ms() >= self._announce_at_ms:
             self._send()
 
     def _publish(self, channel: bytes, message: bytes) -> None:
@@ -60,7 +60,7 @@ class ShardPublishing:
         self._unsent.append((channel, message))
 
     def _send(self) -> None:
-        now_ms = self._scheduler.steady_ms()
+        now_ms = self._scheduler.monotonic_ms()
         published = PublishedMessages(self._unsent, self._origin, self._number, now_ms - self._published_ms)
         if self._unsent:
             self._published_ms = now_ms
@@ -74,7 +74,7 @@ class ShardPublishing:
         origin, known = self._heard.get(sender, (None, 0))
         if origin != published.origin:
             # Messages from before this node's start, or before its shard has joined, are not missing.
-            is_recent = published.previous_age_ms <= self._scheduler.steady_ms() - self._began_ms
+            is_recent = published.previous_age_ms <= self._scheduler.monotonic_ms() - self._began_ms
             known = 0 if is_recent else published.previous
         if published.previous > known:
             self._pubsub.close_direct_subscribers("missed messages of another shard")

@@ -155,7 +155,7 @@ class SharedCommands:
         request = SharedRequest(0, args, user=name, passwords=passwords)
         future = ReplyFuture()
         future.waits = False
-        asked = _Asked(future, request, self._user_of(request), self._scheduler.steady_ms() + CATCH_UP_MS)
+        asked = _Asked(future, request, self._user_of(request), self._scheduler.monotonic_ms() + CATCH_UP_MS)
         self._send(asked)
         self._scheduler.call_later(ANSWER_MS / 1000, partial(self._give_up, asked))
         return future
@@ -182,7 +182,7 @@ class SharedCommands:
             return
         if response.is_stale:
             # The command has not run. A healthy node gets the current users within moments, so try again.
-            asked.retry_ms = self._scheduler.steady_ms() + RETRY_MS
+            asked.retry_ms = self._scheduler.monotonic_ms() + RETRY_MS
             self._own.wake()
         elif response.reply is None:
             self._resolve(response.number, NO_LEADER)
@@ -195,7 +195,7 @@ class SharedCommands:
         If the client's own user has changed meanwhile, the check of its permissions no longer holds. The
         client then gets TRYAGAIN instead.
         """
-        now = self._scheduler.steady_ms()
+        now = self._scheduler.monotonic_ms()
         for number, asked in [*self._asked.items()]:
             if asked.retry_ms is None:
                 continue
@@ -289,7 +289,7 @@ class FirstShardCommands:
 
     def _hold(self, send: Callable[[], None]) -> None:
         """Call `send` once all reachable shards have the current shared state, or after `SPREAD_MS`."""
-        self._unsent.append(_Unsent(send, self._scheduler.steady_ms() + SPREAD_MS))
+        self._unsent.append(_Unsent(send, self._scheduler.monotonic_ms() + SPREAD_MS))
         self._own.wake()
 
     def _is_holding(self, client: Client) -> bool:
@@ -382,7 +382,7 @@ class FirstShardCommands:
                 self._hold(partial(self._release, client))
         if self._unsent:
             is_spread = not self._distribution.lagging()
-            now = self._scheduler.steady_ms()
+            now = self._scheduler.monotonic_ms()
             while self._unsent and (is_spread or now >= self._unsent[0].until_ms):
                 self._unsent.pop(0).send()
 
