@@ -408,7 +408,7 @@ class RaftCore:
     @property
     def has_more(self) -> bool:
         """Whether `ready` has more work: it returns committed entries in slices."""
-        return self._log.handed < self._log.commit or bool(self._outbox or self._grants)
+        return self._log.applying_index < self._log.commit or bool(self._outbox or self._grants)
 
     def ready(self, now: float) -> Ready | None:
         """Return the next work for the driver, or None. Call it after each event, and while `has_more`."""
@@ -424,7 +424,7 @@ class RaftCore:
         committed: tuple[Entry, ...] = ()
         if self._writing is None and not (self._hard.written and log.written == log.last_index):
             persist = self._begin_write(now)
-        if log.handed < log.commit:
+        if log.applying_index < log.commit:
             committed = log.next_committed(self._config.apply_bytes)
             if self._members.changing:
                 self._members.committed(self._log.commit)
@@ -560,7 +560,7 @@ class RaftCore:
 
     # -- promises -------------------------------------------------------------------------------------
 
-    def _bound(self, now: float) -> bool:
+    def _in_lease(self, now: float) -> bool:
         """Return whether this node must not vote yet, because a leader's lease may rest on that.
 
         If this node leads, it is its own lease.
@@ -630,7 +630,7 @@ class RaftCore:
         self._election.start_vote(handed_over.round if handed_over is not None else None, now)
 
     def _on_pre_vote(self, message: PreVote, now: float) -> None:
-        granted = message.term > self._hard.term and not self._bound(now) and self._may_elect(message, now)
+        granted = message.term > self._hard.term and not self._in_lease(now) and self._may_elect(message, now)
         if granted and self._election.yields_to(message):
             self._election.withdraw()
         term = message.term if granted else self._hard.term
@@ -659,7 +659,7 @@ class RaftCore:
         return self._log.up_to_date(message.last_index, message.last_term)
 
     def _on_vote(self, message: Vote, now: float) -> None:
-        if message.term >= self._hard.term and self._bound(now):
+        if message.term >= self._hard.term and self._in_lease(now):
             released = message.transfer and self._released(message.term - 1, message.round, now)
             if not released:
                 return  # do not adopt its term either: that would depose a healthy leader
@@ -718,7 +718,7 @@ class RaftCore:
         if not self._members.may_stand(self._log.commit):
             return
         # A transfer is void once the same leader has sent later rounds, like a vote that refers to it.
-        if not self._bound(now) or self._released(message.term, message.round, now):
+        if not self._in_lease(now) or self._released(message.term, message.round, now):
             self._become_candidate(now, message)
             self.taken_over_in = self._hard.term
 

@@ -70,7 +70,7 @@ def size_of(entries: Sequence[Entry]) -> int:
 
 
 class Log:
-    """Log entries, and how far they are written, durable, committed and returned as committed (`handed`)."""
+    """Log entries, and how far they are written, durable, committed and given out to be applied."""
 
     __slots__ = (
         "_base",
@@ -79,9 +79,9 @@ class Log:
         "_tail",
         "_tail_first",
         "_writing",
+        "applying_index",
         "commit",
         "durable",
-        "handed",
         "last_index",
         "last_term",
         "tail_bytes",
@@ -107,7 +107,7 @@ class Log:
         self.last_term = stored.term(last)
         # The journal's commit index is a hint that may lag, but every applied entry was committed.
         self.commit = max(applied, min(commit, last))
-        self.handed = applied
+        self.applying_index = applied
 
     @property
     def first_index(self) -> int:
@@ -229,7 +229,7 @@ class Log:
             self._base = (index, term)
             self._base_given = False
         # If the snapshot matches, entries after it stay (§7).
-        self.commit = self.handed = index
+        self.commit = self.applying_index = index
         return replaced
 
     # -- the journal's side -------------------------------------------------------------------
@@ -275,17 +275,17 @@ class Log:
 
     def must_read(self, index: int) -> bool:
         """Return whether entry `index` is still to be applied, and only the journal has it."""
-        return self.handed < index < self._tail_first
+        return self.applying_index < index < self._tail_first
 
     def next_committed(self, max_bytes: int) -> tuple[Entry, ...]:
         """Return the next committed entries, each exactly once."""
-        if self.handed >= self.commit:
+        if self.applying_index >= self.commit:
             return ()
-        if self.commit == self.handed + 1 and self.commit >= self._tail_first:
-            self.handed = self.commit
+        if self.commit == self.applying_index + 1 and self.commit >= self._tail_first:
+            self.applying_index = self.commit
             return (self._tail[self.commit - self._tail_first],)
-        entries = self.slice(self.handed + 1, self.commit, max_bytes)
-        self.handed = entries[-1].index
+        entries = self.slice(self.applying_index + 1, self.commit, max_bytes)
+        self.applying_index = entries[-1].index
         return tuple(entries)
 
     def trim(self, max_bytes: int) -> None:
@@ -293,7 +293,7 @@ class Log:
         if self.tail_bytes <= max_bytes:
             return
         # Trim to three quarters, so that the rest of the list moves only occasionally.
-        keep_from = min(self.durable, self.handed) + 1 - self._tail_first
+        keep_from = min(self.durable, self.applying_index) + 1 - self._tail_first
         drop = 0
         while drop < keep_from and self.tail_bytes > max_bytes * 3 // 4:
             self.tail_bytes -= size(self._tail[drop])

@@ -109,7 +109,7 @@ class Proposals:
         self._ahead: Batch | None = None
         """Batch of `add_ahead`, until the rest of the batch in preparation is postponed."""
         self._spare = Batch()
-        """Empty batch that `_followers` reuses, because observers rarely add anything to it."""
+        """Empty batch that `_piggybacked` reuses, because observers rarely add anything to it."""
         self.credit = 0
         """Bytes of memory that items may add before `server.admission` must measure the memory again."""
         self._has_recorders = False
@@ -241,7 +241,7 @@ class Proposals:
         """Return the batch for the next item, with `database` selected."""
         batch = self.open_batch
         is_full = len(batch.items) >= ENTRY_COMMANDS or batch.bytes >= ENTRY_BYTES
-        # The items of `_followers` must stay together. A closed part would be logged after the later ones.
+        # The items of `_piggybacked` must stay together. A closed part would be logged after the later ones.
         if is_full and batch is not self._spare:
             self.close_batch()
             batch = self.open_batch
@@ -377,7 +377,7 @@ class Proposals:
             batch.decide()
             if needs_draft:
                 preparation = Preparation(
-                    batch, self._keyspace, self._dry_runs, self._followers, self._postpone
+                    batch, self._keyspace, self._dry_runs, self._piggybacked, self._postpone
                 )
                 preparation.run(stamp_ms, index)
             else:
@@ -400,7 +400,7 @@ class Proposals:
             or next(each for each in batch.items if isinstance(each, NeedsState)).may_run()
         )
 
-    def _followers(self, commands: Callable[[], Sequence[Args | int]], database: int) -> Batch | None:
+    def _piggybacked(self, commands: Callable[[], Sequence[Args | int]], database: int) -> Batch | None:
         """Return what observers submit directly behind these commands, such as attempts of blocked pops."""
         if not self._events.submitted.callbacks:
             return None

@@ -698,21 +698,21 @@ PLANTS: Final = (
     Plant(
         "PreVote does not look at the log",
         "raft/core.py",
-        " and not self._bound(now) and self._may_elect(message, now)",
-        " and not self._bound(now)",
+        " and not self._in_lease(now) and self._may_elect(message, now)",
+        " and not self._in_lease(now)",
         ("stories", "core", "whole"),
     ),
     Plant(
         "PreVote ignores a current leader",
         "raft/core.py",
-        " and not self._bound(now) and self._may_elect(message, now)",
+        " and not self._in_lease(now) and self._may_elect(message, now)",
         " and self._may_elect(message, now)",
         ("stories", "core", "whole"),
     ),
     Plant(
         "a vote ignores a current leader",
         "raft/core.py",
-        "if message.term >= self._hard.term and self._bound(now):",
+        "if message.term >= self._hard.term and self._in_lease(now):",
         "if False:",
     ),
     Plant(

@@ -32,7 +32,7 @@ def write(log: Log, disk: Disk) -> None:
 
 def test_the_log_starts_at_the_end_of_the_journal() -> None:
     log = Log(stored(1, 1, 2), commit=2, applied=1)
-    assert (log.last_index, log.last_term, log.durable, log.commit, log.handed) == (3, 2, 3, 2, 1)
+    assert (log.last_index, log.last_term, log.durable, log.commit, log.applying_index) == (3, 2, 3, 2, 1)
 
 
 def test_the_commit_hint_is_limited_to_the_log() -> None:
@@ -67,7 +67,7 @@ def test_a_matching_snapshot_keeps_later_entries() -> None:
     log = Log(stored(1, 1), commit=1, applied=1)
     log.append(entries(3, 1, 2, 2))
     assert not log.install(4, 2)
-    assert (log.commit, log.handed, log.last_index, log.durable) == (4, 4, 5, 2)
+    assert (log.commit, log.applying_index, log.last_index, log.durable) == (4, 4, 5, 2)
     reset, written = log.begin_write()
     assert (reset, [entry.index for entry in written]) == (None, [3, 4, 5])
 
@@ -80,7 +80,7 @@ def test_a_conflicting_snapshot_replaces_the_log(snapshot: tuple[int, int]) -> N
     log.begin_write()
     assert log.install(index, term)
     assert (log.first_index, log.last_index, log.last_term) == (index + 1, index, term)
-    assert (log.commit, log.handed, log.durable) == (index, index, 1)
+    assert (log.commit, log.applying_index, log.durable) == (index, index, 1)
     assert log.matches(index, term)
     assert not log.knows(index - 1)
     log.end_write()
@@ -154,10 +154,10 @@ def test_committed_entries_are_returned_once_in_slices() -> None:
     log = Log(stored(1, 1, size=100), commit=2, applied=0)
     log.append(entries(3, 1, 1, size=100))
     log.commit = 4
-    handed = []
+    applying_index = []
     while batch := log.next_committed(1):
-        handed.append([entry.index for entry in batch])
-    assert handed == [[1], [2], [3], [4]]
+        applying_index.append([entry.index for entry in batch])
+    assert applying_index == [[1], [2], [3], [4]]
 
 
 def test_memory_keeps_entries_that_are_not_durable_or_not_returned() -> None:
