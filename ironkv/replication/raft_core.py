@@ -37,7 +37,7 @@ def build_core(settings: Settings, persistence: Persistence, applied: int, lease
             incarnation=persistence.directory.incarnation if clustered else 0,
             founding_wait_ms=FOUNDING_WAIT_MS,
         ),
-        HardState(journal.term_now, journal.voted_for, journal.commit, persistence.recovering),
+        HardState(journal.term_at_open, journal.voted_for, journal.commit, persistence.recovering),
         journal,
         random.Random(),
         clock.boot_ms(),

@@ -120,7 +120,7 @@ class Recovery:
         newest = self._chosen()
         log.debug(
             "the journal has the entries %d to %d, commit index %d, term %d and a vote for %s; snapshots: %s",
-            journal.first_index, journal.last_index, journal.commit, journal.term_now,
+            journal.first_index, journal.last_index, journal.commit, journal.term_at_open,
             journal.voted_for or "nobody", [each.index for each in self._snapshots.manifests],
         )  # fmt: skip
         loaded = self._snapshot_share(newest)

@@ -265,8 +265,8 @@ class Journal:
 
     def _check(self) -> None:
         """Compare term, vote and commit index with the entries. Raises FatalError."""
-        if self._last_term > self.term_now:
-            says = "is missing" if self.hard is None else f"says {self.term_now}"
+        if self._last_term > self.term_at_open:
+            says = "is missing" if self.hard is None else f"says {self.term_at_open}"
             raise FatalError(
                 f"journal {self.path} holds an entry of term {self._last_term}, but its record of term and "
                 f"vote {says}: this node must not vote any more"
@@ -278,7 +278,7 @@ class Journal:
             )
 
     @property
-    def term_now(self) -> int:
+    def term_at_open(self) -> int:
         """Term found at open."""
         return self.hard.term if self.hard is not None else 0
 
@@ -324,7 +324,7 @@ class Journal:
     def _highest_term(self) -> int:
         """Return the term of the hard state, which no entry exceeds (J2)."""
         if not self.writes:
-            return self.term_now
+            return self.term_at_open
         return codec.decode_hard(self._tail_hard or self._node_copy[HARD_KEY]).term
 
     def entries(self, low: int, high: int, max_bytes: int) -> list[Entry]:
@@ -494,7 +494,7 @@ class Journal:
                     try:
                         self._wal.clear()
                     except OSError as error:
-                        self._take_back(error)
+                        self._raise_write_error(error)
 
     def _node_records(self, txn: lmdb.Transaction) -> dict[bytes, bytes]:
         return {bytes(key): bytes(record) for key, record in txn.cursor(self._node)}
@@ -525,7 +525,7 @@ class Journal:
             self._wal.append(self._encode(persist))
         except OSError as error:
             self._promise = None
-            self._take_back(error)
+            self._raise_write_error(error)
         self._appended()
         return True
 
@@ -560,7 +560,7 @@ class Journal:
                 raise OSError(f"only {written} of {self._starting} bytes were written")
         except OSError as error:
             self._promise = None
-            self._take_back(error)
+            self._raise_write_error(error)
         self._appended()
         self.writes += 1
         self.last_write_ms = (clock.stopwatch_s() - self._started) * 1000.0
@@ -632,7 +632,7 @@ class Journal:
                     self._put(txn, persist)
                 self._drop_old(txn, drop + 2 * len(self._tail))
         except (lmdb.Error, OSError) as error:
-            self._take_back(error)
+            self._raise_write_error(error)
         except BaseException:
             self._failed = True
             raise
@@ -677,7 +677,7 @@ class Journal:
         if hard := self._hard_of(persist, version):
             txn.put(HARD_KEY, hard, db=self._node)
         if persist.reset is not None:
-            self._begin_anew(txn, *persist.reset)
+            self._reset(txn, *persist.reset)
         if not persist.entries:
             return
         first = persist.entries[0].index
@@ -769,7 +769,7 @@ class Journal:
         )
         try:
             with self._transaction() as txn:
-                self._begin_anew(txn, index, term)
+                self._reset(txn, index, term)
                 txn.put(HARD_KEY, codec.encode_hard(self.hard), db=self._node)
         except (lmdb.Error, OSError) as error:
             raise FatalError(self._explain(error)) from error
@@ -790,7 +790,7 @@ class Journal:
         except (lmdb.Error, OSError) as error:
             raise FatalError(self._explain(error)) from error
 
-    def _begin_anew(self, txn: lmdb.Transaction, index: int, term: int) -> None:
+    def _reset(self, txn: lmdb.Transaction, index: int, term: int) -> None:
         txn.drop(self._entries, delete=False)
         base = codec.Base(index, term, 0)
         txn.put(BASE_KEY, codec.encode_base(base), db=self._node)
@@ -799,7 +799,7 @@ class Journal:
             self._gone = self.last_index = index
         self._chain = 0
 
-    def _take_back(self, error: Exception) -> NoReturn:
+    def _raise_write_error(self, error: Exception) -> NoReturn:
         """Raise DiskFull if a write failed on a full disk and changed nothing, else FatalError (J5).
 
         On a full disk the transaction was aborted, and the files hold what they held before: no page that an

@@ -63,7 +63,7 @@ def test_compaction_folds_the_log_and_frees_disk_space(
     assert state(path) == (applied, digest)
     with OfflineNode(path) as node:
         assert [entry.index for entry in node.entries()] == [applied + 1], "what may be committed stays"
-        assert (node.journal.term_now, node.journal.voted_for) == (1, "n1")
+        assert (node.journal.term_at_open, node.journal.voted_for) == (1, "n1")
     assert main(["verify", str(path)]) == 0
 
 

@@ -299,7 +299,7 @@ def test_cluster_runs_again_after_all_nodes_skip_the_entry(
         term = 0
         for node in cluster.nodes:
             with OfflineNode(node.data_dir) as stopped:
-                last, term = max((last, term), (stopped.journal.last_index, stopped.journal.term_now))
+                last, term = max((last, term), (stopped.journal.last_index, stopped.journal.term_at_open))
         for node in cluster.nodes:
             with OfflineNode(node.data_dir, writable=True) as stopped:
                 journal = stopped.journal

@@ -179,7 +179,7 @@ def append_failing_entry(cluster: Cluster) -> int:
     for node in cluster.nodes:
         with OfflineNode(node.data_dir, writable=True) as stopped:
             last = stopped.last
-            term = stopped.journal.term_now
+            term = stopped.journal.term_at_open
             stamp_ms = stopped.state(last).keyspace.stamp_ms
             data = entry_codec.encode(stamp_ms, [[b"SET", b"beside", b"1"], [b"OFTHEFUTURE", b"k"]])
             entry = Entry(last + 1, term, EntryKind.BATCH, data)

@@ -84,7 +84,7 @@ def promises_of(node: VirtualNode) -> Promises:
     for entry in journal.replay(machine.applied + 1):
         machine.apply(entry)
     digest = slot_codec.digest_of_keyspace(machine.keyspace)
-    return Promises(journal.term_now, journal.voted_for, journal.last_index, digest)
+    return Promises(journal.term_at_open, journal.voted_for, journal.last_index, digest)
 
 
 def live(cluster: Cluster, ending: str) -> History:
@@ -194,7 +194,7 @@ def check_tools(history: History, files: Files, scratch: Path) -> None:
     try:
         with OfflineNode(path) as node:
             digest = slot_codec.digest_of_keyspace(node.state(node.last).keyspace)
-            found = Promises(node.journal.term_now, node.journal.voted_for, node.last, digest)
+            found = Promises(node.journal.term_at_open, node.journal.voted_for, node.last, digest)
     except (FatalError, lmdb.Error):
         assert main(["verify", str(path)]), "verify"
         assert main(["dump", str(path)]), "dump"

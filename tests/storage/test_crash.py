@@ -21,7 +21,7 @@ from ironkv.storage.journal import Journal
 
 journal = Journal(Path(sys.argv[1]), 64 << 20)
 chance = random.Random(int(sys.argv[2]))
-term = journal.term_now + 1
+term = journal.term_at_open + 1
 while True:
     # Sometimes a new leader replaces the tail; more often the log grows.
     first = journal.last_index + 1
@@ -75,8 +75,8 @@ def _write_and_kill(path: Path, chance: random.Random, model: list[int], hard: i
     assert [entry.index for entry in found] == list(range(1, len(found) + 1))
     assert all(entry.data.startswith(b"%d %d " % (entry.index, entry.term)) for entry in found)
     if terms == model and terms != after:
-        assert (journal.term_now, journal.voted_for) == (hard, f"node{hard}" if hard else None)
-    assert journal.term_now >= hard
-    result = terms, journal.term_now
+        assert (journal.term_at_open, journal.voted_for) == (hard, f"node{hard}" if hard else None)
+    assert journal.term_at_open >= hard
+    result = terms, journal.term_at_open
     journal.close()
     return result

@@ -71,7 +71,7 @@ def records(path: Path) -> list[tuple[bytes, bytes, bytes]]:
 
 
 def test_a_new_journal_is_empty(journal: Journal) -> None:
-    assert (journal.first_index, journal.last_index, journal.term_now, journal.commit) == (1, 0, 0, 0)
+    assert (journal.first_index, journal.last_index, journal.term_at_open, journal.commit) == (1, 0, 0, 0)
     assert journal.voted_for is None
     assert journal.term(0) == 0
     assert held(journal) == []
@@ -85,7 +85,7 @@ def test_written_entries_survive_reopening(journal: Journal) -> None:
         assert [journal.term(i) for i in range(5)] == [0, 1, 1, 1, 2]
         assert (journal.first_index, journal.last_index) == (1, 4)
         reopen(journal)
-        assert (journal.term_now, journal.voted_for) == (2, "node2")
+        assert (journal.term_at_open, journal.voted_for) == (2, "node2")
     with pytest.raises(KeyError):
         journal.term(5)
 
@@ -93,10 +93,10 @@ def test_written_entries_survive_reopening(journal: Journal) -> None:
 def test_term_and_vote_are_stored_without_entries(journal: Journal) -> None:
     journal.write(persist(term=7, vote="nöde"))
     reopen(journal)
-    assert (journal.term_now, journal.voted_for, journal.last_index) == (7, "nöde", 0)
+    assert (journal.term_at_open, journal.voted_for, journal.last_index) == (7, "nöde", 0)
     journal.write(persist(term=8))
     reopen(journal)
-    assert (journal.term_now, journal.voted_for) == (8, None)
+    assert (journal.term_at_open, journal.voted_for) == (8, None)
 
 
 @pytest.mark.parametrize("first", [1, 2, 5, 6])
@@ -143,7 +143,7 @@ def test_term_vote_and_entries_are_written_atomically(journal: Journal) -> None:
     with pytest.raises(FatalError):
         journal.write(persist(*entries(2, 3, term=2), entries(2, 2)[0], term=2, vote="node2"))
     reopen(journal)
-    assert (journal.term_now, journal.voted_for) == (1, "node1")
+    assert (journal.term_at_open, journal.voted_for) == (1, "node1")
     assert held(journal) == list(entries(1, 2))
 
 
@@ -301,7 +301,7 @@ def test_a_journal_behaves_like_a_list(
         journal.write(persist(*new, term=term, vote=f"node{count}"))
         if again:
             reopen(journal)
-            assert (journal.term_now, journal.voted_for) == (term, f"node{count}")
+            assert (journal.term_at_open, journal.voted_for) == (term, f"node{count}")
         assert held(journal) == model
         assert [journal.term(entry.index) for entry in model] == [entry.term for entry in model]
     journal.close()
@@ -481,7 +481,7 @@ def test_an_installed_snapshot_replaces_all_entries(journal: Journal) -> None:
         assert (journal.first_index, journal.last_index, journal.term(100)) == (101, 101, 3)
         assert held(journal) == list(entries(101, 101, term=3))
         reopen(journal)
-    assert (journal.term_now, journal.voted_for, journal.commit) == (3, "a", 100)
+    assert (journal.term_at_open, journal.voted_for, journal.commit) == (3, "a", 100)
 
 
 def test_a_reset_at_start_keeps_term_and_vote(journal: Journal) -> None:
@@ -490,10 +490,10 @@ def test_a_reset_at_start_keeps_term_and_vote(journal: Journal) -> None:
     journal.reset(100, 2, recovering=False)
     reopen(journal)
     assert (journal.first_index, journal.last_index, journal.term(100)) == (101, 100, 2)
-    assert (journal.term_now, journal.voted_for, journal.commit) == (3, "a", 100)
+    assert (journal.term_at_open, journal.voted_for, journal.commit) == (3, "a", 100)
     journal.reset(200, 7, recovering=False)
     reopen(journal)
-    assert (journal.term_now, journal.voted_for, journal.commit) == (7, None, 200)
+    assert (journal.term_at_open, journal.voted_for, journal.commit) == (7, None, 200)
 
 
 def test_the_fresh_flag_lasts_until_a_write_clears_it(journal: Journal) -> None:
@@ -565,4 +565,4 @@ def test_note_commit_stores_the_commit_index(journal: Journal) -> None:
     journal.write(persist(*entries(1, 20), term=2, vote="a"))
     journal.note_commit(15)
     reopen(journal)
-    assert (journal.term_now, journal.voted_for, journal.commit) == (2, "a", 15)
+    assert (journal.term_at_open, journal.voted_for, journal.commit) == (2, "a", 15)

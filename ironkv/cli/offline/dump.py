@@ -392,7 +392,7 @@ def overview(node: OfflineNode, machine: StateMachine) -> dict[str, Any]:
             "node": node.identity.get("node"),
             "cluster": node.identity.get("cluster"),
             "members": _members(machine.membership[1]),
-            "term": journal.term_now,
+            "term": journal.term_at_open,
             "voted for": journal.voted_for or "none",
             "recovering": "yes: it does not vote yet" if hard is not None and hard.recovering else "no",
         },

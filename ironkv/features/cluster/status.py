@@ -62,7 +62,7 @@ def raft_status(group: Group) -> RaftStatus:
         return RaftStatus(
             role="follower",
             fresh=False,
-            term=journal.term_now,
+            term=journal.term_at_open,
             leader=None,
             leader_address=None,
             last_leader=None,

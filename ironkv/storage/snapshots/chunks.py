@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from ironkv.state.keyspace import slot_codec
-from ironkv.storage.snapshots.store import EXTRAS, Chunk, Group
+from ironkv.storage.snapshots.store import EXTRAS, Chunk, SlotGroup
 
 CHUNK_BYTES: Final = 256 << 10
 """Image bytes after which a chunk is complete."""
@@ -19,7 +19,7 @@ class Chunker:
         self._number = 0
         self._bytes = 0
 
-    def take(self, group: Group, piece: list[Any] | None) -> Chunk | None:
+    def take(self, group: SlotGroup, piece: list[Any] | None) -> Chunk | None:
         """Add [slot, part] of a group, or None at its end. Return the chunk that this completes, if any."""
         if piece is not None:
             self._content += piece
@@ -42,7 +42,7 @@ class Digests:
     """Digests of all groups whose chunks were added."""
 
     def __init__(self) -> None:
-        self.by_group: dict[Group, bytes] = {}
+        self.by_group: dict[SlotGroup, bytes] = {}
         """Digest of each group; empty if the group has no keys any more."""
         self._digest = slot_codec.GroupDigest()
 

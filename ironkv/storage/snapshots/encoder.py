@@ -15,7 +15,7 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.storage.io_thread import Done
 from ironkv.storage.snapshots.capture import Capture
 from ironkv.storage.snapshots.chunks import Chunker, Digests, extras
-from ironkv.storage.snapshots.store import Chunk, Group
+from ironkv.storage.snapshots.store import Chunk, SlotGroup
 from ironkv.system import clock
 
 ORDER_BYTES: Final = 2 << 20
@@ -59,7 +59,7 @@ class CaptureEncoder:
         self._env = env
         self.capture = capture
         self._store = store
-        self._walk: Iterator[tuple[Group, list[Any] | None]] | None = capture.walk()
+        self._walk: Iterator[tuple[SlotGroup, list[Any] | None]] | None = capture.walk()
         self._chunker = Chunker()
         self._chunks: list[Chunk] = []
         """Complete chunks not yet handed to the disk thread."""
@@ -151,7 +151,7 @@ class CaptureEncoder:
         self._tasks += 1
         self.in_thread(work, done)
 
-    def _encode(self, walk: Iterator[tuple[Group, list[Any] | None]], until_ms: float) -> None:
+    def _encode(self, walk: Iterator[tuple[SlotGroup, list[Any] | None]], until_ms: float) -> None:
         take = self._chunker.take
         for group, piece in walk:
             if piece is not None:

@@ -22,9 +22,9 @@ from ironkv.storage.lmdb_pages import read_table
 from ironkv.storage.snapshots.store import (
     EXTRAS,
     KEY,
-    Group,
     Manifest,
     Record,
+    SlotGroup,
     is_intact,
     is_last,
     open_record,
@@ -32,7 +32,7 @@ from ironkv.storage.snapshots.store import (
 
 Image: TypeAlias = dict[int, Record]
 """Intact records of one group, by the numbers of their chunks."""
-ImageId: TypeAlias = tuple[Group, int]
+ImageId: TypeAlias = tuple[SlotGroup, int]
 """Group of an image, and the index of the snapshot that wrote it. Images are stored in this order."""
 
 
@@ -72,7 +72,7 @@ def load_intact_chunks(path: Path, manifest: Manifest, keyspace: Keyspace) -> Sn
     return loss
 
 
-def _images_of(records: list[Record], manifest: Manifest) -> dict[Group, Image]:
+def _images_of(records: list[Record], manifest: Manifest) -> dict[SlotGroup, Image]:
     """Return the image of each group. It is empty if all its chunks are damaged, or may be lost."""
     found: defaultdict[ImageId, Image] = defaultdict(dict)
     keys = [b"", *(key for key, _ in records), b"\xff\xff"]
@@ -141,7 +141,7 @@ def _is_plausible(key: bytes, manifest: Manifest) -> bool:
     return exists and _belongs(((database, group), index), manifest)
 
 
-def _load_image(path: Path, group: Group, image: Image, keyspace: Keyspace, loss: SnapshotLoss) -> bytes:
+def _load_image(path: Path, group: SlotGroup, image: Image, keyspace: Keyspace, loss: SnapshotLoss) -> bytes:
     """Load the chunks of a group, note the slots in their gaps, and return the digest of these chunks."""
     database = group[0]
     slots = slot_codec.slots_of(group[1])

@@ -78,7 +78,7 @@ _EMPTY = 4
 _RECEIVED = 1
 """Flag of a manifest: the snapshot came from another node, and may be ahead of the journal."""
 
-Group: TypeAlias = tuple[int, int]
+SlotGroup: TypeAlias = tuple[int, int]
 """(database, group)."""
 Record: TypeAlias = tuple[bytes, bytes]
 """Key and value, as stored in the images table and as sent to a follower."""
@@ -175,7 +175,7 @@ def _is_manifest(plain: dict[str, Any]) -> bool:
 class Chunk(NamedTuple):
     """Part of a group's image. `last` marks the end of the group."""
 
-    group: Group
+    group: SlotGroup
     number: int
     content: list[Any]
     """Slots and their parts: slot, part, slot, part …."""
@@ -209,9 +209,9 @@ class SnapshotStore:
             self._env.close()
             raise
         self.space = SnapshotSpace(self._env.stat()["psize"])
-        self.digests: dict[Group, bytes] = {}
+        self.digests: dict[SlotGroup, bytes] = {}
         """Digests of the newest snapshot's groups, set by `load` and by `SnapshotWriter`."""
-        self.expected: dict[Group, int] = {}
+        self.expected: dict[SlotGroup, int] = {}
         """Index of each group's image in that snapshot. The disk is damaged if `plan` finds other images."""
         self.damaged_index = -1
         """Index of the newest snapshot that any reader has found damaged."""
@@ -361,7 +361,7 @@ class SnapshotStore:
         """Yield the keys of images that no snapshot needs, apart from those of an incomplete one (S3)."""
         indexes = [manifest.index for manifest in self.manifests]
         # An image is needed if the first snapshot from its index on uses it: no later one would otherwise.
-        used: dict[tuple[Group, int], int] = {}
+        used: dict[tuple[SlotGroup, int], int] = {}
         for key, index in sorted(self._all_keys(), reverse=True):
             place = bisect_left(indexes, index)
             if place < len(indexes):
@@ -416,16 +416,16 @@ class SnapshotStore:
 
     # -- reading
 
-    def plan(self, manifest: Manifest) -> list[tuple[Group, int]]:
+    def plan(self, manifest: Manifest) -> list[tuple[SlotGroup, int]]:
         """Return the groups of a snapshot, each with the index of its image."""
-        newest: dict[Group, int] = {}
+        newest: dict[SlotGroup, int] = {}
         for key, index in self._all_keys():
             if manifest.base <= index <= manifest.index:
                 database, group, _, _ = KEY.unpack(key)
                 newest[database, group] = index
         return list(newest.items())
 
-    def records(self, group: Group, index: int, after: int = -1, maximum: int = WHOLE) -> list[Record]:
+    def records(self, group: SlotGroup, index: int, after: int = -1, maximum: int = WHOLE) -> list[Record]:
         """Return the records of one image after its chunk `after`, until they exceed `maximum` bytes.
 
         Return none if the image does not have that chunk. Raises Damaged if records are missing.
@@ -449,7 +449,7 @@ class SnapshotStore:
         return found if after < 0 else found[1:]
 
     @staticmethod
-    def group_of(key: bytes) -> Group:
+    def group_of(key: bytes) -> SlotGroup:
         """Return the group of a record."""
         database, group, _, _ = KEY.unpack(key)
         return database, group
@@ -466,10 +466,10 @@ class SnapshotStore:
         Verifies every checksum, and finally the digest of the whole state. Raises Damaged.
         """
         plan = self.plan(manifest)
-        digests: dict[Group, bytes] = {}
+        digests: dict[SlotGroup, bytes] = {}
         sizes: GroupBytes = Counter()
 
-        def measured(group: Group, index: int) -> Iterator[Record]:
+        def measured(group: SlotGroup, index: int) -> Iterator[Record]:
             for key, record in self._image(group, index):
                 sizes[group] += self.space.on_disk(record)
                 yield key, record
@@ -524,7 +524,7 @@ class SnapshotStore:
         ):
             yield done / len(plan)
 
-    def _image(self, group: Group, index: int) -> Iterator[Record]:
+    def _image(self, group: SlotGroup, index: int) -> Iterator[Record]:
         """Yield the records of one image, which are read a few at a time. Raises Damaged."""
         after = -1
         while records := self.records(group, index, after, LOAD_BYTES):
@@ -559,7 +559,7 @@ class SnapshotStore:
                 self.on_damage(str(damage))
             raise
 
-    def check(self, manifest: Manifest, expected: dict[Group, int]) -> Iterator[None]:
+    def check(self, manifest: Manifest, expected: dict[SlotGroup, int]) -> Iterator[None]:
         """Verify that a snapshot has the expected images, and their checksums. Raises Damaged.
 
         Yields after each step. Unlike `verify`, this decodes nothing, so it is about as fast as the disk.
@@ -576,7 +576,7 @@ class SnapshotStore:
                     size = 0
                     yield
 
-    def _must_have(self, manifest: Manifest, expected: dict[Group, int]) -> None:
+    def _must_have(self, manifest: Manifest, expected: dict[SlotGroup, int]) -> None:
         if dict(self.plan(manifest)) != expected:
             raise Damaged(f"{self.path}: snapshot {manifest.index} is not whole: an image is missing")
 
@@ -611,7 +611,7 @@ def loading(
     manifest: Manifest,
     held: Iterable[Iterable[Record]],
     keyspace: Keyspace,
-    digests: dict[Group, bytes],
+    digests: dict[SlotGroup, bytes],
     *,
     skips_keys: bool = False,
     is_partial: bool = False,
@@ -726,7 +726,7 @@ def _named(path: Path, key: bytes) -> str:
 
 
 def check_whole(
-    path: Path, group: Group, records: list[Record], of: str = "", *, first: int = 0, cut: bool = False
+    path: Path, group: SlotGroup, records: list[Record], of: str = "", *, first: int = 0, cut: bool = False
 ) -> None:
     """Raise Damaged unless the records are all chunks of an image from `first` on, in order.
 

@@ -32,7 +32,15 @@ from typing import Any, Final, Protocol
 from ironkv.errors import FatalError
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.storage.io_thread import Done
-from ironkv.storage.snapshots.store import Damaged, Group, Manifest, Record, SnapshotStore, rekeyed, unsealed
+from ironkv.storage.snapshots.store import (
+    Damaged,
+    Manifest,
+    Record,
+    SlotGroup,
+    SnapshotStore,
+    rekeyed,
+    unsealed,
+)
 
 log = logging.getLogger(__name__)
 
@@ -115,7 +123,7 @@ class SnapshotSender:
         self._env = env
         self._snapshots = snapshots
         self._offered: dict[str, _SnapshotOffer] = {}
-        self._plan: tuple[int, list[tuple[Group, int]]] = (0, [])
+        self._plan: tuple[int, list[tuple[SlotGroup, int]]] = (0, [])
         self._pinned: dict[int, tuple[Manifest, float]] = {}
         """Snapshots that are being backed up, by index, with the time of the last read in ms."""
 

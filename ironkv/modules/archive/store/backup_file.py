@@ -33,9 +33,9 @@ from ironkv.state.keyspace.slot_codec import GROUPS, table_in
 from ironkv.storage.origins import Ancestry
 from ironkv.storage.snapshots.store import (
     EXTRAS,
-    Group,
     Manifest,
     Record,
+    SlotGroup,
     SnapshotStore,
     check_whole,
     loading,
@@ -231,6 +231,6 @@ def load(reader: Reader, keyspace: Keyspace, report: Report) -> None:
         raise FatalError(f"{reader.name} holds {keys} keys, but was made with {manifest.keys}")
 
 
-def _whole(path: Path, group: Group, records: list[Record]) -> list[Record]:
+def _whole(path: Path, group: SlotGroup, records: list[Record]) -> list[Record]:
     check_whole(path, group, records)
     return records
