@@ -12,7 +12,7 @@ incarnation, all its older connections are ignored.
 
 Nobody repeats forwarded requests and their replies, so both nodes must learn of a loss before anything else
 arrives. The two ends of a connection notice its end at different times, even seconds apart. So the receiver
-also reports a loss when the peer begins to send on a new connection (`Links.visited`).
+also reports a loss when the peer begins to send on a new connection (`Links.on_first_message`).
 """
 
 from __future__ import annotations
@@ -456,18 +456,18 @@ class Links:
         """Whether no more unknown nodes are accepted."""
         return len(self._inbound) >= INBOUND_MAX or len(self._incarnations) >= NAMES_MAX
 
-    def joined(self, link: _AcceptedLink) -> None:
+    def on_accept(self, link: _AcceptedLink) -> None:
         self._accepted.add(link)
         self._unidentified[link] = None
         for oldest in [*self._unidentified][: -strangers_allowed(UNIDENTIFIED_MAX)]:
             del self._unidentified[oldest]
             oldest.transport.abort()
 
-    def known(self, link: PeerLink) -> None:
+    def on_identified(self, link: PeerLink) -> None:
         """Remove a connection from the unidentified ones."""
         self._unidentified.pop(link, None)
 
-    def visited(self, link: _AcceptedLink) -> None:
+    def on_first_message(self, link: _AcceptedLink) -> None:
         """Handle a peer's first message on a connection.
 
         If this node does not dial the peer, it replies there.
@@ -786,7 +786,7 @@ class PeerLink(asyncio.Protocol):
             self.peer = hello.node
         self._frames.trust()
         self._stop_timer()
-        self.links.known(self)
+        self.links.on_identified(self)
         self._ready()
 
     def _check_name(self, name: str) -> None:
@@ -821,7 +821,7 @@ class _AcceptedLink(PeerLink):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self.links.joined(self)
+        self.links.on_accept(self)
 
     def _go_on(self) -> None:
         self.transport.write(wire.hello(*self.mine[1:]))
@@ -831,7 +831,7 @@ class _AcceptedLink(PeerLink):
             self.transport.write(wire.hello(*self.mine[1:]))
 
     def _spoke(self) -> None:
-        self.links.visited(self)
+        self.links.on_first_message(self)
 
     def _on_busy_heartbeat(self, term: int) -> None:
         self.probes = True

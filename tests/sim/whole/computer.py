@@ -334,7 +334,7 @@ class Computer:
         assert process is not None
         if life == sender.life:
             process.links.feature_levels[sender.name] = sender.level
-            process.visited(sender)
+            process.on_first_message(sender)
         mail = wire.parse(frame[wire.HEAD.size :], sender.name, self.name)
         if self.visitor is not None:
             self.visitor.frames[type(mail)] = sender, frame, incarnations, life
@@ -533,7 +533,7 @@ class Process(OpenNode):
             )
         return not other.running
 
-    def visited(self, sender: Computer) -> None:
+    def on_first_message(self, sender: Computer) -> None:
         name = sender.name
         if name not in self.address_book.peers and self.guests.get(name) != sender.life:
             dials = sender.process is not None and self.computer.name in sender.process.address_book.peers
