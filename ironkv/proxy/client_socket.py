@@ -225,7 +225,7 @@ class ClientSocket(asyncio.Protocol):
         self.owner.advance()
         if self.input_bytes >= self._input_max and self._is_reading and not self.closing:
             self._stop_reading()
-        self.proxy.grew(len(data))
+        self.proxy.charge_buffer(len(data))
 
     def eof_received(self) -> bool:
         self.is_half_closed = True

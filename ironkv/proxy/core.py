@@ -146,7 +146,7 @@ class ProxyCore:
         self.now = 0.0
         """Seconds from the start to the last tick, without the pauses of the proxy (`STEP_MAX_S`)."""
         self.grown = 0
-        """Bytes that may have been added to buffers since the last check of the memory (`grew`)."""
+        """Bytes that may have been added to buffers since the last check of the memory (`charge_buffer`)."""
         # Dictionaries serve as ordered sets here, so that a simulation is the same in each replay.
         self.clients: dict[ServedClient, None] = {}
         self.subscribing: dict[ServedClient, float] = {}
@@ -272,7 +272,7 @@ class ProxyCore:
         if self.now - self._failure_fields_at >= FAILURES_EVERY_S:
             self._update_failure_fields()
         self.shards.tick(self.now, self._describe)
-        self.grew(0)
+        self.charge_buffer(0)
         if self.now - self._queued_checked_at >= QUEUED_TICK_S:
             self._queued_checked_at = self.now
             self._waiting.update(self._queued)
@@ -346,7 +346,7 @@ class ProxyCore:
         """Approximate bytes in the buffers of all clients."""
         return sum(client.memory for client in self.clients)
 
-    def grew(self, size: int) -> None:
+    def charge_buffer(self, size: int) -> None:
         """Record that a buffer has grown by `size` bytes, and enforce `maxmemory_clients`.
 
         Adding up the memory of all clients is slow, so that happens only after a sixteenth of the bound has

@@ -171,7 +171,7 @@ class LinkKeeper(ClientPart):
     def on_chunk_end(self, size: int) -> None:
         self._socket.flush()
         self._socket.owner.advance()
-        self._proxy.grew(size)
+        self._proxy.charge_buffer(size)
 
     # -- the end of a link
 

@@ -225,7 +225,7 @@ class SubscriptionLinks:
     def on_chunk_end(self, size: int) -> None:
         self._socket.flush()
         self._enforce_output_limit()
-        self._proxy.grew(size)
+        self._proxy.charge_buffer(size)
 
     def on_failed(self, link: SubscriptionLink, reason: str) -> None:
         self._drop(link, reason)

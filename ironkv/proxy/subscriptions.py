@@ -139,7 +139,7 @@ class ClientSubscriptions:
         self._confirmations = []
         names = [(prefix, decode(confirmation)[1]) for confirmation in confirmations]
         if not self._names:
-            self._begin_anew()
+            self._restart()
         if is_end:
             self._names.difference_update(names)
         else:
@@ -148,7 +148,7 @@ class ClientSubscriptions:
         self._unsent = confirmations
         self._change([*self._links.values()], names, is_end=is_end)
 
-    def _begin_anew(self) -> None:
+    def _restart(self) -> None:
         """Use the present shards for a client without subscriptions, which cannot have missed anything."""
         shards = self._socket.proxy.shards.all
         for shard in [*self._links]:

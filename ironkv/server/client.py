@@ -160,7 +160,7 @@ class Client(RequestSender):
         """Number of calls of `answer` and `answer_encoded`. It tells whether a failed step has replied."""
         self._reply_observers: tuple[ReplyObserver, ...] = ()
         self.is_intercepted = False
-        """Whether each reply must pass `_intercept`. Only `_renew_interception` changes this."""
+        """Whether each reply must pass `_intercept`. Only `_refresh_interception` changes this."""
         self.output_bytes = 0
         """Bytes of large replies in `out`. Above `OUT_SLICE`, no request runs until the client has read."""
         self.largest_write = 0
@@ -229,7 +229,7 @@ class Client(RequestSender):
         """Put the client into a state. It replaces one of the same class without `State.on_leave`."""
         self._states[type(state)] = state
         if state.listens or isinstance(state, Gate):
-            self.renew_gates()
+            self.refresh_gates()
         return state
 
     def leave(self, kind: type[S]) -> S | None:
@@ -237,11 +237,11 @@ class Client(RequestSender):
         state = self._states.pop(kind, None)
         if state is not None:
             if state.listens or isinstance(state, Gate):
-                self.renew_gates()
+                self.refresh_gates()
             state.on_leave(self)
         return state  # type: ignore[return-value]
 
-    def renew_gates(self) -> None:
+    def refresh_gates(self) -> None:
         """Compute `gates` and `listens` from the states, so that no request has to search these."""
         gates = self.clients.gates
         self.listens = False
@@ -555,7 +555,9 @@ class Client(RequestSender):
                 if size := self.answer(reply):
                     if size >= clients.command_stats.large_reply:
                         self._note_large_reply(position, size)
-                    clients.grew(size)  # these requests have already run, so only this limits their replies
+                    clients.charge_buffer(
+                        size
+                    )  # these requests have already run, so only this limits their replies
         if self._own_pushes:
             self.push_own()
         if not self.dirty:  # as `schedule_flush`, without a call
@@ -573,7 +575,7 @@ class Client(RequestSender):
         """Set the mode of CLIENT REPLY. This ends a recording, which could no longer count the replies."""
         self.reply_mode = mode
         self.recorder = None
-        self._renew_interception()
+        self._refresh_interception()
 
     def record(self, recorder: Recorder) -> None:
         """Show the next replies to the recorder of a request group, until it has all that it wants.
@@ -582,19 +584,19 @@ class Client(RequestSender):
         """
         self.reply_mode = ReplyMode.ON
         self.recorder = recorder
-        self._renew_interception()
+        self._refresh_interception()
 
     def observe_next_reply(self, observer: ReplyObserver) -> None:
         """Call `observer` once with the next reply, even a dropped one; with OutcomeUnknown if none comes."""
         self._reply_observers += (observer,)
-        self._renew_interception()
+        self._refresh_interception()
 
     def stop_observing(self, observer: ReplyObserver) -> None:
         """Undo `observe_next_reply`, if the observer was not called yet."""
         self._reply_observers = tuple(each for each in self._reply_observers if each is not observer)
-        self._renew_interception()
+        self._refresh_interception()
 
-    def _renew_interception(self) -> None:
+    def _refresh_interception(self) -> None:
         self.in_session = self.recorder is not None
         drops_replies = self.reply_mode is not ReplyMode.ON
         self.is_intercepted = self.in_session or drops_replies or bool(self._reply_observers)
@@ -605,7 +607,7 @@ class Client(RequestSender):
             self._tell_observers(reply)
         if self.recorder is not None and self.recorder.note(reply, self.user):
             self.recorder = None
-            self._renew_interception()
+            self._refresh_interception()
         if self.reply_mode is ReplyMode.ON:
             return True
         # Confirmations of subscriptions are messages, so they are sent all the same, as in Redis.
@@ -619,7 +621,7 @@ class Client(RequestSender):
     def _tell_observers(self, reply: object) -> None:
         observers = self._reply_observers
         self._reply_observers = ()
-        self._renew_interception()
+        self._refresh_interception()
         for observer in observers:
             observer(reply)
 

@@ -86,7 +86,7 @@ class Clients:
         """Report `buffers_grown` once the buffers have grown by more than `size` further bytes."""
         self.free_bytes = size
 
-    def grew(self, size: int) -> None:
+    def charge_buffer(self, size: int) -> None:
         """Count `size` bytes that a buffer may have gained. This may close any client."""
         self.free_bytes -= size
         if self.free_bytes < 0:
@@ -113,7 +113,7 @@ class Clients:
     def _set_gates(self, gates: Iterable[Gate]) -> None:
         self.gates = self.in_order(gates)
         for client in self.all:
-            client.renew_gates()
+            client.refresh_gates()
 
     def release(self, gate: Gate) -> None:
         """Resume the clients that wait at a gate. It decides about their requests again."""

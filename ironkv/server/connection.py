@@ -89,7 +89,7 @@ class Connection(Client, asyncio.Protocol):
         self._unsent = 0
         """Bytes in the socket's write buffer at the last call of `takes_replies`."""
         self._counted_output = 0
-        """Bytes of unsent replies that `Clients.grew` knows of."""
+        """Bytes of unsent replies that `Clients.charge_buffer` knows of."""
         self.read_ahead: ReadAhead | None = None
         """Bytes that were received during a pause; None until the first pause."""
 
@@ -97,7 +97,7 @@ class Connection(Client, asyncio.Protocol):
         """Join `Clients.all`. Until now nothing may refer to it: a TLS handshake can fail without notice."""
         self.transport = transport
         self.clients.all[self] = None
-        self.renew_gates()
+        self.refresh_gates()
 
     # -- asyncio.Protocol
 
@@ -171,7 +171,7 @@ class Connection(Client, asyncio.Protocol):
             self._unfinished = 0
             self._loop.receive(self, requests, size)
             if one_by_one:
-                self._take_further()
+                self._run_pipelined()
         else:
             self._unfinished += len(data)
         if parser.error is not None:
@@ -185,9 +185,9 @@ class Connection(Client, asyncio.Protocol):
             self.pause_reading("turn")
             self.schedule_flush()
             self.server.group.wake()
-        self.clients.grew(len(data) + parser.overhead)
+        self.clients.charge_buffer(len(data) + parser.overhead)
 
-    def _take_further(self) -> None:
+    def _run_pipelined(self) -> None:
         """Run what an unauthenticated client sent behind its first request, which may have been AUTH."""
         while not self.closing and (requests := self.parser.more()):
             self._loop.receive(self, requests, 0)
@@ -280,7 +280,7 @@ class Connection(Client, asyncio.Protocol):
         self.last_active = self.server.group.cron.now_s
         self._pauses.add(READ_AHEAD)
         self._ahead().add(data)
-        self.clients.grew(len(data))
+        self.clients.charge_buffer(len(data))
 
     def _catch_up(self) -> None:
         """Run one chunk that was read ahead. The next one follows after the requests of other clients."""
@@ -421,7 +421,7 @@ class Connection(Client, asyncio.Protocol):
         unsent = self.output_bytes + self.transport.get_write_buffer_size()
         before = self._counted_output
         self._counted_output = unsent
-        self.clients.grew(max(0, unsent - before))
+        self.clients.charge_buffer(max(0, unsent - before))
 
     def _send_slices(self) -> None:
         """Write large output in slices, until the client is slow.

@@ -221,7 +221,7 @@ class RequestLoop:
         would then be a second reply, and the client would take it for that of its next request.
         """
         self._scheduler.report(self.run, error)
-        client.renew_gates()  # the step may have been amid a change of the client's states
+        client.refresh_gates()  # the step may have been amid a change of the client's states
         if client.waits_for is not None:
             # Another receiver or another node may have the request, so no reply is certain to be true.
             client.abandon()

@@ -61,9 +61,9 @@ def test_change_of_a_user_does_not_check_the_idle_clients_of_others(node: Virtua
     ada = node.client()
     ada.ask("AUTH ada any")
     authorizer = node.features.authorizer
-    with mock.patch.object(authorizer, "renew_guard", wraps=authorizer.renew_guard) as renew_guard:
+    with mock.patch.object(authorizer, "refresh_guard", wraps=authorizer.refresh_guard) as refresh_guard:
         admin.ask("ACL SETUSER ada -get")
-    renew_guard.assert_called_once_with(ada.connection)
+    refresh_guard.assert_called_once_with(ada.connection)
 
 
 def test_all_clients_of_a_popular_key_get_one_invalidation(node: VirtualNode) -> None:

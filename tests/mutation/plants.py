@@ -1065,7 +1065,7 @@ PLANTS: Final = (
     Plant(
         "the leader does not check the permissions of forwarded requests",
         "features/forwarding/leader.py",
-        "        self._authorizer.renew_guard(remote)\n",
+        "        self._authorizer.refresh_guard(remote)\n",
         "",
         ("tests/features/forwarding/test_forwarding.py",),
     ),
@@ -2029,14 +2029,14 @@ PLANTS: Final = (
     Plant(
         "new permissions do not reach existing clients",
         "features/acl/authorization.py",
-        "not here\n                self.renew_guard(client)\n",
+        "not here\n                self.refresh_guard(client)\n",
         "not here\n                pass\n",
         SHORTCUT,
     ),
     Plant(
         "a gate of the whole node does not reach existing clients",
         "server/clients.py",
-        "        for client in self.all:\n            client.renew_gates()\n",
+        "        for client in self.all:\n            client.refresh_gates()\n",
         "",
         SHORTCUT,
     ),

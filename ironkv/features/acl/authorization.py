@@ -217,13 +217,13 @@ class Authorizer(Feature, Observer):
     ) -> None:
         client.user = name
         client.authenticated = client.parser.trusted = authenticated
-        self.renew_guard(client)
+        self.refresh_guard(client)
         if authenticated:
             self.stale_logins.on_login(client, password)
         if self.login_changed.callbacks:
             self.login_changed(client)
 
-    def renew_guard(self, client: Client) -> None:
+    def refresh_guard(self, client: Client) -> None:
         """Give a client the guard that follows from its user's current permissions."""
         user = self.accounts.user(client.user) if client.authenticated else None
         if _is_unrestricted(client, user):
@@ -264,7 +264,7 @@ class Authorizer(Feature, Observer):
             elif client.origin_node and user is not None and _lacks_user(client):
                 self.user_replaced(client)
             else:  # a forwarded client is disconnected by its own node, not here
-                self.renew_guard(client)
+                self.refresh_guard(client)
 
     def _on_serving_changed(self) -> None:
         """Check all clients once the state is recovered.

@@ -462,7 +462,7 @@ class Forwarder:
         transaction = request_group.lone_transaction
         if transaction is not None and transaction.answered_here:
             request_group.parts.append(data)
-            client.clients.grew(len(data))
+            client.clients.charge_buffer(len(data))
         else:
             if transaction is not None and transaction.selection is not None:
                 transaction.selection.read(data)

@@ -452,7 +452,7 @@ class RemoteConnections(Feature):
         if client_info or flags & NEW:
             # The client's node has checked the permissions, but its users may be out of date. From here on,
             # each change of a user renews the guard, as for any client.
-            self._authorizer.renew_guard(remote)
+            self._authorizer.refresh_guard(remote)
         remote.db_index = database
         remote.proto = proto
         remote.leave(DividedGroup)

@@ -49,10 +49,10 @@ class ClientMemory(Feature):
     def _limit_buffers(self) -> None:
         """Apply the limit from the next `sample` on."""
         self._default = default_maxmemory_clients()
-        self._renew_maximum()
+        self._refresh_maximum()
         self._clients.allow_growth(-1)
 
-    def _renew_maximum(self) -> None:
+    def _refresh_maximum(self) -> None:
         """Follow the limits of the process, which `prlimit` may change at any time."""
         given = self.settings.limits.maxmemory_clients
         maximum = given or min(self._default, clients_share_of_process() or self._default)
@@ -74,12 +74,15 @@ class ClientMemory(Feature):
         self._clients.allow_growth(max(self.maximum - used, self.maximum // SLACK))
 
     def sample(self) -> None:
-        """Count all traffic since the last call. Small requests and replies do not call `Clients.grew`."""
-        self._renew_maximum()
+        """Count all traffic since the last call.
+
+        Small requests and replies do not call `Clients.charge_buffer`.
+        """
+        self._refresh_maximum()
         statistics = self.server.statistics
         before = self._traffic
         self._traffic = PARSED_FACTOR * statistics.bytes_in + statistics.bytes_out
-        self._clients.grew(abs(self._traffic - before))  # CONFIG RESETSTAT lowers the counters
+        self._clients.charge_buffer(abs(self._traffic - before))  # CONFIG RESETSTAT lowers the counters
 
     def _reset_statistics(self) -> None:
         self.evicted = 0

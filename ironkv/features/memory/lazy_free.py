@@ -32,7 +32,7 @@ class LazyFree:
         self._due_ms: float | None = None
         """Time at which the next slice is due; None if none is scheduled."""
 
-    def renew_allowance(self) -> None:
+    def refresh_allowance(self) -> None:
         """Tell the keyspace how much garbage may wait. While the log is replayed, none may.
 
         A replay applies in a moment what the timer had minutes to free between.

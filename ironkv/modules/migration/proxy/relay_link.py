@@ -227,7 +227,7 @@ class RelayLink(LinkOwner):
     def on_chunk_end(self, size: int) -> None:
         self._socket.flush()
         self._socket.owner.advance()
-        self._proxy.grew(size)
+        self._proxy.charge_buffer(size)
 
     def on_lost(self, error: Exception | None) -> None:
         if self.is_ready:
