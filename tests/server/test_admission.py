@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.features.memory import buffers, counted_memory, machine_memory, room
+from ironkv.features.memory import buffers, counted_memory, headroom, machine_memory
 from ironkv.server import admission
 from ironkv.server.budget import Budget
 from ironkv.state.commands.scripting import redis_call
@@ -59,7 +59,7 @@ def gauge(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> Gauge:
     monkeypatch.setattr(counted_memory, "process_memory", gauge)
     monkeypatch.setattr(buffers, "log_bytes", lambda _: 0)
     monkeypatch.setattr(buffers, "client_bytes", lambda _: 0)
-    monkeypatch.setattr(room, "MARGIN_MIN", MARGIN)
+    monkeypatch.setattr(headroom, "MARGIN_MIN", MARGIN)
     monkeypatch.setattr(admission, "RESERVED_MIN", MB)
     leader.features.memory.counted.empty = 0
     leader.client().ask(f"CONFIG SET maxmemory {LIMIT}")
@@ -105,7 +105,7 @@ def test_write_that_redis_never_refuses_works_until_the_margin_ends(
     leader.cluster.advance(1_100)
     assert ask(client, "SET a 2")[0].startswith("-OOM")
     assert "OOM" not in str(ask(client, "EXPIRE c 100", write, "RENAME b a", "SMOVE t s 1", "PERSIST a"))
-    monkeypatch.setattr(room, "MARGIN_MIN", 0)
+    monkeypatch.setattr(headroom, "MARGIN_MIN", 0)
     leader.cluster.advance(1_100)
     script = ["EVAL", "return redis.call(unpack(ARGV))", "0", *write.split()]
     replies = [*ask(client, *[write] * 5), *ask(client, script), ask(client, "MULTI", write, "EXEC")[-1]]

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.features.memory import buffers, counted_memory, eviction, held_memory, room
+from ironkv.features.memory import buffers, counted_memory, eviction, headroom, held_memory
 from ironkv.features.memory.held_memory import HeldMemory
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.snapshots import encoder
@@ -153,7 +153,7 @@ def test_only_data_that_grows_during_a_capture_meets_the_limit(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, policy: str, holder: str
 ) -> None:
     monkeypatch.setattr(encoder, "QUEUED_MAX", 0)  # the capture stays in progress
-    monkeypatch.setattr(room, "UNNOTICED_MIN", PAGE)
+    monkeypatch.setattr(headroom, "UNNOTICED_MIN", PAGE)
     monkeypatch.setattr(eviction, "NOTICEABLE", PAGE)
     gauge = PageGauge(leader)
     monkeypatch.setattr(counted_memory, "process_memory", gauge)

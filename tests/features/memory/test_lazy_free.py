@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.features.memory import counted_memory, lazy_free, room
+from ironkv.features.memory import counted_memory, headroom, lazy_free
 from ironkv.state.keyspace import garbage
 from tests.features.memory.test_eviction import KEYS, OOM, Gauge, fill, installed_gauge, keys_of, limit
 from tests.modules.search.node import requests
@@ -72,7 +72,7 @@ def test_a_write_gets_only_the_room_that_the_garbage_really_holds(
     gauge = GaugeWithGarbage(installed_gauge(cluster, monkeypatch), leader, factor)
     monkeypatch.setattr(counted_memory, "process_memory", gauge)
     monkeypatch.setattr(garbage, "SLICE_ITEMS", 0)
-    monkeypatch.setattr(room, "MARGIN_MIN", 0)
+    monkeypatch.setattr(headroom, "MARGIN_MIN", 0)
     cluster.advance(1_100)
     client = leader.client()
     fill(client, keys)
@@ -88,7 +88,7 @@ def test_a_flush_of_many_small_keys_makes_only_the_room_that_they_hold(
     installed_gauge(cluster, monkeypatch)  # flushed keys take no memory in it
     monkeypatch.setattr("ironkv.state.keyspace.keyspace.SWEEP_WORTH", 0)
     monkeypatch.setattr(lazy_free, "SLICE_SLOTS", 1)
-    monkeypatch.setattr(room, "MARGIN_MIN", 0)
+    monkeypatch.setattr(headroom, "MARGIN_MIN", 0)
     cluster.advance(1_100)
     client = leader.client()
     fill(client, KEYS - 100)

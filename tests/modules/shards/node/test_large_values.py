@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ironkv.features.memory import room
+from ironkv.features.memory import headroom
 from ironkv.modules.shards.machine import parts, pieces
 from ironkv.modules.shards.machine.effects import PartWithPiece, size_of_part
 from ironkv.modules.shards.node import export, gate, importer
@@ -370,7 +370,7 @@ def test_frozen_slots_thaw_if_the_target_runs_out_of_room(
     begin(shards, target, without_last_part)
     assert source.sharding.is_frozen
     source.elect(source.followers()[0].id)  # its new leader must copy all keys again
-    monkeypatch.setattr(room, "MARGIN_MIN", 0)
+    monkeypatch.setattr(headroom, "MARGIN_MIN", 0)
     limit_memory(target, VALUE // 2, monkeypatch)
     waiting = source.client().send("INCR {a}count")
     shards.passes = everything
