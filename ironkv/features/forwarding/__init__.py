@@ -4,7 +4,7 @@ A client may send SET to any node. A follower sends the SET on, and returns the 
 is a leader that dies before replying: the follower must find out whether the write has happened.
 
 A request takes effect at most once, and gets its true reply through a change of leader, apart from the cases
-that docs/reference/guarantees.md lists. A reply reaches the client only after this node has applied the write
+that docs/reference/failover.md lists. A reply reaches the client only after this node has applied the write
 that the reply answers.
 
 docs/internals/forwarding.md explains the terms, and follows a BLPOP through a failover. Then read:
