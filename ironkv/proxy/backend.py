@@ -251,7 +251,17 @@ class Backend(LinkOwner):
             self._waits_since = self._proxy.network.now() - waited_s
 
     def reason_for_timeout(self) -> bytes:
-        """Return the CLUSTERDOWN error that tells best why no leader has served the client."""
+        """Return the CLUSTERDOWN error that tells best why no leader has served the client.
+
+        A client that has not logged in gets the same causes, but not the addresses of the nodes. It may be a
+        stranger who can reach only the proxy. This includes every client that connects during an outage.
+        """
+        error = self._detailed_reason()
+        if self._owner.state.is_logged_in:
+            return error
+        return replies.without_addresses(error, self.shard.tracker.hosts())
+
+    def _detailed_reason(self) -> bytes:
         tracker = self.shard.tracker
         if tracker.leader is None:
             leader = tracker.named_leader()

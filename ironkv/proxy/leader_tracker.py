@@ -221,7 +221,9 @@ class _PolledNode(LinkOwner):
         answer = _parse(wire)
         if answer is None:
             # An error, such as a rate limit, says nothing about the node's role. Keep the last answer.
-            self.problem = text_of(wire)
+            # A Redis server at this address quotes the poll, including the secret id of the session. The
+            # problem is shown to clients that have not logged in, so it must not contain that quote.
+            self.problem = text_of(wire).partition(", with args beginning with")[0]
             self._tracker.note_alive(self.connected_address)
             return
         was_answering = self.answer is not None
@@ -397,6 +399,10 @@ class LeaderTracker:
     def addresses(self) -> set[str]:
         """Return all addresses that are polled, as `HOST:PORT`."""
         return {str(address) for address in self._polled}
+
+    def hosts(self) -> set[str]:
+        """Return the host name or IP address of every node that is polled."""
+        return {address.host for address in self._polled}
 
     def failures(self) -> dict[str, str]:
         """Return why the proxy cannot connect to members, by their ids. The leader comes first.

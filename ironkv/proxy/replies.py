@@ -7,6 +7,7 @@ The proxy decodes only the few replies whose contents it needs, and leaves that 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Any, Final
 
 import hiredis
@@ -108,6 +109,17 @@ def unreachable_leader(leader: str, failure: str) -> bytes:
 def refused_by_leader(refusal: bytes) -> bytes:
     """Return the error for a request that was not sent, because the leader keeps refusing the proxy."""
     return b"-CLUSTERDOWN the leader refuses the proxy: %b" % refusal[1:]
+
+
+def without_addresses(error: bytes, hosts: Iterable[str]) -> bytes:
+    """Return an encoded error with `<hidden>` in place of each HOST:PORT and each of the `hosts`.
+
+    The filter works on the finished text, because an error quotes reasons from many sources: the resolver,
+    the certificate check, and the nodes' own errors. For example, `n1:6379: cannot resolve n1: no answer`
+    becomes `<hidden>: cannot resolve <hidden>: no answer`.
+    """
+    names = [rb"(?<![\w.-])%b(?![\w.-])" % re.escape(host.encode()) for host in sorted(hosts)]
+    return re.sub(b"|".join([rb"[^\s(]+:\d+\b", *names]), b"<hidden>", error)
 
 
 def direct_only(command: Command) -> bytes:

@@ -7,6 +7,7 @@ import pytest
 from ironkv.admin.diagnosis import proxy_checks
 from ironkv.admin.diagnosis.findings import Finding, Level
 from ironkv.admin.diagnosis.node_status import NodeStatus
+from ironkv.errors import CommandError
 from ironkv.proxy import replies
 from tests.node.virtual import Cluster
 from tests.proxy.test_leader import answer_as_stranger
@@ -34,9 +35,10 @@ def test_new_connections_fail_while_the_polls_work(
     proxy.connect_error = OSError("no local port is free")
     apps = [proxy.client().send("INCR n") for _ in range(5)]
     cluster.advance(3_200)
-    failure = "cannot connect to 10.0.0.1:7001: no local port is free"
+    before_login = "cannot connect to <hidden>: no local port is free"
     for app in apps:
-        assert app.take() == [f"-CLUSTERDOWN the leader is node2, but the proxy {failure}"]
+        assert app.take() == [f"-CLUSTERDOWN the leader is node2, but the proxy {before_login}"]
+    failure = "cannot connect to 10.0.0.1:7001: no local port is free"
     assert caplog.text.count(failure) == 1
     [finding] = findings(cluster)
     assert failure in finding.text
@@ -79,12 +81,62 @@ def test_an_unreachable_follower_is_reported_only_if_it_runs(cluster: Cluster, p
 
 
 def test_without_a_leader_the_error_names_each_node(cluster: Cluster, proxy: VirtualProxy) -> None:
+    app = proxy.client()
+    assert app.ask("INCR n") == [1]
     for name in cluster.names:
         proxy.kill(name)
     cluster.advance(3_200)
-    [error] = proxy.client().take()
+    [error] = app.ask("GET n")
     assert error.startswith("-CLUSTERDOWN the proxy finds no leader")
     assert "10.0.0.1:7002: Connection refused" in error
+
+
+def test_a_client_without_a_login_learns_the_cause_but_no_address(
+    cluster: Cluster, proxy: VirtualProxy
+) -> None:
+    assert proxy.client().ask("CONFIG SET requirepass secret") == [b"OK"]
+    connected = proxy.client()
+    assert connected.ask("GET n")[0].startswith("-NOAUTH")
+    for name in cluster.names:
+        proxy.kill(name)
+    cluster.advance(3_200)
+    [to_connected] = connected.ask("AUTH guess")
+    [to_new] = proxy.client().take()
+    for error in (to_connected, to_new):
+        assert error.startswith("-CLUSTERDOWN the proxy finds no leader")
+        assert "<hidden>: Connection refused" in error
+        assert "10.0.0.1" not in error
+
+
+@pytest.mark.parametrize(
+    ("reason", "shown"),
+    [
+        ("(n:6379: cannot resolve n: no answer)", "(<hidden>: cannot resolve <hidden>: no answer)"),
+        (
+            "[fd00::1]:6379: the certificate is not for fd00::1",
+            "<hidden>: the certificate is not for <hidden>",
+        ),
+        ("DNS has not answered for n.example; timed out", "DNS has not answered for <hidden>; timed out"),
+        ("MOVED 7 announced.example:6379", "MOVED 7 <hidden>"),
+    ],
+)
+def test_addresses_are_hidden_in_quoted_reasons(reason: str, shown: str) -> None:
+    hosts = ["n", "n.example", "fd00::1"]
+    assert replies.without_addresses(reason.encode(), hosts) == shown.encode()
+
+
+def test_a_redis_at_the_address_of_a_node_does_not_reveal_the_session(
+    cluster: Cluster, proxy: VirtualProxy
+) -> None:
+    def like_redis(client: object, args: list[bytes]) -> None:
+        raise CommandError(f"ERR unknown command 'IRONKV', with args beginning with: '{args[2].decode()}'")
+
+    assert proxy.client().ask("INCR n") == [1]
+    cluster.nodes["node1"].server.loop.handlers["IRONKV|LEADER"] = like_redis
+    cluster.advance(500)
+    shard = proxy.proxy.shards.first
+    assert "unknown command 'IRONKV'" in shard.tracker.problems()
+    assert shard.session.id.decode() not in shard.tracker.problems()
 
 
 def test_a_stranger_at_the_address_of_a_seed_is_logged_once(
