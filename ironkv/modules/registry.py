@@ -50,5 +50,5 @@ class UnknownData(FatalError):
     def __init__(self, finding: str) -> None:
         remedy = "upgrade this node"
         if names := ", ".join(module.name for module in omitted()):
-            remedy = f"run a build with the modules that this one lacks ({names}), or {remedy}"
+            remedy = f"run a build that includes the missing modules ({names}), or {remedy}"
         super().__init__(f"{finding}: {remedy}")

@@ -62,7 +62,9 @@ first, because a library that gives up sends its write again.
 """
 STALLED_S: Final = 3.0
 """Seconds without progress in the link queue after which a request no longer gets that additional time."""
-STOPPED: Final = b"-TRYAGAIN no shard serves the slot now, or the shards do not have the same map\r\n"
+STOPPED: Final = (
+    b"-TRYAGAIN no shard serves the slot right now, or the shards disagree about the slot map\r\n"
+)
 """The refusal that `STOP_NOTICE` stands for. A client sees it only after the whole failover timeout."""
 
 

@@ -349,7 +349,7 @@ class ClientSocket(asyncio.Protocol):
             self.partial = PartialReply()
         new = self.partial.add(data)
         if new is None or (is_last and self.partial.is_behind):
-            self.give_up("a reply that it had partly received has changed")
+            self.give_up("a large reply was interrupted by a failover, and the value has changed since")
             return
         self._out.append(new)
         if is_last:
@@ -431,14 +431,16 @@ class ClientSocket(asyncio.Protocol):
     def give_up(self, reason: str, last: bytes = b"") -> None:
         """Close a connection that the proxy cannot continue faithfully, and log the reason."""
         if not self.closing:
-            log.info("closing %s: %s", self.address, reason)
+            log.info("closing client %s: %s", self.address, reason)
             self.proxy.statistics.unrestored_connections += 1
             self.close(last)
 
     def evict(self, setting: str = "--maxmemory-clients") -> None:
         """Close the connection at once and discard its output, because it exceeds the limit `setting`."""
         held = self.owner.memory
-        log.warning("closing %s, which holds %d bytes: see %s", self.address, held, setting)
+        log.warning(
+            "closing client %s: its buffers use %d bytes, too much for %s", self.address, held, setting
+        )
         self.proxy.statistics.evicted_clients += 1
         self._end()
         self._transport.abort()

@@ -309,7 +309,7 @@ class ProxyCore:
         try:
             work()
         except Exception:
-            log.exception("internal error: closing %s", client.address)
+            log.exception("internal error: closing client %s", client.address)
             client.close()
 
     # -- the order of subscriptions and writes

@@ -19,14 +19,14 @@ from ironkv.system.log_output import log_status
 from ironkv.system.tls import BACKLOG
 
 COUNTERS: Final = {
-    "connections": "Connections received.",
-    "rejected_connections": "Connections rejected by a limit, by protected mode, or for lack of a leader.",
+    "connections": "Client connections received.",
+    "rejected_connections": "Connections rejected by a limit or protected mode, or with no leader available.",
     "evicted_clients": "Clients closed because of --maxmemory-clients or client-output-buffer-limit.",
-    "unrestored_connections": "Clients closed because their connection could not continue at a new leader.",
-    "abandoning_clients": "Clients that left with a write in flight, usually because of a short timeout.",
+    "unrestored_connections": "Clients closed because their state could not be restored after a failover.",
+    "abandoning_clients": "Clients that disconnected with a write in flight, usually after a short timeout.",
     "requests": "Requests received.",
-    "leader_changes": "Leaders that the proxy has followed.",
-    "resumed_runs": "Runs of requests whose outcome was asked of a leader after the loss of a connection.",
+    "leader_changes": "Times that the proxy has found a new leader.",
+    "resumed_runs": "Times that the proxy lost a node connection and asked for the outcome of its writes.",
     "unknown_replies": "Requests answered with UNKNOWN by the proxy.",
     "refused_requests": "Requests answered with CLUSTERDOWN by the proxy.",
 }
@@ -51,7 +51,7 @@ class _ProxyMetrics(Collector):
         )
         for name, text, value in (
             ("log_failing", "1 while the log cannot be written.", bool(log.error)),
-            ("connected_clients", "Open connections of clients.", len(proxy.clients)),
+            ("connected_clients", "Open client connections.", len(proxy.clients)),
             ("client_memory_bytes", "Bytes in the buffers of all clients.", proxy.memory),
             (
                 "has_leader",
@@ -86,7 +86,7 @@ async def http_port(
         problems = "".join(
             f"{shard.tracker.problems()}\n" for shard in proxy.shards.all if not shard.is_ready
         )
-        return web.Response(status=503, text=f"the proxy knows no leader, or is stopping\n{problems}")
+        return web.Response(status=503, text=f"the proxy finds no leader, or is shutting down\n{problems}")
 
     async def metrics(request: web.Request) -> web.Response:
         encoder, content_type = choose_encoder(request.headers.get("Accept", ""))

@@ -41,7 +41,7 @@ class Invalidations(ClientPart):
         ):
             self.invalidate()
         if target is None and self._state.tracking is not None:
-            self._socket.give_up("the receiver of its invalidations is not a client of this proxy")
+            self._socket.give_up("the target of CLIENT TRACKING REDIRECT is not a client of this proxy")
         elif target is not None and target is not self._client.served:
             target.invalidate()
 

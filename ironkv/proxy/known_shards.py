@@ -136,7 +136,7 @@ class KnownShards:
         self._ask_again_at = self._now + ASK_AGAIN_S
         if shard_map is None:
             self.table = self._without_map
-            log.info("the cluster has no shards any more")
+            log.info("the cluster is no longer sharded")
         else:
             self.table = self._table_of(shard_map)
             self._suggest_members(shard_map)

@@ -45,8 +45,8 @@ STRANGER_S: Final = 1.0
 CHOICE_WAIT_S: Final = 0.5
 """Seconds for which the first choice of the cluster waits for silent seeds, which may name another one."""
 
-_STARTING: Final = "has not loaded or joined its cluster yet"
-_OTHER_CLUSTER: Final = "belongs to another cluster, which the proxy serves only after a restart"
+_STARTING: Final = "is still loading, or has not joined its cluster yet"
+_OTHER_CLUSTER: Final = "belongs to another cluster (to switch to that cluster, restart the proxy)"
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -246,7 +246,7 @@ class _PolledNode(LinkOwner):
     def _objection(self, answer: _PollAnswer) -> str:
         """Return why an answer does not count, or "" if it does. The tracker learns what it can from it."""
         tracker = self._tracker
-        stranger = f"this is not the cluster's {self.address.node}"
+        stranger = f"another server answers in place of {self.address.node}"
         if not self.is_seed and answer.node != self.address.node:
             return stranger
         if tracker.shard_key:  # a restored shard has another cluster id, but the same fingerprint
@@ -258,14 +258,14 @@ class _PolledNode(LinkOwner):
             self.last_report = answer.map_report
         if not answer.map_report.is_first:
             tracker.on_other_shard(answer.map_report)
-            return "this is not the first shard"
+            return "does not belong to the first shard"
         if answer.names_cluster:
             self.named_cluster = answer.cluster
         tracker.choose_cluster(answer)
         if self.named_cluster is None:
             return _STARTING
         if tracker.cluster is None:
-            return f"belongs to the cluster {answer.cluster:016x}, and all nodes must belong to the same one"
+            return f"belongs to cluster {answer.cluster:016x}, but the proxy needs nodes of a single cluster"
         if answer.cluster != tracker.cluster:
             return _OTHER_CLUSTER
         return ""
@@ -277,7 +277,7 @@ class _PolledNode(LinkOwner):
         is_late = self._awaits_answer and self._tracker.now - self._polled_at > POLL_EVERY_S
         if self.answer is None or is_late:
             return "no answer"
-        return "does not lead"
+        return "is not the leader"
 
     def on_lost(self, error: Exception | None) -> None:
         failure = "" if self._link is None else self._link.failure
@@ -455,7 +455,11 @@ class LeaderTracker:
             self.cluster = self._only_cluster()
         elif answer.names_cluster and answer.cluster != self.cluster and self._is_replaced_by(answer.cluster):
             if self.cluster:  # else a standalone node has become a cluster
-                log.warning("the cluster %016x has taken the place of %016x", answer.cluster, self.cluster)
+                log.warning(
+                    "switching to cluster %016x, which has replaced cluster %016x at the same addresses",
+                    answer.cluster,
+                    self.cluster,
+                )
             self._leave_cluster()
             self.cluster = answer.cluster
 

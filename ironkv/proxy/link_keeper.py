@@ -92,9 +92,10 @@ class LinkKeeper(ClientPart):
             backend.try_again(wire)
         elif wire == NOT_REPEATED.wire:
             self._client.log_refusal(["ironkv|restore"])
-            self._socket.give_up("two leaders were lost while restoring it", wire * len(self._requests))
+            reason = "two leaders in a row failed while they restored the state of this connection"
+            self._socket.give_up(reason, wire * len(self._requests))
         else:
-            self._socket.give_up(f"the leader does not restore it: {replies.text_of(wire)}")
+            self._socket.give_up(f"the leader refuses to restore the connection: {replies.text_of(wire)}")
 
     def _may_lack_user(self, backend: Backend) -> bool:
         """Return whether a shard may not have the client's user yet, because it is new or was cut off."""
@@ -119,7 +120,7 @@ class LinkKeeper(ClientPart):
             if self._proxy.options.protected_mode and not self._socket.is_local:
                 self._client.reject(replies.DENIED)
         elif was_logged_in and not is_open and not state.login():
-            self._socket.give_up("the default user has a password now")
+            self._socket.give_up("the default user now requires a password, and the client has not sent one")
         elif not is_new:
             # The caches were emptied when the link ended. But the client may since have cached a kept reply,
             # whose keys the new leader does not track.
@@ -134,7 +135,7 @@ class LinkKeeper(ClientPart):
             and refused_s >= self._proxy.options.failover_timeout_s
         ):
             # This client has no request that could fail. Left open, it would trust its cache for ever.
-            self._socket.give_up(f"the leader does not restore it: {replies.text_of(error)}")
+            self._socket.give_up(f"the leader refuses to restore the connection: {replies.text_of(error)}")
 
     # -- messages
 
@@ -204,7 +205,7 @@ class LinkKeeper(ClientPart):
         # Even if the input has ended, a blocked command may have taken an element. So the client stays until
         # the next link tells what has happened, or until the close turns out to be the node's decision.
         if self._queue.is_blocked and reads_from_end(self._requests[0]):
-            self._socket.give_up("its XREAD may miss entries, because the leader has not told the last ones")
+            self._socket.give_up("a blocked XREAD with $ was interrupted, and retrying it could skip entries")
         self._socket.flush()
 
     def reconnect(self) -> None:

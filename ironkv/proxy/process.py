@@ -320,7 +320,7 @@ class _ProxyProcess:
             predecessor.dismiss()
             self._has_predecessor = False
         nodes = " ".join(map(str, self._proxy.options.nodes))
-        log.info("listening on %s, for %s", " ".join(opened.addresses), nodes)
+        log.info("listening on %s, forwarding to %s", " ".join(opened.addresses), nodes)
         systemd.sd_notify("READY=1")
         if listener is None:
             await self._stopping.wait()
@@ -340,9 +340,9 @@ class _ProxyProcess:
 
         if not await self._wait(lambda: is_ready() or self._stopping.is_set(), timeout_s):
             if proxy.is_ready:
-                raise OSError(f"the running proxy is not replaced: {self._frontend.problem}")
+                raise OSError(f"cannot replace the running proxy: {self._frontend.problem}")
             problems = proxy.shards.first.tracker.problems()
-            raise OSError(f"no leader answers, so the running proxy is not replaced ({problems})")
+            raise OSError(f"cannot replace the running proxy: no leader answers ({problems})")
 
     async def _begin_accepting(self, opened: _OpenedPorts) -> None:
         if opened.http:

@@ -79,7 +79,7 @@ class Responder(ClientPart):
                 # If an AUTH in the transaction may or may not have succeeded, the proxy cannot know as which
                 # user the next requests should run.
                 self._socket.give_up(
-                    "the outcome of its transaction's commands for the connection is unknown"
+                    "the outcome of a command such as AUTH or SELECT inside a transaction is unknown"
                 )
         self._socket.flush()
 
@@ -117,7 +117,8 @@ class Responder(ClientPart):
             # The requests behind a refused one have not happened either. Say so, because a client must
             # otherwise treat each request without a reply as unknown.
             last = error * len(self._requests)
-        self._socket.give_up(f"a request that changes it has got {replies.text_of(error)}", last)
+        reason = f"a command that changes the connection, such as SELECT, failed: {replies.text_of(error)}"
+        self._socket.give_up(reason, last)
 
     # -- the effect of a reply
 

@@ -67,7 +67,7 @@ class Predecessor:
                     raise OSError("it runs as another user")
                 _, descriptors, _, _ = socket.recv_fds(connection, 1, SOCKETS_MAX)
                 if not descriptors:
-                    raise OSError("it is stopping")
+                    raise OSError("it is already shutting down")
             except ConnectionRefusedError:
                 return None
             except OSError as error:
@@ -91,7 +91,9 @@ def open_handover_socket(name: bytes, sockets: ListeningSockets) -> socket.socke
         sock.listen()
     except OSError as error:
         sock.close()
-        log.warning("--replace will not find this proxy: %s", error.strerror)
+        log.warning(
+            "cannot open the handover socket, so --replace will not find this proxy: %s", error.strerror
+        )
         return None
     return sockets.add(sock)
 
@@ -110,8 +112,8 @@ async def wait_for_successor(listener: socket.socket, sockets: ListeningSockets)
                 if await loop.sock_recv(connection, 1) == READY:
                     return
                 sockets.end_loan()
-                log.warning("a new proxy has ended before it was ready, so this one continues")
+                log.warning("the new proxy exited before it was ready, so this proxy keeps running")
         except OSError as error:
             sockets.end_loan()
-            log.warning("the handover to a new proxy has failed, so this one continues: %s", error)
+            log.warning("the handover to a new proxy failed, so this proxy keeps running: %s", error)
             await asyncio.sleep(RETRY_S)

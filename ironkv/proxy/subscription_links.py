@@ -349,13 +349,15 @@ class SubscriptionLinks:
             return
         remaining = self._trusted()
         if not remaining:
-            self._socket.give_up(f"it may miss messages without node {link.node} ({reason})")
+            self._socket.give_up(f"node {link.node} is lost ({reason}), so the subscriber may miss messages")
             return
         had_only_events = (
             link.is_trusted and link.has_events and not any(each.has_events for each in remaining)
         )
         if had_only_events and self._wants_events():
-            self._socket.give_up(f"only node {link.node} has notify-keyspace-events set ({reason})")
+            self._socket.give_up(
+                f"node {link.node} is lost ({reason}), and only that node has notify-keyspace-events set"
+            )
 
     def _wants_events(self) -> bool:
         """Return whether the client has received keyspace notifications, or has evidently asked for them."""
@@ -385,14 +387,14 @@ class SubscriptionLinks:
         is_lost = not reachable and self._shard.silent_s >= timeout_s
         is_overdue = is_lost or now - self._changed_at > timeout_s
         if self._subscribing and is_overdue and not any(map(self._has_accepted, self._links.values())):
-            self._socket.give_up("no node accepts its subscriptions")
+            self._socket.give_up("no node has accepted the subscriptions within --failover-timeout")
         links = [*self._links.values()]
         silent = [link for link in links if link.silent_s > SILENT_S or link.node not in reachable]
         has_good_link = any(link not in silent and link.start is not None for link in self._trusted())
         for link in links:
             is_amid_parts = link.start is None and bool(link.progress) and link.silent_s <= timeout_s
             if tracker.is_removed(link.node):
-                self._drop(link, "it was removed")
+                self._drop(link, "removed from the cluster")
             elif link.is_waiting and link.node in reachable:
                 continue  # a new link would only begin at the end of the queue of handshakes
             elif is_amid_parts and (link.is_restoring or not has_good_link):
@@ -402,7 +404,7 @@ class SubscriptionLinks:
                 if can_spare or not link.is_trusted or link.silent_s > timeout_s:
                     self._drop(link, "no answer")
             elif not link.is_trusted and link.start is not None and now - link.started_at > timeout_s:
-                self._socket.give_up(f"it has missed messages that node {link.node} has delivered")
+                self._socket.give_up(f"the subscriber has missed messages that node {link.node} delivered")
 
     def _has_accepted(self, link: SubscriptionLink) -> bool:
         """Return whether a link's node has accepted the subscriptions, or has begun to do so in time.
@@ -429,7 +431,7 @@ class SubscriptionLinks:
         if lagging and any(link.node not in lagging for link in self._trusted()):
             for link in [*self._links.values()]:
                 if link.node in lagging:
-                    self._drop(link, "it lags")
+                    self._drop(link, "lagging behind the leader")
 
     def _unused_nodes(self) -> dict[str, NodeAddress]:
         """Return the addresses of the healthy nodes to which the client has no link, by the node's id."""

@@ -215,7 +215,7 @@ class ClientSubscriptions:
             if shard not in shards.all:
                 del self._joined[shard]
             elif shard in shards.table.owners:
-                self._socket.give_up("it may have missed messages of a new shard")
+                self._socket.give_up("the subscriber may have missed messages from a new shard")
                 return
             elif poll is None:
                 self._joined[shard] = shard.tracker.request_poll()

@@ -95,7 +95,7 @@ def test_data_of_a_missing_module_is_refused_and_left_untouched(tmp_path: Path, 
     errors = run_without(with_dependents(name), "refuse", tmp_path)
     assert len(errors) == 2
     for error in errors:
-        assert "run a build with the modules that this one lacks" in error
+        assert "run a build that includes the missing modules" in error
         assert name in error.partition("lacks")[2]
     after = stored(tmp_path)
     assert [path for path in before | after if before.get(path) != after.get(path)] == []

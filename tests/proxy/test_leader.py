@@ -31,7 +31,7 @@ def test_a_load_balancer_only_names_the_members(cluster: Cluster) -> None:
     assert next(nodes).id == "node3", "the balancer has got only one connection"
 
 
-@pytest.mark.parametrize(("field", "problem"), [(2, "not the cluster's node3"), (5, "to another cluster")])
+@pytest.mark.parametrize(("field", "problem"), [(2, "in place of node3"), (5, "to another cluster")])
 def test_a_stranger_at_the_address_of_a_member_is_ignored(cluster: Cluster, field: int, problem: str) -> None:
     handlers = cluster.nodes["node3"].server.loop.handlers
     answer = handlers["IRONKV|LEADER"]
@@ -96,7 +96,7 @@ def test_a_new_proxy_does_not_choose_between_two_clusters(cluster: Cluster) -> N
     tracker = proxy.proxy.shards.first.tracker
     cluster.advance(1_000)
     assert tracker.leader is None
-    assert "all nodes must belong to the same one" in tracker.problems()
+    assert "needs nodes of a single cluster" in tracker.problems()
     proxy.kill("node3")
     cluster.advance(1_000)
     assert tracker.leader is None, "silence is no evidence"
@@ -181,7 +181,7 @@ def test_a_member_that_restarts_is_not_called_a_stranger(cluster: Cluster) -> No
     node.load_again()
     node.group.machine.membership = StateMachine().membership  # as before its snapshot is loaded
     cluster.advance(200)
-    assert "7002: has not loaded or joined its cluster yet" in tracker.problems()
+    assert "7002: is still loading" in tracker.problems()
     assert "node3" not in tracker.nodes()
 
 

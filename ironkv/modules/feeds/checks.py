@@ -38,8 +38,8 @@ def _judge_feed(info: Mapping[str, str], field: str) -> Finding:
         return warning(
             SUBJECT,
             f"the consumer group {group} has missed records of the change feed {name} {RECENTLY}: they were "
-            f"trimmed before it read them. Groups have missed {int(figures['missed']):,} in all. Add "
-            "consumers, or send CHANGEFEED DROP and create the rule again with a higher MAXLEN. Changes "
+            f"trimmed before the group read them. Groups have missed {int(figures['missed']):,} in all. Add "
+            "consumers, or send CHANGEFEED DROP and create the feed again with a higher MAXLEN. Changes "
             "between these two commands are not recorded. If the group is no longer used, remove it with "
             "XGROUP DESTROY",
         )

@@ -47,7 +47,7 @@ def _note(info: Mapping[str, str]) -> str:
     count = int(info.get("search_indexes_building", 0))
     if not count:
         return ""
-    return f"search indexes that the leader is building: {count:,}. Their queries wait"
+    return f"search indexes that the leader is building: {count:,}. Queries on them wait until they are built"
 
 
 CHECKS: Final = HealthChecks(of_loaded_nodes=[judge], notes=[_note])

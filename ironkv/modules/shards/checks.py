@@ -66,17 +66,22 @@ def _leaders(cluster: AllShards) -> Iterator[Finding]:
             # Otherwise `_map` or `_stopped` gives the reason.
             if leader.number("shard_map_version") >= 0 and not leader.info.get("shard_stopped"):
                 yield trouble(
-                    "shards", f"{shard.name} has a leader, but {status.shard} does not hear it. {remedy}"
+                    "shards",
+                    f"{shard.name} has a leader, but its heartbeats do not reach {status.shard}. {remedy}",
                 )
             continue
-        more = ". Moves and changes of users or functions wait for it" if shard is status.shards[0] else ""
+        more = ""
+        if shard is status.shards[0]:
+            more = ". Slot moves and changes to users or functions are blocked, too"
         yield trouble(
             "shards", f"{shard.name} has no leader, so its {shard.slot_count:,} slots are not served{more}"
         )
     for name, leader in leaders.items():
         unheard = leader.number("shard_count_down") - len(down)
         if unheard > 0 and not leader.info.get("shard_stopped"):
-            yield warning("shards", f"{name} does not hear {unheard} of the running shards. {remedy}")
+            yield warning(
+                "shards", f"{name} gets no heartbeats from {unheard} of the running shards. {remedy}"
+            )
     if not down and len(leaders) == len(status.shards):
         yield fine("shards", f"each of the {len(leaders)} shards has a leader")
 
@@ -90,14 +95,16 @@ def _map(cluster: AllShards) -> Iterator[Finding]:
         if version < 0:
             yield trouble(
                 "map",
-                f"{name} is in the map, but the cluster at its addresses is not a shard. It has probably "
-                "lost all its disks: stop its nodes, and restore it (docs/guides/repair.md#with-shards)",
+                f"{name} is in the slot map, but its nodes no longer know that they form a shard. They have "
+                "probably lost all their disks: stop the nodes, and restore the shard "
+                "(docs/guides/repair.md#with-shards)",
             )
         elif version < newest and age_s > MAP_LAG_S and not cluster.leaders[name].info.get("shard_stopped"):
             yield warning(
                 "map",
-                f"{name} has version {version} of the map, but version {newest} is {duration(age_s)} old. "
-                "Check that it can write, and that the first shard reaches its cluster ports",
+                f"{name} still has version {version} of the slot map, although version {newest} is "
+                f"{duration(age_s)} old. Check that {name} can commit writes, and that the first shard can "
+                f"reach the cluster ports of {name}",
             )
 
 
@@ -112,8 +119,8 @@ def _strays(cluster: AllShards) -> Iterator[Finding]:
     for name, address in sorted(strays.items()):
         yield warning(
             "map",
-            f"{name} runs at {address}, but is not in the map. If it was removed, stop its nodes. If it is "
-            f"new, run `ironkv shards add {address}`",
+            f"{name} runs at {address}, but is not in the slot map. If it was removed, stop its nodes. "
+            f"If it is new, run `ironkv shards add {address}`",
         )
 
 
@@ -126,16 +133,16 @@ def _moves(cluster: AllShards) -> Iterator[Finding]:
             yield trouble(
                 "moves",
                 f"{node.number('shard_slots_held'):,} slots of {name} have been frozen for "
-                f"{duration(held_s)}, and their requests get TRYAGAIN. The move ends once its source, its "
-                "target and the first shard have leaders. If the target stays down, run `ironkv shards "
-                "cancel`",
+                f"{duration(held_s)} by a slot move, and requests for them get TRYAGAIN. The move completes "
+                "once the source, the target and the first shard all have a leader. If the target stays "
+                "down, run `ironkv shards cancel`",
             )
     for move in cluster.status.moves:
         if move.obstacle:
             yield warning(
                 "moves",
-                f"move {move.id} from {move.source} to {move.target} waits: {move.obstacle}. It continues "
-                "by itself once that is solved, or `ironkv shards cancel` ends it",
+                f"move {move.id} from {move.source} to {move.target} waits: {move.obstacle}. The move "
+                "continues automatically once the cause is fixed. To abort it, run `ironkv shards cancel`",
             )
 
 
@@ -146,7 +153,7 @@ def _mode(cluster: AllShards) -> Iterator[Finding]:
                 yield trouble(
                     "settings",
                     f"{node.id} of {name} has server.on_follower_write = {mode}, so cluster clients cannot "
-                    "use it. Set redirect, and restart the node",
+                    'use this node. Change the setting to "redirect", and restart the node',
                 )
 
 
@@ -154,9 +161,7 @@ def _versions(cluster: AllShards) -> Iterator[Finding]:
     versions = {name: each.info.get("ironkv_version", "unknown") for name, each in cluster.leaders.items()}
     if len({*versions.values()}) > 1:
         shown = by_value(versions)
-        yield warning(
-            "versions", f"the shards differ: {shown}. This is normal only during an upgrade: finish it"
-        )
+        yield warning("versions", f"the shards run different versions: {shown}. Upgrade the remaining shards")
 
 
 def _slots(cluster: AllShards) -> Iterator[Finding]:
@@ -165,12 +170,12 @@ def _slots(cluster: AllShards) -> Iterator[Finding]:
     most = shards[-1]
     mean = sum(each.slot_count for each in shards) / len(shards)
     if cluster.status.moves:
-        yield fine("slots", f"moves under way: {len(cluster.status.moves)}")
+        yield fine("slots", f"slot moves in progress: {len(cluster.status.moves)}")
     elif max(most.slot_count - mean, mean - least.slot_count) > UNEVEN_SLOTS * mean:
         yield advice(
             "slots",
-            f"{most.name} has {most.slot_count:,} slots, and {least.name} has {least.slot_count:,}. `ironkv "
-            "shards rebalance` makes them even",
+            f"{most.name} has {most.slot_count:,} slots, and {least.name} has {least.slot_count:,}. Run "
+            "`ironkv shards rebalance` to distribute the slots evenly",
         )
     else:
         yield fine(
@@ -224,8 +229,8 @@ def _archives(cluster: AllShards) -> Iterator[Finding]:
         yield trouble(
             "archive",
             f"other shards have an archive, but there is none for {', '.join(missing)}, so the cluster "
-            "cannot be restored from it. Set archive.url on the nodes of every shard, or check that "
-            "`ironkv archive` reaches all of them",
+            "cannot be restored from the archive. Set archive.url on the nodes of every shard, or check that "
+            "`ironkv archive` can reach all shards",
         )
 
 

@@ -75,7 +75,7 @@ def join(first: ClusterClient, new: ClusterClient) -> ShardingStatus:
 
     found(first)
     while (known := first.call("SHARDS", "MAP")) and not _names_members(known):
-        wait(f"the map does not name the nodes of {first.name}")
+        wait(f"the slot map still does not list the nodes of {first.name}")
     assert isinstance(known, bytes)
     own = _become_shard(new, "JOIN", known)
     if not belong_together(first, new):
@@ -88,8 +88,8 @@ def join(first: ClusterClient, new: ClusterClient) -> ShardingStatus:
         if shard is not None and shard.up and shard.version >= status.version:
             return status
         wait(
-            f"{own.shard} is in the map, but the shards must share the cluster secret and reach each other's "
-            f"cluster ports: {first.name} has not heard from it"
+            f"{own.shard} was added, but the shards must share the cluster secret and reach each other's "
+            f"cluster ports: {first.name} has received no heartbeat from {own.shard}"
         )
 
 

@@ -140,7 +140,7 @@ def test_first_shard_with_old_volumes_stops_and_is_restored_with_the_others(tmp_
                 leader.call("SHARDS", "MOVE", "shard2", slot)
                 leader.call("SHARDS", "CANCEL")
         second.resume()
-        wait_for(lambda: "were set back" in stop_reason(first), "the first shard stops")
+        wait_for(lambda: "were rolled back" in stop_reason(first), "the first shard stops")
         assert at_owner(second.access, "GET", OF_FIRST) == b"acknowledged"
         assert "shard1 has stopped serving at node1" in ironkv("doctor", "-p", second.port).out
         assert "shard1 has stopped serving" in ironkv("shards", "-p", second.port).out

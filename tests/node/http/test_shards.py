@@ -74,9 +74,9 @@ def test_console_shows_the_map_and_leads_to_the_owner_of_a_key(sharded: ShardedC
         with second.connect() as client:
             client.call("CONFIG", "SET", "maxmemory", "1")
             sharded.move("0-9", "shard2", wait=False)
-            page.find("#move-list", "The target has no room")
+            page.find("#move-list", "The target is too full")
             assert len(page.texts("#slots .moving")) == 1
-            wait_for(lambda: "the target has no room" in get(first, "/api/findings", TOKEN).text, "a finding")
+            wait_for(lambda: "the target is too full" in get(first, "/api/findings", TOKEN).text, "a finding")
             assert 'ironkv_shard_move_blocked{shard="shard1"} 1.0' in get(first, "/metrics", TOKEN).text
             client.call("CONFIG", "SET", "maxmemory", "0")
         page.find("#shard-list", "0–9, 8192–16383")

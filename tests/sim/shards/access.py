@@ -49,7 +49,7 @@ class Access:
             yield chance.choice((0.0, 1.0, 1.0, 30.0)) * cluster.delay()
             replies = yield line.ask([b"ACL", b"SETUSER", name, b"on", b">forged", b"+@all"])
             cluster.counts["revoked users refused"] += any(
-                text in str(replies) for text in ("current users", "NOPERM", "not part of")
+                text in str(replies) for text in ("current users", "NOPERM", "was removed")
             )
         line.close()
         for pair in cuts:

@@ -25,12 +25,13 @@ VALUE_SHOWN: Final = 200
 
 EPILOG: Final = """\
 examples:
-  ironkv watch user: --create                   # creates the rule that it needs, unless there is one
+  ironkv watch user: --create                   # creates a change feed for these keys if there is none
   ironkv watch user: --json | jq .key
-  ironkv watch user: --after 1767225600000-0    # continues behind this record
+  ironkv watch user: --after 1767225600000-0    # resumes after this record
 
 The command reads a change feed (docs/guides/change-feed.md), and continues through a failover. If it has \
-missed changes, it prints a line that says so. A rule stays when the command ends: CHANGEFEED DROP ends it."""
+missed changes, it prints a line that says so. A feed created with --create keeps recording after the \
+command exits: remove it with CHANGEFEED DROP."""
 
 
 def _stream_id(text: str) -> bytes:
@@ -42,27 +43,27 @@ def _stream_id(text: str) -> bytes:
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
     option = parser.add_argument
-    option("prefix", type=os.fsencode, metavar="PREFIX", help="beginning of the keys; '' for all keys")
+    option("prefix", type=os.fsencode, metavar="PREFIX", help="key prefix; '' for all keys")
     option("-n", "--db", type=arguments.integer(0, DATABASES - 1), metavar="N", help="database (default: 0)")
     option(
         "--after", type=_stream_id, metavar="ID",
-        help="begin behind this record; 0-0: at the oldest record that is left (default: now)",
+        help="start after the record with this id; 0-0 starts at the oldest record (default: now)",
     )  # fmt: skip
-    option("--count", type=arguments.integer(1, 1 << 62), metavar="N", help="end after so many changes")
+    option("--count", type=arguments.integer(1, 1 << 62), metavar="N", help="exit after N changes")
     option(
         "--stream", type=os.fsencode, metavar="KEY",
-        help="stream of the rule (default: that of any rule for all changes of these keys)",
+        help="stream of the feed to read (default: any feed that records all changes of these keys)",
     )  # fmt: skip
     option("--json", action="store_true", help="print one line of JSON for each change")
-    option = parser.add_argument_group("a new rule").add_argument
-    option("--create", action="store_true", help="create a rule if none covers these keys")
+    option = parser.add_argument_group("creating a change feed").add_argument
+    option("--create", action="store_true", help="create a change feed if none covers these keys")
     option(
         "--maxlen", type=arguments.integer(1, 1 << 62), default=10_000, metavar="N",
-        help="records that its stream keeps (default: %(default)s)",
+        help="number of records that the new feed keeps (default: %(default)s)",
     )  # fmt: skip
     option(
         "--values", type=arguments.integer(0, VALUES_MAX), default=1_024, metavar="BYTES",
-        help="size up to which records contain the value (default: %(default)s)",
+        help="include values up to this size in the records (default: %(default)s)",
     )  # fmt: skip
     connection_options.add_options(parser)
 
@@ -79,7 +80,7 @@ def run(options: argparse.Namespace) -> int:
         try:
             _print_changes(reader, options)
         except RuleIsGone:
-            raise Refused(f"the rule of {shown(feed.stream)} was dropped") from None
+            raise Refused(f"the change feed {shown(feed.stream)} was dropped") from None
     return 0
 
 
@@ -108,9 +109,9 @@ def _create_rule(client: ClusterClient, options: argparse.Namespace) -> FeedInfo
     (reply,) = client.pipeline([["CHANGEFEED", "CREATE", *rule]], db=options.db)
     if isinstance(reply, ErrorReply):
         raise reply
-    print(f"created a rule, which stays until CHANGEFEED DROP: {command}", file=sys.stderr)
+    print(f"created a change feed, which stays until CHANGEFEED DROP: {command}", file=sys.stderr)
     if (feed := _find_rule(client, options)) is None:
-        raise Refused(f"the rule of {shown(stream)} was dropped")
+        raise Refused(f"the change feed {shown(stream)} was dropped")
     return feed
 
 

@@ -53,9 +53,9 @@ CREATE <stream> PREFIX <prefix> [PREFIX <prefix> ...] MAXLEN <count> [option ...
     * EVENTS <name> [<name> ...]
       Record only changes with one of these keyspace events.
 DROP <stream>
-    End a rule. Its stream stays.
+    Stop recording changes. The stream is not deleted.
 LIST
-    Return the rules of all databases, each with the id of its last record.
+    Return the change feeds of all databases, each with the id of its last record.
 """,
     flags="loading stale @stream",
     route=Route.READ,

@@ -209,7 +209,7 @@ class Indexing(Feature, Observer):
         lacks_memory = available < -RESERVE_SHARE * machine_memory.RESERVE
         if lacks_memory and not self._lacks_memory:
             log.warning(
-                "indexing waits, and so do queries, because this machine has too little free memory: "
+                "indexing is paused and queries must wait, because this machine has too little free memory: "
                 "drop an index with FT.DROPINDEX, delete keys, or give the node more memory"
             )
         self._lacks_memory = lacks_memory

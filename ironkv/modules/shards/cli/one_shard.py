@@ -36,10 +36,10 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     choices = parser.add_argument_group("one shard of a sharded cluster").add_mutually_exclusive_group()
     choices.add_argument(
         "--rejoin", action="store_true",
-        help="replace a lost shard of the running cluster that the connection options name",
+        help="replace a lost shard in the running cluster, which is given by the connection options",
     )  # fmt: skip
     choices.add_argument(
-        "--unsharded", action="store_true", help="make a cluster without shards from the shard's own keys"
+        "--unsharded", action="store_true", help="create an unsharded cluster from this shard's keys"
     )
     connection_options.add_options(parser, with_dir=False)
 
@@ -51,8 +51,9 @@ def check(sharding: Sharding | None, options: argparse.Namespace) -> None:
             raise Refused("this is not a shard: omit --rejoin and --unsharded")
     elif not (options.rejoin or options.unsharded):
         raise Refused(
-            f"this is only the shard {sharding.name} of a sharded cluster: {ALL_TOGETHER}, replace it in the "
-            "running cluster with --rejoin, or take its keys alone with --unsharded"
+            f"this is only the shard {sharding.name} of a sharded cluster. Either {ALL_TOGETHER}, or replace "
+            "this shard in the running cluster with --rejoin, or create an unsharded cluster from its keys "
+            "with --unsharded"
         )
 
 
@@ -73,13 +74,16 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
             f"{ALL_TOGETHER}"
         )
     if sharding.is_first:
-        raise Refused(f"{sharding.name} is the first shard, whose map must never go back: {ALL_TOGETHER}")
+        raise Refused(
+            f"{sharding.name} is the first shard, which holds the slot map and cannot be restored alone: "
+            f"{ALL_TOGETHER}"
+        )
     if options.cluster != sharding.name:
         raise Refused(f"a shard rejoins under its own name: use --cluster {sharding.name}")
     with first_leader(connection_options.access_from(options)) as first:
         if (status := current_status(first)) is None:
             raise Refused(
-                "the connection options name a cluster without shards: name a node of another shard"
+                "the connection options lead to a cluster without shards: name a node of a running shard"
             )
         packed = first.call("SHARDS", "MAP")
     assert isinstance(packed, bytes)
@@ -97,7 +101,7 @@ def begin_history(keyspace: Keyspace, options: argparse.Namespace) -> None:
         try:
             reply = first.call("SHARDS", "REJOIN", old.name, old.token, new_history_id())
         except ErrorReply as error:
-            raise Refused(f"{first.name} refuses the new history: {error}") from None
+            raise Refused(f"{first.name} refuses to register the restored shard: {error}") from None
         enter_history(keyspace, reply)
         if (status := current_status(first)) is not None:
             wait_until_known(status, access)
@@ -119,12 +123,18 @@ def rejoined(old: Sharding, current: ShardMap) -> Sharding:
     """
     new = Sharding(old.name, old.token, current, shared_index=old.shared_index)
     if current.id != old.map.id or new.own is None:
-        raise Refused(f"the running cluster does not have this shard {old.name}")
+        raise Refused(f"this {old.name} is not a shard of the running cluster")
     if moves := [str(move.id) for move in current.moves if old.name in (move.source, move.target)]:
-        raise Refused(f"moves from or to {old.name} are under way: cancel them first ({', '.join(moves)})")
+        raise Refused(
+            f"slot moves from or to {old.name} are in progress: cancel them first with "
+            f"`ironkv shards cancel {' '.join(moves)}`"
+        )
     changes = (new.owned_bits & ~old.owned_bits, "gained"), (old.owned_bits & ~new.owned_bits, "lost")
     if found := [f"{verb} the slots {format_slots(slots)}" for slots, verb in changes if slots]:
-        raise Refused(f"{old.name} has {' and '.join(found)} since: use a newer state, or {ALL_TOGETHER}")
+        raise Refused(
+            f"{old.name} has {' and '.join(found)} since this data was saved: use newer data, "
+            f"or {ALL_TOGETHER}"
+        )
     return new
 
 

@@ -31,32 +31,35 @@ from ironkv.state.slots import slot_of
 POLL_S: Final = 0.1
 SHOWN_MAX: Final = 40
 """Maximum characters of the ranges in a table."""
-NO_SHARDS: Final = "this cluster has no shards: `ironkv shards add` adds the second one"
+NO_SHARDS: Final = "this cluster has no shards: to shard it, add a second cluster with `ironkv shards add`"
 UNJOINED: Final = (
     "this cluster serves no keys until it is a shard. If it is new, run `ironkv shards add`. If it has lost "
     "its disks, restore it (docs/guides/repair.md#with-shards)"
 )
-GO_ON: Final = "The moves go on. `ironkv shards status` shows them, and `ironkv shards cancel` ends them"
+GO_ON: Final = (
+    "The moves continue in the background. Watch them with `ironkv shards status`, or abort them with "
+    "`ironkv shards cancel`"
+)
 LOST: Final = (
-    "{name} has lost its state: the cluster at its addresses is not a shard. Stop its nodes, and "
-    "restore it (docs/guides/repair.md#with-shards)"
+    "{name} has lost its state: its nodes no longer know that they form a shard. Stop the nodes, and "
+    "restore the shard (docs/guides/repair.md#with-shards)"
 )
 MAY_BE_LOST: Final = (
-    "{name} is empty, and has cluster.sharded. If it has lost its disks, restore it instead "
-    "(docs/guides/repair.md#with-shards): as a new first shard it would answer without its keys."
+    "{name} is empty, although cluster.sharded is set. If it has lost its disks, restore it instead "
+    "(docs/guides/repair.md#with-shards). As a new first shard, it would report the lost keys as missing."
 )
 NO_SETTING: Final = (
-    "Set cluster.sharded = true for the next start of {nodes}. Without it, {name} would answer as an empty "
-    "cluster if all its disks were lost."
+    "Set cluster.sharded = true for the next start of {nodes}. Without this setting, {name} would serve "
+    "clients as an empty cluster if all its disks were lost."
 )
 FOUNDING: Final = """\
 {name} becomes the first shard, and keeps all slots for now. Until `ironkv shards disable`:
   - commands, transactions and scripts with keys of several slots get CROSSSLOT;
-  - applications need `ironkv proxy` or a client of Redis Cluster."""
+  - applications need `ironkv proxy` or a Redis Cluster client."""
 DISABLING: Final = """\
 {name} becomes a cluster without shards, and keeps its keys and connections. From then on:
   - commands, transactions and scripts may use keys of any slots, and search indexes work;
-  - clients of Redis Cluster go on working, because the nodes stay in redirect mode.
+  - Redis Cluster clients keep working, because the nodes stay in redirect mode.
 Unless you plan to add shards again, remove cluster.sharded from the settings before the next start."""
 
 
@@ -201,12 +204,12 @@ class Change:
         for slot, stream in self.feeds.items():
             if _slots_of(transfers) >> slot & 1:
                 raise Refused(
-                    f"slot {slot} has the change feed {output.shown(stream)}, so nothing was moved. End the "
-                    "rule with CHANGEFEED DROP, and create it again after the move"
+                    f"slot {slot} has the change feed {output.shown(stream)}, so nothing was moved. Remove "
+                    "the feed with CHANGEFEED DROP, and create it again after the move"
                 )
         if self.status.moves:
             slots = output.counted(sum(each.slots.bit_count() for each in self.earlier), "slot")
-            say(self._options, f"Under way: {output.counted(len(self.status.moves), 'move')} with {slots}.")
+            say(self._options, f"In progress: {output.counted(len(self.status.moves), 'move')} with {slots}.")
         if not transfers:
             return
         self._read_contents()
@@ -244,7 +247,7 @@ class Change:
             needed = sum(self._bytes_in(slots) for slots in arriving)
             if (room := self._contents[target].room) is not None and needed > room.free:
                 raise Refused(
-                    f"{target} lacks memory, so nothing was moved: the keys need about "
+                    f"{target} has too little memory, so nothing was moved: the keys need about "
                     f"{output.size(needed)}, and {room.node} has {output.size(room.free)} left below "
                     f"{room.limit}. Give it more memory, or use --ignore-memory if the estimate is wrong"
                 )
@@ -285,7 +288,7 @@ class Change:
             print(f"\n{GO_ON}.", file=sys.stderr)
             raise
         except NoLeader as error:
-            raise Refused(f"{error}. Moves that have begun go on once it is back") from error
+            raise Refused(f"{error}. Moves that have started will continue once there is a leader") from error
 
     def _submit(self) -> None:
         if not self.transfers:

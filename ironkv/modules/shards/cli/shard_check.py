@@ -65,7 +65,7 @@ class CheckReport:
         if self.refused:
             yield (
                 f"{output.counted(self.refused, 'request')} would be refused with shards. Change the "
-                f"applications ({GUIDE}), and count again with `ironkv shards check --reset`"
+                f"applications ({GUIDE}), and reset the counters with `ironkv shards check --reset`"
             )
         if self.absent:
             yield f"the counts of {', '.join(self.absent)} are missing: start each node, and let it load"
@@ -102,7 +102,7 @@ class CheckReport:
             verdict = "" if self.refused else ", and none would be refused with shards"
             output.line(
                 f"{self.name} has checked all requests for {duration(self.observed_s)}{verdict}. "
-                "That says nothing about jobs that have not run in this time."
+                "Jobs that did not run during this time were not checked."
             )
         for objection in self.objections():
             output.line(f"✗ {objection}")

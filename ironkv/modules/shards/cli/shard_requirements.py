@@ -46,27 +46,28 @@ def steps_to_shard(leader: ClusterClient, nodes: Sequence[NodeStatus]) -> Iterat
         yield f"Start {', '.join(absent)}, or let it finish loading: every node must be checked."
     if any(node.config.get("cluster.enabled") == "no" for node in there):
         yield (
-            "A shard is a cluster, if only of one node. Stop the writes, run `ironkv backup` and "
-            "`ironkv restore --joinable`, and start the new directory with cluster.enabled = true."
+            "Convert this standalone node into a cluster (one node is enough): stop the writes, run `ironkv "
+            "backup` and `ironkv restore --joinable`, and start the new directory with "
+            "cluster.enabled = true."
         )
     newest = leader_of(there)
     if others := [str(index) for index in sorted(keys_by_database(newest) if newest else ()) if index]:
-        yield f"Move the keys of database {', '.join(others)} to 0, or delete them: shards have no other."
+        yield f"Move the keys of database {', '.join(others)} to 0, or delete them: shards use only db 0."
     if newest is not None and newest.number("search_number_of_indexes") > 0:
-        yield "Drop the search indexes that FT._LIST shows: shards have none."
+        yield "Drop the search indexes that FT._LIST shows: shards do not support them."
     for feed in list_feeds(leader):
         if feed.db or not is_within_slot(feed.stream, feed.prefixes):
             yield (
                 f"Drop the change feed {output.shown(feed.stream)} of database {feed.db}: with shards, a "
-                "rule must be in database 0, and each prefix must contain the hash tag of the stream."
+                "feed must be in database 0, and each prefix must contain the hash tag of the stream."
             )
     if forwarding := [node.id for node in there if node.info.get("cluster_enabled") != "1"]:
         yield (
             f'Set server.on_follower_write = "redirect" on {", ".join(forwarding)}, and restart one node '
-            "at a time. Then applications must use `ironkv proxy` or a client of Redis Cluster."
+            "at a time. Then applications must use `ironkv proxy` or a Redis Cluster client."
         )
     if any(node.config.get("tls-cluster") == "yes" and _secrets(node) == {"none"} for node in there):
-        yield "Set cluster.secret_file on every node: shards know each other by a common secret."
+        yield "Set cluster.secret_file on every node: shards authenticate each other with a common secret."
 
 
 def steps_to_join(first: Sequence[NodeStatus], new: Sequence[NodeStatus]) -> Iterator[str]:
@@ -145,7 +146,7 @@ def access_differences(first: Sequence[NodeAccess], new: Sequence[NodeAccess]) -
     # While the first shard has no users, each node's file applies, and ACL DELUSER cannot remove its users.
     if any(node.users.keys() == {"default"} for node in first):
         for name in sorted({name for node in new for name in node.users_in_settings} - {"default"}):
-            yield f"Remove the user {name} from the settings of the new shard, or create it at the first one."
+            yield f"Remove the user {name} from the new shard's settings, or create it on the first shard."
 
 
 def without_setting(leader: ClusterClient) -> list[str]:
@@ -224,7 +225,7 @@ def _counted(node: NodeStatus) -> int:
 def _rooms(node: NodeStatus) -> Iterator[FreeMemory]:
     if (limit := node.number("maxmemory")) > 0:
         highest = import_limit(limit, node.number("used_memory_startup"))
-        what = f"the {output.size(highest)} up to which it imports (maxmemory is {output.size(limit)})"
+        what = f"its import limit of {output.size(highest)} (maxmemory is {output.size(limit)})"
         yield FreeMemory(max(highest - _counted(node), 0), node.id, what)
     for field, what in (("host_memory_limit", "container"), ("total_system_memory", "machine")):
         if (limit := node.number(field)) > 0:

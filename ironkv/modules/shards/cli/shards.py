@@ -34,12 +34,12 @@ EPILOG: Final = """\
 examples:
   ironkv shards check -h 10.0.0.1                # which requests would be refused with shards
   ironkv shards add -h 10.0.0.1 10.0.0.4:6379    # an empty cluster becomes a shard without slots
-  ironkv shards rebalance -h 10.0.0.1            # it gets its share of the slots
+  ironkv shards rebalance -h 10.0.0.1            # move slots until all shards have equally many
   ironkv shards remove -h 10.0.0.1 shard2
   ironkv shards disable -h 10.0.0.1              # the last shard becomes a cluster without shards
 
-Each change shows its plan first. The cluster moves the slots by itself, so a command may be interrupted and \
-repeated. Without a change, the command shows the status."""
+Each command shows its plan before it changes anything. The cluster moves the slots in the background, so \
+you can interrupt a command and run it again. Without COMMAND, `ironkv shards` shows the status."""
 DRY: Final = "dry run: nothing was changed"
 
 
@@ -55,48 +55,48 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(
         title="commands", metavar="COMMAND", parser_class=arguments.CommandLineParser
     )
-    showing = add_command(commands, "status", "Show the shards, their slots, and the moves under way", run)
+    showing = add_command(commands, "status", "Show the shards, their slots, and running moves", run)
     checking = add_command(commands, "check", "Show the requests that would be refused with shards", check)
-    adding = add_command(commands, "add", "Make an empty cluster a further shard, without slots", add)
+    adding = add_command(commands, "add", "Add an empty cluster as a new shard, without slots", add)
     balancing = add_command(commands, "rebalance", "Move slots until all shards have equally many", rebalance)
-    moving = add_command(commands, "move", "Move these slots to one shard", move)
+    moving = add_command(commands, "move", "Move the given slots to one shard", move)
     removing = add_command(commands, "remove", "Move the slots of a shard away, then remove it", remove)
     cancelling = add_command(commands, "cancel", "Cancel moves that have not finished", cancel)
-    disabling = add_command(commands, "disable", "Make the only shard a cluster without shards", disable)
+    disabling = add_command(commands, "disable", "Turn the last shard into an unsharded cluster", disable)
     showing.epilog = (
-        "The exit status is 1 if a shard has no leader or has lost its state, if a move is held up, or if "
+        "The exit status is 1 if a shard has no leader or has lost its state, if a move is stuck, or if "
         "the cluster waits to be added as a shard."
     )
     checking.epilog = (
-        "Nodes with cluster.sharded count these requests until their cluster is a shard. The exit status "
-        "is 1 if `ironkv shards add` would stop because of this check."
+        "While cluster.sharded is set and the cluster is not a shard yet, each node counts the requests that "
+        "a sharded cluster would refuse. The exit status is 1 if the result would block `ironkv shards add`."
     )
-    checking.add_argument("--reset", action="store_true", help="forget the requests so far, and count anew")
+    checking.add_argument("--reset", action="store_true", help="reset the counters to zero")
     adding.add_argument(
         "--force", action="store_true",
-        help="make the first shard although requests would be refused, or were not checked",
+        help="add the shard even if `ironkv shards check` fails",
     )  # fmt: skip
     adding.add_argument(
         "--unchecked", action="store_true",
-        help="accept nodes that have not checked their requests, but no request that would be refused",
+        help="add the shard even if some nodes have not run the check, unless it found a refused request",
     )  # fmt: skip
     adding.epilog = (
-        "A cluster without shards becomes the first shard. The same login must work at both clusters. If the "
-        "cluster at ADDRESS is a shard already, the command does nothing and succeeds. With --dir and "
-        "without ADDRESS, it starts the nodes of a new shard on this machine."
+        "If the existing cluster has no shards yet, it becomes the first shard. The same login must work on "
+        "both clusters. If the cluster at ADDRESS is already a shard, the command does nothing and succeeds. "
+        "With --dir and without ADDRESS, the command starts the nodes of a new shard on this machine."
     )
     adding.add_argument(
         "address", nargs="?", type=connection_options.address, metavar="ADDRESS",
         help="HOST[:PORT] of any node of the new shard",
     )  # fmt: skip
     moving.add_argument("slots", type=_slots, metavar="SLOTS", help="numbers and ranges, such as 0-99,200")
-    moving.add_argument("--to", type=arguments.name, required=True, metavar="SHARD", help="their new owner")
+    moving.add_argument("--to", type=arguments.name, required=True, metavar="SHARD", help="target shard")
     removing.add_argument("shard", type=arguments.name, metavar="SHARD", help="name of the shard")
     removing.epilog = "With --dir, the command also stops the nodes of the shard."
     cancelling.add_argument(
         "ids", nargs="*", type=arguments.index, default=[], metavar="ID", help="id of a move (default: all)"
     )
-    cancelling.epilog = "The slots stay at their source. Nothing is lost, so this asks for no confirmation."
+    cancelling.epilog = "The slots stay on the source shard. Nothing is lost, so no confirmation is needed."
     disabling.epilog = (
         "Remove all other shards first. The nodes keep running, and keep their keys and connections. If the "
         "cluster has no shards, the command does nothing and succeeds."
@@ -105,10 +105,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         each.add_argument("--dry-run", action="store_true", help="show the plan, and change nothing")
         each.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     for each in (balancing, moving):
-        each.add_argument("--no-wait", action="store_true", help="return once the cluster has the plan")
+        each.add_argument("--no-wait", action="store_true", help="start the moves, and exit immediately")
     for each in (balancing, moving, removing):
         each.add_argument(
-            "--ignore-memory", action="store_true", help="move even if a target seems too small"
+            "--ignore-memory",
+            action="store_true",
+            help="move even if a target seems to have too little memory",
         )
         arguments.add_quiet(each)
     for each in (parser, *commands.choices.values()):
@@ -226,11 +228,11 @@ def _advice(status: ShardingStatus, rows: Sequence[dict[str, Any]]) -> Iterator[
     for shard, row in zip(status.shards, rows, strict=True):
         if not shard.up and row["leader"] is not None and not row["lost"] and not row["stopped"]:
             yield (
-                f"{shard.name} has a leader, but {status.shard} does not hear it: check that the shards have "
-                "the same cluster secret, and reach each other's cluster ports"
+                f"{shard.name} has a leader, but its heartbeats do not reach {status.shard}: check that the "
+                "shards have the same cluster secret, and reach each other's cluster ports"
             )
     if not status.moves and any(not each.slots for each in status.shards):
-        yield "a shard has no slots: `ironkv shards rebalance` gives it its share"
+        yield "a shard has no slots: run `ironkv shards rebalance` to distribute the slots evenly"
     leaders = Counter(each.leader.host for each in status.shards if each.leader is not None)
     for shard in status.shards:
         if shard.leader is not None:
@@ -250,7 +252,7 @@ def check(options: argparse.Namespace) -> int:
     with _first(options) as first:
         if shards.current_status(first) is not None:
             raise Refused(
-                "this cluster has shards already, so it refuses such requests instead of counting them"
+                "this cluster has shards already: the check is only available before the first shard is added"
             )
         if options.reset:
             shard_check.reset(first)
@@ -258,7 +260,7 @@ def check(options: argparse.Namespace) -> int:
     if options.json:
         output.as_json(report.facts())
     elif report.not_counting and not report.has_keys and not report.requests:
-        output.line(f"{report.name} has no keys, and counts no requests without cluster.sharded")
+        output.line(f"{report.name} has no keys, and checks no requests because cluster.sharded is not set")
     else:
         report.print()
     return exit_status.FAILED if any(report.objections()) else 0
@@ -430,7 +432,7 @@ def cancel(options: argparse.Namespace) -> int:
             first.call("SHARDS", "CANCEL", *(each.id for each in moves))
             owners = shard_plan.owners(shard_changes.current(first))
             moves = [each for each in moves if owners.get(each.source, 0) & bits_of(each.slots)]
-    none = "no move with such an id is under way" if options.ids else "there is no move to cancel"
+    none = "no move with that id is in progress" if options.ids else "there is no move to cancel"
     text = f"cancelled {output.counted(len(moves), 'move')}" if moves else none
     ids = [each.id for each in moves]
     output.result(options, DRY if moves and options.dry_run else text, cancelled=ids, dry_run=options.dry_run)

@@ -34,33 +34,33 @@ container(
     "SHARDS",
     """
 STATUS
-    Return the shards, their slots and leaders, and the moves under way.
+    Return the shards, their slots and leaders, and the slot moves in progress.
 MAP
-    Return the map in the form that JOIN takes.
+    Return the encoded slot map, which JOIN takes as an argument.
 SIZES <slots>
     Return the estimated bytes of the keys in each of at most 512 slots.
 ACCESS
-    Return the settings and users that decide about access to this node. Shards must have the same.
+    Return the security settings and users of this node, which must be equal on all shards.
 CHECK
-    Return the requests that shards would have refused or split. This needs cluster.sharded.
+    Return the requests that a sharded cluster would have refused or split. This needs cluster.sharded.
 RESET-CHECK
-    Forget these requests on all nodes, and count anew.
+    Reset the counters of CHECK on all nodes.
 INIT <name> <token>
     Make this cluster the first shard, which owns all slots.
 JOIN <name> <token> <map>
-    Make this empty cluster a shard without slots. ADD must follow at the first shard.
+    Make this empty cluster a shard without slots. Then send ADD to the first shard.
 ADD <name> <token>
     Add a shard that has joined.
 REMOVE <name>
     Remove a shard that has no slots.
 REJOIN <name> <token> <id>
-    Begin a new history of a shard, and refuse its earlier ones. `ironkv restore --rejoin` sends this.
+    Register a restored shard, and lock out its old nodes. `ironkv restore --rejoin` sends this.
 MOVE <name> <slots> [<name> <slots> ...]
     Move slots, such as 0-99,200, to these shards.
 CANCEL [<id> ...]
-    Cancel these moves, or all.
+    Cancel the given slot moves, or all moves.
 DISABLE <cluster-id>
-    Make the only shard a cluster without shards. The id is raft_cluster_id of INFO.
+    Turn the last remaining shard into an unsharded cluster. The id is raft_cluster_id in INFO.
 """,
 )
 declare("SHARDS|STATUS", 2, "noscript stale +harmless")

@@ -163,12 +163,12 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
         step: ShardStep = decode_step(item[1])
     except (ValueError, Mismatch) as error:
         raise FatalError(
-            f"the log holds a step of sharding that is unknown ({error}): upgrade this node"
+            f"the log contains an unknown sharding operation ({error}): upgrade this node"
         ) from error
     if sharding is None:
         if FORMER_SHARDING.of(keyspace) is not None:
             return OK  # the leader has logged the step behind SHARDS DISABLE, before it applied that
-        raise FatalError("the log holds a step of sharding, but the state has no shards")
+        raise FatalError("the log contains a sharding operation, but this cluster is not a shard")
     move = sharding.move
     match step:
         case Learn():
@@ -242,7 +242,7 @@ def _store(db: Database, part: Part) -> bool:
         raise  # these depend on the node: other replicas may succeed, so continuing would diverge
     except Exception as error:
         log.error(
-            "move %d: part %d is not valid, so the copy is discarded: %r", part.move, part.number, error
+            "slot move %d: part %d is not valid, so the copy is discarded: %r", part.move, part.number, error
         )
         if piece is not None:
             db.remove(piece.key)  # the value may be half changed, and a snapshot could fail to encode it

@@ -105,11 +105,11 @@ class Directory:
         try:
             envelope = decode_envelope(data)
         except (ValueError, Mismatch) as error:
-            raise WireError(f"a malformed message of a shard: {error}") from error
+            raise WireError(f"malformed message from another shard: {error}") from error
         if check_sender is not None:
             check_sender(envelope.node.id, envelope.node.cluster_host)
         if envelope.cluster != self._own.sharding.map.id:
-            raise WireError(f"it is of shard {envelope.shard!r} of another cluster")
+            raise WireError(f"the sender belongs to shard {envelope.shard!r} of another cluster")
         self._group.scheduler.contain(self._dispatch, envelope)
 
     def _dispatch(self, envelope: Envelope) -> None:

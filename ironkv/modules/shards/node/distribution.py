@@ -48,8 +48,8 @@ BURST_MS: Final = 100.0
 """Allowance for bursts: the bytes of this much time at `BYTES_PER_MS` may be sent at once."""
 NO_MEMORY: Final = "this node has too little free memory"
 WOULD_OPEN: Final = (
-    "the default user has no password there, and would lose its password here: "
-    "set one at the first shard with CONFIG SET requirepass"
+    "the default user has no password on the first shard, so copying would remove the password on this "
+    "shard: set a password on the first shard with CONFIG SET requirepass"
 )
 
 
@@ -207,7 +207,9 @@ class Distribution:
     def _check_room(self, size: int) -> None:
         """Raise _Obstacle unless this node has the memory to handle an image of `size` bytes."""
         if size > SHARE_MAX:
-            raise _Obstacle(f"they take {size} bytes, above the limit of {SHARE_MAX}: delete some of them")
+            raise _Obstacle(
+                f"the users and functions take {size} bytes, above the limit of {SHARE_MAX}: delete some"
+            )
         if not self._admission.machine_holds(cost_of_size(size)):
             raise _Obstacle(NO_MEMORY)
 
@@ -244,7 +246,7 @@ class Distribution:
             state = present.after(share.image)
         except (ValueError, TypeError, UnpackError) as error:
             # Once in the log, an invalid image would stop every node of this shard when it is applied.
-            raise _Obstacle(f"their image is not valid here ({type(error).__name__})") from error
+            raise _Obstacle(f"this node cannot decode the received copy ({type(error).__name__})") from error
         # The first update replaces the users that this cluster had before it joined. That must not silently
         # remove its password. Later updates are deliberate changes by an administrator.
         if index == 0 and self._would_open(state):

@@ -247,7 +247,7 @@ class Export(Observer):
         # This leader has applied the entries of all earlier leaders (`OwnLog.leads`). So every further write
         # is in one of its own batches, and the event misses none.
         group.events.batch_applied.subscribe(self._on_applied)
-        log.info("move %d: copying %d keys to %s", move.id, keys, move.target)
+        log.info("slot move %d: copying %d keys to %s", move.id, keys, move.target)
         return self._transfer
 
     def _frozen_at_ms(self) -> int:
@@ -270,7 +270,7 @@ class Export(Observer):
             raise error
         self._group.scheduler.report(self.poll, error)
         if isinstance(error, MemoryError):
-            self._fail(transfer, "the source lacks the memory to copy a value")
+            self._fail(transfer, "the source has too little free memory to copy a value")
         else:
             self._fail(transfer, f"the source has failed to copy a value: {error!r}")
 
@@ -289,7 +289,7 @@ class Export(Observer):
             retry_at_ms=self._group.scheduler.monotonic_ms() + wait_ms,
             is_frozen=self._own.sharding.is_frozen,
         )
-        log.warning("move %d waits, and will begin again: %s", transfer.move.id, reason)
+        log.warning("slot move %d failed, and will be retried: %s", transfer.move.id, reason)
         self._own.wake()
 
     def _is_held_back(self, transfer: _SlotTransfer) -> bool:
@@ -328,8 +328,8 @@ class Export(Observer):
         if room is None or needed <= max(room, 0):
             return ""
         return (
-            f"the target has no room: the slots need about {human(needed)}, and it can import "
-            f"{human(max(room, 0))}. Give it more memory, or move fewer slots"
+            f"the target is too full: the slots need about {human(needed)} of memory, but the target can "
+            f"import only {human(max(room, 0))}. Give the target more memory, or move fewer slots"
         )
 
     def _on_applied(self, batch: Batch, took_ns: int, has_failed: bool) -> None:
@@ -419,10 +419,10 @@ class Export(Observer):
         """Return why the slots may change in ways that the backlog would miss, or an empty string."""
         keyspace = self._group.keyspace
         if keyspace.upstream is not None:
-            return "the source follows a Redis server"
+            return "the source is replicating a Redis server for a migration"
         if (rule := FEEDS.of(keyspace).in_slots(bits_of(move.slots))) is not None:
             stream = quoted(rule.stream)
-            return f"slot {rule.slot} has the change feed {stream}: drop its rule, or cancel the move"
+            return f"slot {rule.slot} has the change feed {stream}: run CHANGEFEED DROP, or cancel the move"
         return ""
 
     def _obstacle(self, transfer: _SlotTransfer) -> str:
@@ -502,7 +502,9 @@ class Export(Observer):
         imported = ack.imported
         if imported is not None and imported.attempt == attempt_after(transfer.attempt):
             # The source has not opened that attempt. The target has, to get rid of this one.
-            reason = transfer.obstacle or "the target has discarded the copy, and its log says why"
+            reason = (
+                transfer.obstacle or "the target has discarded the copy: see the log of the target's leader"
+            )
             self._fail(transfer, reason)
             return
         transfer.target_level = max(transfer.target_level, ack.level)
@@ -549,4 +551,4 @@ def _clock_obstacle(skew_ms: int, source_ahead_ms: float, target_ahead_ms: float
     if needed_ms > later_ms:
         return text
     wait_s = seconds_to_lose(needed_ms)
-    return f"{text}: the {later}'s clock runs slowly, and the move continues in about {wait_s} s"
+    return f"{text}: the {later} is slowing its clock down, and the move continues in about {wait_s} s"

@@ -48,6 +48,6 @@ class ShardFacts:
                 other = FactsOfNode(member.id, member.host, member.port)
                 nodes.append(other)
                 if member.id in offline:
-                    other.why = "its leader has no connection to it"
+                    other.why = "the leader of its shard cannot reach this node"
                 else:
                     directory.send([member], FactsRequest(self._exchange.expect(gathering, other)))

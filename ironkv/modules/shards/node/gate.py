@@ -40,7 +40,7 @@ HOLD_MS: Final = 3_000.0
 
 After that they get TRYAGAIN. The slots stay frozen, because the target may already own them.
 """
-OTHER_MAP: Final = NotAvailable("TRYAGAIN this shard has another version of the map than the proxy")
+OTHER_MAP: Final = NotAvailable("TRYAGAIN this shard and the proxy have different versions of the slot map")
 
 NEEDS_SLOTS: Final = OwnTrait("needs_slots")
 """Whether a lost shard refuses it though it names no key: it copies the state, or routes clients."""

@@ -49,7 +49,8 @@ SAVE_S: Final = 60.0
 ROUNDS_PER_MAP: Final = 1 << 24
 """More rounds than operators begin between two times in which their cluster is a shard."""
 NOT_COUNTING: Final = (
-    "ERR this node counts no requests: that needs cluster.sharded, and ends with SHARDS INIT"
+    "ERR this node counts no requests: the preflight check for sharding runs only while cluster.sharded is "
+    "set and the cluster is not a shard yet"
 )
 
 _decode_rows: Final = unpacker_of(list[RequestCount])
@@ -222,7 +223,7 @@ class GrowthCheck(Feature, Observer):
         except FileNotFoundError:
             return
         except (OSError, msgspec.MsgspecError) as error:
-            log.warning("%s cannot be read, so the check before growing begins anew: %s", self._file, error)
+            log.warning("cannot read %s, restarting the preflight check for sharding: %s", self._file, error)
             return
         self._counts = RequestCounts(saved.round)
         self._counts.merge(saved.rows)

@@ -75,7 +75,7 @@ class HistoryCheck:
         except FileNotFoundError:
             return None
         except (OSError, msgspec.MsgspecError):
-            return StopRecord(f"its data directory has the file `{FILE}`, which cannot be read")
+            return StopRecord(f"the file `{FILE}` exists in the data directory, but cannot be read")
 
     def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:
         if not self._own.sharding.is_first:
@@ -142,16 +142,16 @@ def reason_to_stop(sharding: Sharding, evidence: Evidence) -> str:
     """Return what the evidence proves if `sharding` is current, or an empty string if it proves nothing."""
     match evidence:
         case ShardHistory() if evidence.token == sharding.token and evidence.place > sharding.place:
-            return f"{sharding.name} was replaced with --rejoin, and this node has its old history"
+            return f"{sharding.name} was replaced with --rejoin, and this node still has the old data"
         case ShownMap() if sharding.is_first and sharding.has_had(evidence.version, evidence.digest) is False:
             return (
                 f"{evidence.shard} has a map (version {evidence.version}) that the log of {sharding.name} "
-                "never had, so the volumes of the first shard were set back"
+                "never had, so the volumes of the first shard were rolled back to an older state"
             )
         case ShardMap() if slots := sharding.unexplained_slots(evidence):
             first_slot = slots & -slots  # the lowest bit; a list of all slots could be too long for an error
             return (
-                f"the map gives slot {format_slots(first_slot)} to another owner, but the log of "
-                f"{sharding.name} has no hand-over of it, so volumes were set back"
+                f"the map gives slot {format_slots(first_slot)} to another owner, but {sharding.name} "
+                "has no record of that move, so the volumes of a shard were rolled back to an older state"
             )
     return ""

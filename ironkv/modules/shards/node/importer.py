@@ -109,7 +109,7 @@ class Importer:
             raise
         except Exception as error:  # the source offers the part again
             self._group.scheduler.report(self._on_offer, error)
-            obstacle = f"the target has failed to log a part: {error!r}"
+            obstacle = f"the target has failed to write the received keys to its log: {error!r}"
         if is_old or obstacle:
             self._send_ack(obstacle)
 
@@ -121,7 +121,7 @@ class Importer:
         """Return a reason other than memory why a part cannot be logged now, or an empty string."""
         keyspace = self._group.keyspace
         if keyspace.upstream is not None:
-            return "the target follows a Redis server"
+            return "the target is replicating a Redis server for a migration"
         if offer.level > keyspace.feature_level:
             return needs_level(offer.level, keyspace.feature_level)
         # Do not begin while the shards have different users or functions: clients that follow their keys
@@ -142,15 +142,15 @@ class Importer:
         elif cost.memory > room:
             self._lacks_room = True
             return (
-                f"the target has no room: it can import {human(max(room, 0))} more, and keeps the rest of "
-                "its memory for its clients"
+                f"the target is too full: it can import only {human(max(room, 0))} more, because the rest of "
+                "its memory is reserved for the writes of clients"
             )
         else:
             need = Need.MACHINE if part.frozen_at_ms else Need.ROOM
         name = part.move, part.attempt, part.number
         refusal = self._own.submit(name, part, cost, need=need, size_max=ITEM_MAX)
         self._lacks_room = refusal is not None
-        return "" if refusal is None else f"the target has no room: {refusal}"
+        return "" if refusal is None else f"the target is too full: {refusal}"
 
     def _send_ack(self, obstacle: str = "") -> None:
         """Tell the source how far the import has come, and why the last offer was refused if it was."""
@@ -223,7 +223,7 @@ class Importer:
             return
         is_full = self._lacks_room or self._admission.memory.current.headroom_for_import(is_frozen=False) <= 0
         if is_full and has_keys(self._group.keyspace, move.slots):
-            log.warning("move %d: discarding the keys that have arrived, for lack of room", move.id)
+            log.warning("slot move %d: discarding the imported keys, because this shard is too full", move.id)
             # Discarding needs no step of its own. Opening a later attempt turns the keys of this one into
             # leftovers, which the sweep deletes.
             opening = Part(move.id, attempt_after(imported.attempt), 0, [])

@@ -46,9 +46,9 @@ class ShardMonitor:
         others = directory.heard.keys() - {self._own.sharding.name}
         silent = {name for name in others if directory.fresh(name) is None}
         for name in sorted(silent - self._silent):
-            log.warning("shard %s is silent: it has no leader, or cannot be reached", name)
+            log.warning("no heartbeats from shard %s: it has no leader, or cannot be reached", name)
         for name in sorted((self._silent & others) - silent):
-            log.info("shard %s is heard again", name)
+            log.info("shard %s is reachable again", name)
         self._silent = silent
 
     def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:

@@ -80,7 +80,7 @@ class ShardLinks:
         link = self._to.get((node, address))
         if link is None:
             if unreserved() <= self._dialling:
-                self._note_failure(node, address, "only reserved file descriptors are left")
+                self._note_failure(node, address, "too many open files: increase 'ulimit -n'")
                 return
             self._dialling += 1
             link = self._to[node, address] = _ToShard(self._links, node, address)

@@ -159,7 +159,9 @@ class Shards(Feature, Observer):
         if not self._has_current_state(client):
             return False
         if self.group.leading and args[2] != self._cluster_id:
-            client.refuse(command, args, CommandError("ERR this is not the raft_cluster_id of this cluster"))
+            client.refuse(
+                command, args, CommandError("ERR the id does not match raft_cluster_id in INFO raft")
+            )
             return True
         return self.server.writes.run(client, command, args)
 
@@ -176,13 +178,13 @@ class Shards(Feature, Observer):
     def _obstacle(self, name: bytes) -> str | None:
         settings = self.settings
         if not settings.cluster.enabled:
-            return "a shard is a cluster: set cluster.enabled"
+            return "a standalone node cannot be a shard: set cluster.enabled"
         if not settings.redirects:
-            return (
-                "shards need clients of Redis Cluster: set server.on_follower_write = redirect on every node"
-            )
+            return "shards use Redis Cluster redirects: set server.on_follower_write = redirect on every node"
         if settings.tls.cluster and not self.group.links.secret:
-            return "shards know each other by a common secret: set cluster.secret_file on every node"
+            return (
+                "shards authenticate each other with a common secret: set cluster.secret_file on every node"
+            )
         if name != settings.cluster.name.encode():
             return f"the name of this shard must be its cluster.name, {settings.cluster.name}"
         return None

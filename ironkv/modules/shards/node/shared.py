@@ -53,9 +53,11 @@ REQUEST_MAX: Final = 16 << 20
 NO_LEADER: Final = NotAvailable("TRYAGAIN the first shard, which holds users and functions, has no leader")
 NO_ANSWER: Final = "UNKNOWN the first shard has not answered: the change may or may not have happened"
 STALE: Final = NotAvailable("TRYAGAIN this node does not have the current users of the cluster")
-NOT_IN_MAP: Final = CommandError("ERR this shard is not part of the cluster: send the command to another one")
+NOT_IN_MAP: Final = CommandError(
+    "ERR this shard was removed or is not added yet: send the command to another shard"
+)
 OTHER_PASSWORD: Final = CommandError(
-    "NOPERM this node does not ask for the password of the first shard: "
+    "NOPERM this node and the first shard require different passwords: "
     "set the same server.requirepass on all nodes"
 )
 PARTIAL: Final = "PARTIAL the change is stored, but these shards may still have the old users: {}"

@@ -300,7 +300,7 @@ def test_shard_rejoins_only_with_the_slots_that_the_cluster_expects(pair: Pair) 
         rejoined(imported, moving.finished(1))
     with pytest.raises(Refused, match=f"lost the slots {A} since"):
         rejoined(imported.with_map(moving.finished(1)), moving.cancelled([]))
-    with pytest.raises(Refused, match="does not have this shard"):
+    with pytest.raises(Refused, match="is not a shard of the running cluster"):
         rejoined(imported, moving.cancelled([]).removed("two").added("two", b"another"))
     assert rejoined(imported, moving.cancelled([])) == imported.with_map(moving.cancelled([]))
 

@@ -63,7 +63,7 @@ def test_new_shards_get_one_range_each() -> None:
 @pytest.mark.parametrize(
     ("limits", "free", "limit"),
     [
-        ({"maxmemory": 150}, 30, "up to which it imports"),
+        ({"maxmemory": 150}, 30, "its import limit"),
         ({"maxmemory": 900, "host_memory_limit": 200}, 50, "its container"),
         ({}, 730, "its machine"),
     ],

@@ -108,7 +108,7 @@ def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
         b.write("CONFIG", "SET", "maxmemory", used_memory(b) + (3 << 20))
         status, _, err = ctl("shards", "rebalance", *at, "--yes")
         assert status == 1
-        assert "b lacks memory" in err
+        assert "b has too little memory" in err
         assert "maxmemory" in err
         b.write("CONFIG", "SET", "maxmemory", 0)
         (planned,) = document(ctl("shards", "rebalance", *at, "--dry-run", "--json"))["transfers"]
@@ -174,7 +174,7 @@ def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl, tmp
         file = node.settings.config
         file.write_text(file.read_text().replace("s" * 32, "t" * 32))
         b.start()
-        wait_for(lambda: "b has a leader, but a does not hear it" in ctl("shards", *at)[1], "b is unheard")
+        wait_for(lambda: "its heartbeats do not reach a" in ctl("shards", *at)[1], "b is unheard")
         assert ctl("shards", "move", "0", "--to", "b", *at, "--yes", "--no-wait")[0] == 0
         wait_for(lambda: "b has no leader, or cannot be reached" in ctl("shards", *at)[1], "the move waits")
         assert ctl("shards", "cancel", *at)[1].startswith("move")
@@ -188,7 +188,7 @@ def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl, tmp
             assert status
             assert "serves no keys until it is a shard" in " ".join(out.split())
             out = " ".join(ctl(tool, *at)[1].split())
-            assert "lost all its disks" in out
+            assert "lost all their disks" in out
             assert "secret, and reach" not in out
         for words in (["status"], ["rebalance", "--dry-run"]):
             status, out, err = ctl("shards", *words, "-u", node.url)
@@ -239,7 +239,7 @@ def test_an_obstacle_is_shown_and_its_moves_can_be_cancelled(
 
     def interrupt_at_the_obstacle(*given: Any) -> Any:
         reports.append(progress(*given))
-        if "no room" in reports[-1][0]:
+        if "too full" in reports[-1][0]:
             raise KeyboardInterrupt
         return reports[-1]
 
@@ -248,13 +248,13 @@ def test_an_obstacle_is_shown_and_its_moves_can_be_cancelled(
     try:
         status, _, err = ctl("shards", "move", "0-1023", "--to", "shard2", *at, "--yes", "--ignore-memory")
         assert status == 130
-        assert "The moves go on" in err
+        assert "The moves continue" in err
         status, out, _ = ctl("shards", *at)
         assert status == 1
-        assert "waits, because the target has no room" in out
+        assert "waits, because the target is too full" in out
         first, second = (each.id for each in cluster.status().moves)
         assert document(ctl("shards", "cancel", *at, "--dry-run", "--json"))["cancelled"] == [first, second]
-        assert ctl("shards", "cancel", second + 1, *at)[1] == "no move with such an id is under way\n"
+        assert ctl("shards", "cancel", second + 1, *at)[1] == "no move with that id is in progress\n"
         assert document(ctl("shards", "cancel", second, *at, "--json"))["cancelled"] == [second]
     finally:
         target.write("CONFIG", "SET", "maxmemory", 0)

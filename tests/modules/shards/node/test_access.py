@@ -27,7 +27,7 @@ def test_deleted_user_cannot_create_itself_at_a_removed_shard(
     assert first.ask("ACL DELUSER ada") == [1]
     login, change = second.ask("AUTH ada secret", ADA)
     assert login == b"OK"
-    assert "not part of the cluster" in change
+    assert "was removed or is not added yet" in change
     assert first.ask("ACL USERS") == [[b"default"]]
 
 
@@ -224,7 +224,7 @@ def test_joining_shard_does_not_lose_its_password(shards: Shards, first: Shard) 
     first.ask(b"SHARDS ADD shard2 " + new.token)
     shards.advance(1_000)
     assert "NOAUTH" in new.ask("PING")[0]
-    assert b"would lose its password" in client.ask("INFO cluster")[0]
+    assert b"would remove the password" in client.ask("INFO cluster")[0]
     first.ask("CONFIG SET requirepass other")
     shards.advance(1_000)
     assert b"shard_users_obstacle:\r\n" in new.ask("AUTH other", "INFO cluster")[1]

@@ -129,7 +129,7 @@ def test_invalid_image_is_not_logged(shards: Shards, first: Shard, second: Shard
     share = SharedUpdate(999, pack([None, [], [("a limit of a later version", 1)]]))
     first.leader().do(lambda: parts_of(first).directory.to_leader(first.sharding.map.shards[1], share))
     shards.settle()
-    assert "not valid" in obstacle_of(second)
+    assert "cannot decode" in obstacle_of(second)
     assert second.sharding.shared_index < 999
 
 

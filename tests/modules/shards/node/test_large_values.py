@@ -235,7 +235,7 @@ def test_target_refuses_a_part_of_a_higher_feature_level(shards: Shards) -> None
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("error", "text"), [(PlantedMemoryError(), "lacks the memory"), (Planted("bad"), "Planted('bad')")]
+    ("error", "text"), [(PlantedMemoryError(), "too little free memory"), (Planted("bad"), "Planted('bad')")]
 )
 def test_source_that_fails_to_copy_a_value_reports_it_and_loses_no_key(
     shards: Shards, first: Shard, second: Shard, monkeypatch: pytest.MonkeyPatch, error: Exception, text: str
@@ -302,7 +302,7 @@ def test_waiting_move_leaves_the_target_to_its_own_clients(
     before = image(first)
     limit_memory(second, 5 * VALUE, monkeypatch)
     begin(shards, second, everything)
-    assert obstacle(first).startswith("the target has no room")
+    assert obstacle(first).startswith("the target is too full")
     assert second.ask(f"SETRANGE b {VALUE} x") == [VALUE + 1]
     shards.advance(1_100)
     assert second.ask("SET {b}2 x") == [b"OK"]
@@ -310,7 +310,7 @@ def test_waiting_move_leaves_the_target_to_its_own_clients(
     shards.passes = lambda envelope, to: up_to_part(0)(envelope, to) or pytest.fail("it copies again")
     shards.advance(10_000)
     assert image(second) == []
-    assert obstacle(first).startswith("the target has no room: the slots need about 27")
+    assert obstacle(first).startswith("the target is too full: the slots need about 27")
     limit_memory(second, 12 * VALUE, monkeypatch)
     resume(shards)
     assert image(second) == before
@@ -352,7 +352,7 @@ def test_slots_are_not_frozen_for_changes_that_would_not_fit(
 
     shards.passes = write_on
     shards.advance(3_000)
-    assert obstacle(first).startswith("the target has no room: the slots need")
+    assert obstacle(first).startswith("the target is too full: the slots need")
     assert not first.sharding.is_frozen
 
 
@@ -378,7 +378,7 @@ def test_frozen_slots_thaw_if_the_target_runs_out_of_room(
     assert waiting.take() == [2]
     shards.passes = lambda envelope, to: without_last_part(envelope, to) or pytest.fail("it freezes again")
     shards.advance(10_000)
-    assert obstacle(shards.all[0]).startswith("the target has no room")
+    assert obstacle(shards.all[0]).startswith("the target is too full")
     before = image(source)
     limit_memory(target, 4 * VALUE, monkeypatch)
     resume(shards)

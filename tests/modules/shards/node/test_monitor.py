@@ -70,6 +70,6 @@ def test_each_node_logs_once_that_a_shard_is_silent(
     shards.passes = lambda envelope, to: True
     shards.advance(2_500)
     assert [each.getMessage() for each in caplog.records if each.name.endswith("monitor")] == [
-        *["shard shard2 is silent: it has no leader, or cannot be reached"] * 3,
-        *["shard shard2 is heard again"] * 3,
+        *["no heartbeats from shard shard2: it has no leader, or cannot be reached"] * 3,
+        *["shard shard2 is reachable again"] * 3,
     ]

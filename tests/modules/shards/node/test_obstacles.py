@@ -83,7 +83,7 @@ def test_move_says_when_a_clock_that_was_ahead_will_agree(shards: Shards, first:
     shards.advance(1_500)
     begin(shards, second, lambda envelope, to: True)
     obstacle = first.ask("SHARDS STATUS")[0][-1][0][-1].decode()
-    found = re.search(rf"the {later}'s clock runs slowly, and the move continues in about (\d+) s", obstacle)
+    found = re.search(rf"the {later} is slowing its clock down, .* continues in about (\d+) s", obstacle)
     assert found, obstacle
     shards.advance(1_000 * int(found[1]) - 1_500)
     assert first.sharding.map.moves
