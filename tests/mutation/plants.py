@@ -3557,7 +3557,7 @@ PLANTS: Final = (
     Plant(
         "V1: a lack of memory at the source is no obstacle of the move",
         "modules/shards/node/export.py",
-        '            self._fail(transfer, "the source lacks the memory to copy a value")\n',
+        '            self._fail(transfer, "the source has too little free memory to copy a value")\n',
         "            pass\n",
         LARGE_VALUES,
     ),
