@@ -473,7 +473,7 @@ def acl_file_that_differs(directory: Path) -> Iterator[Node]:
 # -- migrations
 
 
-@sick("error", "migration", "without its source")
+@sick("error", "migration", "no connection to its source")
 def migration_without_its_source(directory: Path) -> Iterator[Node]:
     with healthy(directory) as cluster, running_source(directory / "redis") as source:
         cluster.write("IRONKV", "FOLLOW", "127.0.0.1", source.port, "AUTH", "default", SOURCE_PASSWORD)

@@ -285,7 +285,7 @@ class Operator:
 
         until(has_succeeded, "a scheduled verification")
         said = shop.kubectl("logs", "--selector=app.kubernetes.io/name=ironkv-verify")
-        assert re.search("gave the cluster's digest: [1-9]", said), said
+        assert re.search("reproduced by replaying the log: [1-9]", said), said
 
     def back_up_and_restore(self) -> None:
         keys = self.load.written_keys()

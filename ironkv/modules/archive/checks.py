@@ -52,8 +52,8 @@ def advise(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     if nodes and not any(map(knows_backup, nodes)):
         yield advice(
             "backup",
-            "no backup is known. Take one with `ironkv backup FILE`, or set archive.url on the nodes for a "
-            "continuous one (docs/guides/archive.md)",
+            "no backup is known. Take one with `ironkv backup FILE`, or set archive.url on the nodes to back "
+            "up continuously (docs/guides/archive.md)",
         )
 
 
@@ -68,10 +68,10 @@ def _progress(name: str, seen: Sequence[_ArchiveView]) -> Finding:
     lag_s = worst.number("lag_seconds")
     uploaded = int(worst.mark["uploaded_index"])
     if lag_s > LAG_S:
-        text = f"{name} lacks the writes of the last {duration(lag_s)}, according to {worst.node.id}"
+        text = f"{name} is missing the writes of the last {duration(lag_s)}, according to {worst.node.id}"
         return trouble("archive", f"{text}. {_remedy(name, seen)}")
     if not uploaded:
-        return fine("archive", f"{name} waits for its first snapshot")
+        return fine("archive", f"{name} is waiting for the first snapshot to be uploaded")
     behind = f"is {lag_s:.1f} s behind" if lag_s else "has every write"
     return fine("archive", f"{name} {behind}, up to entry {uploaded:,}")
 
@@ -80,12 +80,18 @@ def _remedy(name: str, seen: Sequence[_ArchiveView]) -> str:
     configured = [each for each in seen if each.number("configured")]
     if not configured:
         return (
-            "Check that `ironkv archive` runs, and read its log. If this archive is no longer wanted, run "
-            f"`ironkv archive forget {name}`"
+            "Check that `ironkv archive` is running, and read its log. If you no longer use this archive, "
+            f"run `ironkv archive forget {name}`"
         )
     if lacking := [each.node.id for each in seen if not each.number("configured")]:
-        return f"Only the leader uploads, so set archive.url on {', '.join(lacking)} as well"
-    return "The log of the leader, or of `ironkv archive` if you run that, has the details"
+        return (
+            "Uploads stop while a node without archive.url is the leader, so set archive.url on "
+            f"{', '.join(lacking)} as well"
+        )
+    return (
+        "For details, read the leader's log, or the log of `ironkv archive` if you run the uploader "
+        "separately"
+    )
 
 
 def _missing_points(name: str, seen: Sequence[_ArchiveView]) -> Iterator[Finding]:
@@ -94,17 +100,19 @@ def _missing_points(name: str, seen: Sequence[_ArchiveView]) -> Iterator[Finding
     if loss_s and now_s - loss_s < SHOWN_S:
         yield trouble(
             "archive",
-            f"{name} was emptied or has lost objects, as its uploader found at {SINCE}. Earlier points may "
-            "be gone: `ironkv archive list` shows what is left. Find out what deletes objects, such as a "
-            f"lifecycle rule. Then `ironkv archive forget {name}` ends this error, and uploads go on",
+            f"{name} was emptied or has lost objects. The uploader noticed this at {SINCE}, and has resumed "
+            "uploading. `ironkv archive list` shows what can still be restored. Find out what deleted the "
+            "objects, for example a lifecycle rule of the bucket. Then clear this error with `ironkv archive "
+            f"forget {name}`, which does not stop the uploads",
             loss_s,
         )
     gap_s = int(max(each.number("last_gap_time") for each in seen))
     if gap_s and now_s - gap_s < SHOWN_S:
         text = (
-            f"{name} has missed entries, and began again at {SINCE}. `ironkv archive list` shows the gap, "
-            "which cannot be restored. Unless a node had found damage in its journal, the uploads fell too "
-            "far behind: raise journal.max_archive_backlog to bridge longer outages"
+            f"{name} has a gap: the nodes deleted log entries before they were uploaded, so the uploader "
+            f"started over with a snapshot at {SINCE}. You cannot restore to a time inside the gap, which "
+            "`ironkv archive list` shows. Unless a node had a corrupt journal, the uploads fell too far "
+            "behind: raise journal.max_archive_backlog to survive longer outages of the object store"
         )
         yield Finding(Level.WARNING, "archive", text, gap_s)
 

@@ -27,22 +27,23 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     if state == "stopped":
         yield trouble(
             "migration",
-            f"the migration from {source} has stopped: {info.get('migration_error')}. Remove the cause, end "
-            "the migration with `ironkv migrate --abort`, and begin again",
+            f"the migration from {source} has stopped: {info.get('migration_error')}. Fix the cause, run "
+            "`ironkv migrate --abort`, and start the migration again",
         )
     elif info.get("migration_source_lost") == "1":
         why = f" ({reason})" if (reason := info.get("migration_trouble")) else ""
         yield trouble(
             "migration",
-            f"the migration has been without its source {source} for "
+            f"the migration has had no connection to its source {source} for "
             f"{duration(node.number('migration_without_source_seconds'))}{why}, so the cluster's data is "
-            "stale. Bring the source back, or give its new address to `ironkv migrate`",
+            "stale. Bring the source back, or run `ironkv migrate` with the source's new address",
         )
     elif state == "following" and lag_s > LAG_S:
         yield warning(
             "migration",
-            f"the cluster is {duration(lag_s)} behind its source {source}. Do not switch until it has caught "
-            "up. If this figure grows, the source gets more writes than the cluster can take",
+            f"the cluster is {duration(lag_s)} behind its source {source}. Do not run `ironkv migrate "
+            "--finish` until the cluster has caught up. If the lag keeps growing, the source receives more "
+            "writes than the cluster can apply",
         )
     else:
         yield fine("migration", f"{state}, from {source}")
@@ -56,8 +57,9 @@ def _sentinels(node: NodeStatus) -> Iterator[Finding]:
         why = f" ({reason})" if (reason := node.info.get("migration_sentinel_trouble")) else ""
         yield warning(
             "migration",
-            f"only {agreeing} of {count} Sentinels name the primary that the cluster follows{why}, so the "
-            "cluster may miss a failover of the source. Check that the Sentinels run and can be reached",
+            f"only {agreeing} of {count} Sentinels confirm the primary that the cluster replicates "
+            f"from{why}, so the cluster may miss a failover of the source. Check that the Sentinels are "
+            "running and reachable",
         )
 
 
@@ -72,10 +74,10 @@ def summary(status: Mapping[str, str]) -> str:
     if status.get("migration_source_lost") == "1":
         seconds = status.get("migration_without_source_seconds")
         why = status.get("migration_trouble") or describe_progress(status)
-        return f"without its source, Redis at {source}, for {seconds} s: {why}"
+        return f"no connection to the source, Redis at {source}, for {seconds} s: {why}"
     if state == "following" and status.get("migration_link") == "up":
-        return f"following Redis at {source}, {status.get('migration_lag_seconds')} s behind"
-    return f"taking over Redis at {source}: {describe_progress(status)}"
+        return f"replicating from Redis at {source}, {status.get('migration_lag_seconds')} s behind"
+    return f"migrating from Redis at {source}: {describe_progress(status)}"
 
 
 def describe_progress(status: Mapping[str, str]) -> str:

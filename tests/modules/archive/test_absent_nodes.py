@@ -80,7 +80,7 @@ def test_uploader_leaves_its_cluster_only_once_that_is_gone(
             catch_up(made)
             assert made.position != before
             own.kill()
-            with pytest.raises(NodeError, match="is now of cluster"):
+            with pytest.raises(NodeError, match="now belongs to cluster"):
                 made.upload()
             monkeypatch.setattr("ironkv.modules.archive.store.uploader.REPLACED_AFTER_S", 0.05)
             with pytest.raises(source.OtherCluster):

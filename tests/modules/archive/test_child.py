@@ -176,7 +176,7 @@ def test_node_without_the_extra_says_so(tmp_path: Path, url: str) -> None:
     (tmp_path / "sitecustomize.py").write_text("import sys\nsys.modules['obstore'] = None\n")
     with Server(settings=archiving(url), environment={"PYTHONPATH": str(tmp_path)}) as node:
         assert "with the extra `archive`" in node.log_path.read_text()
-        assert "lacks the package obstore" in problem_of(node)
+        assert "package obstore is missing" in problem_of(node)
 
 
 @pytest.mark.smoke

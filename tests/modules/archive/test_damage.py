@@ -123,7 +123,7 @@ NEEDED: dict[str, Callable[[Sample], str]] = {
 NOT_NEEDED: dict[str, Callable[[Sample], str]] = {
     "missing old segment": lambda sample: remove(sample.segment(1)),
     "damaged old segment": lambda sample: flip(sample.segment(1)),
-    "old segment with another write": lambda sample: rewrite(sample, 1, key=b"invented") and "another state",
+    "old segment with another write": lambda sample: rewrite(sample, 1, key=b"invented") and "other data",
     "missing old snapshot": lambda sample: remove(sample.part("start", -1)) and "the snapshot before log/",
     "missing part of the newest snapshot": lambda sample: remove(sample.part("periodic", 0)),
     "missing description": lambda sample: remove(sample.path / "archive.json"),

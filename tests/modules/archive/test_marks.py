@@ -95,7 +95,7 @@ def test_metric_and_doctor_show_a_dead_uploader(make: Maker, monkeypatch: pytest
     assert b'ironkv_archive_lag_seconds{archive="s3://b/p"} 3.0' in metrics.render(collect_stats(node))[0]
     ((level, text),) = findings(node)
     assert level is Level.TROUBLE
-    assert "lacks the writes of the last 3 s" in text
+    assert "is missing the writes of the last 3 s" in text
     report(node, index, index + 1)  # it begins again
     report(node)
     assert [level for level, _ in findings(node)] == [Level.FINE, Level.WARNING]
@@ -219,7 +219,7 @@ def test_configured_archive_that_nobody_writes_is_an_error_on_an_idle_cluster(
 
     monkeypatch.setattr(cluster, "_settings", with_url)
     leader = cluster.boot().elect()
-    assert findings(leader) == [(Level.FINE, "s3://b/p waits for its first snapshot")]
+    assert findings(leader) == [(Level.FINE, "s3://b/p is waiting for the first snapshot to be uploaded")]
     for _ in range(2):  # before the first report, and after the last
         cluster.advance(4000)
         for node in cluster.nodes.values():

@@ -119,7 +119,7 @@ def test_histories_side_by_side_need_a_choice(
         with closing(uploader_of(url, original.old)) as uploader:
             catch_up(uploader)
     refused = restore(url, tmp_path / "new")
-    assert (refused.status, "side by side: choose one with --history" in refused.err) == (1, True)
+    assert (refused.status, "at the same time: choose one with --history" in refused.err) == (1, True)
     assert all(f"history {each['cluster_id']}: " in refused.err for each in histories_of(url))
     assert not (tmp_path / "new").exists()
 

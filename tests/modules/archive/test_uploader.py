@@ -120,7 +120,7 @@ def test_cluster_is_restored_from_s3_after_failures_of_leader_uploader_and_bucke
             wait_for(is_uploaded, "the first snapshot", 60)
             s3.stop()
             write("while the bucket is away")
-            wait_for(lambda: "not uploading" in log.read_text(), "a word about the bucket", 60)
+            wait_for(lambda: "have been failing" in log.read_text(), "a word about the bucket", 60)
             first.kill()  # the only node that the uploader was told of
             write("after the failover")
             s3.start()
@@ -231,7 +231,7 @@ def test_gap_is_reported_and_its_points_are_refused(
         catch_up(uploader)
     assert "the archive has a gap after" in caplog.text
     assert mark_of(node)["last_gap_time"] != "0"
-    assert "gap: the points between" in ironkv("archive", "list", url).out
+    assert "gap: the writes between" in ironkv("archive", "list", url).out
     refused = restore(url, tmp_path / "new", "--at", inside)
     assert (refused.status, "inside a gap" in refused.err) == (1, True)
     assert_restores_the_node(url, node)
@@ -255,7 +255,7 @@ def test_lost_and_damaged_objects_are_noticed_while_it_runs(
         damaged = sorted((tmp_path / "archive" / "log").iterdir())[-3]
         damaged.write_bytes(b"junk")
         assert uploader.maintenance.do_chores(1 << 42) == []
-        assert f"{damaged.name} is damaged" in caplog.text
+        assert f"{damaged.name} is corrupt" in caplog.text
     assert restore(url, tmp_path / "new").json["digest"] == state_of(node).digest.hex()
 
 
@@ -372,9 +372,9 @@ def test_empty_or_set_back_cluster_cannot_write_to_the_archive(url: str, tmp_pat
         shutil.rmtree(node.data_dir)
         shutil.copytree(tmp_path / "copy", node.data_dir)
         node.start()
-        assert_refused("set back")
+        assert_refused("rolled back")
         write(10)  # the same entries of the same term exist again
-        assert_refused("set back")
+        assert_refused("rolled back")
         node.kill()
         shutil.rmtree(node.data_dir)
         node.start()

@@ -272,11 +272,11 @@ def test_the_leader_says_why_a_transfer_begins_again(cluster: Cluster) -> None:
     follow(cluster)
     assert not status(cluster.leader())["migration_transfer_reason"]
     break_link(cluster)
-    assert "cannot continue the stream at offset 100" in reason()
+    assert "cannot resume replication at offset 100" in reason()
     link_of(cluster).received = 1
     break_link(cluster)
     cluster.advance(5_000)
-    assert reason() == "the previous transfer broke off: Connection refused"
+    assert reason() == "the previous full sync failed: Connection refused"
     cluster.elect("node2")
     cluster.advance(1_000)
     assert "leader" in reason()

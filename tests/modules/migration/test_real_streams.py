@@ -221,5 +221,7 @@ def test_what_is_missing_stops_the_migration_by_name(tmp_path: Path, cluster: Cl
         for name, lines in missing.items():
             migration.source.call("FLUSHALL")
             migration.follow(migration.server)
-            with pytest.raises(AssertionError, match=f"{name}.* of the stream| of the stream.*{name}"):
+            with pytest.raises(
+                AssertionError, match=f"{name}.* replication stream|replication stream.*{name}"
+            ):
                 migration.run(_commands(lines))

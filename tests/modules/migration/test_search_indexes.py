@@ -85,7 +85,7 @@ def test_field_may_have_the_name_of_an_option() -> None:
         (BOOKS._replace(attributes=[attribute("a", "a", "GEOSHAPE", "coord_system", "FLAT")]), "GEOSHAPE"),
         (BOOKS._replace(attributes=[attribute("a", "a", "VECTOR", "algorithm", "SVS-VAMANA")]), "SVS-VAMANA"),
         (BOOKS._replace(attributes=[attribute("a", "a", "TEXT", "NEWFLAG")]), "NEWFLAG"),
-        (BOOKS._replace(attributes=[["a", "type", "TEXT"]]), "the form of Redis 8"),
+        (BOOKS._replace(attributes=[["a", "type", "TEXT"]]), "the format of Redis 8"),
     ],
 )
 def test_what_would_be_lost_is_refused_by_name(index: ScriptedIndex, why: str) -> None:
@@ -148,7 +148,10 @@ def test_index_that_is_altered_after_the_snapshot_costs_a_new_transfer() -> None
             return rdb_file([USERS])
 
         source.take_snapshot = alter
-        assert transfer(source) == ([], ("its search indexes changed while the transfer began", False))
+        assert transfer(source) == (
+            [],
+            ("the source's search indexes changed while the full sync was starting", False),
+        )
 
 
 @pytest.mark.system
@@ -156,7 +159,7 @@ def test_index_that_exists_only_during_the_snapshot_costs_a_new_transfer() -> No
     with ScriptedRedis(USERS) as source:
         source.take_snapshot = lambda: rdb_file([USERS, BOOKS])
         parts, end = transfer(source)
-    assert end == ("its search indexes changed while the transfer began", False)
+    assert end == ("the source's search indexes changed while the full sync was starting", False)
     assert [part.kind for part in parts] == [EffectKind.BEGIN]
 
 

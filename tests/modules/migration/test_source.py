@@ -140,14 +140,14 @@ def test_link_continues_at_the_offset_of_the_state() -> None:
     ("data", "why"),
     [
         (b"+WHAT\r\n", "replied b'WHAT' to PSYNC"),
-        (b"+FULLRESYNC %b 5\r\n" % (b"\xff" * 40), "where a replication id belongs"),
-        (b"x" * 9_000, "not that of a Redis server"),
-        (full(b"", marked=False)[:-4] + b"$x\r\n", "b'x' where a length belongs"),
+        (b"+FULLRESYNC %b 5\r\n" % (b"\xff" * 40), "instead of a replication id"),
+        (b"x" * 9_000, "like a Redis server"),
+        (full(b"", marked=False)[:-4] + b"$x\r\n", "b'x' instead of a length"),
         (full(b"REDIS0099", marked=False), "RDB version 99"),
         (full(rdb()[:-30], marked=False), "at byte"),
         (full(rdb()[:-30], marked=True), "at byte"),
         (full(rdb().replace(b"vvv", b"vvw", 1), marked=False), "checksum"),
-        (full(rdb() + b"more", marked=False), "more data behind its end"),
+        (full(rdb() + b"more", marked=False), "extra data after its end"),
     ],
 )
 def test_unusable_transfer_is_final_and_says_why(data: bytes, why: str) -> None:
@@ -174,7 +174,7 @@ def test_endless_value_needs_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> 
     head = b"REDIS0010\x00\x01k\x81" + (1 << 29).to_bytes(8, "big")
     play = Play(b"+FULLRESYNC %b 5\r\n$%d\r\n" % (REPLID.encode(), 1 << 51) + head + b"x" * 3 * MB).run()
     assert play.end is not None
-    assert "a key at byte 0 of the transfer has more than 1 MB" in play.end[0]
+    assert "a key at byte 0 of the source's RDB file is larger than 1 MB" in play.end[0]
     assert play.link.received < 2 * MB
 
 

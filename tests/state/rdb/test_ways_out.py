@@ -120,7 +120,7 @@ def test_stopped_node_is_exported(
         assert ("use --format valkey" in capsys.readouterr().err) is (wanted is REDIS)
         _check_loads(wanted, tmp_path / name / "dump.rdb", ours)
     assert main(["export", str(copy), str(tmp_path / "old.rdb"), "--rdb-version", "10"]) == 1
-    assert "which RDB version 10 cannot hold" in capsys.readouterr().err
+    assert "which RDB version 10 cannot store" in capsys.readouterr().err
     assert not (tmp_path / "old.rdb").exists()
     dumping = [sys.executable, "-m", "ironkv.cli", "dump", str(copy), "--format", "resp"]
     commands = subprocess.run(dumping, capture_output=True, check=True).stdout

@@ -13,7 +13,7 @@ SUBCOMMANDS = (
         Heading.MOVE,
         "backup",
         f"{__name__}.backup",
-        "Back up a running node to a file, or verify such a file",
+        "Back up a running node to a file, or verify a backup",
     ),
     Subcommand(
         Heading.MOVE,

@@ -45,24 +45,29 @@ examples:
   ironkv archive list s3://backups/shop
   ironkv archive verify s3://backups/shop --identity key.txt
 
-Nodes with the setting archive.url run the uploader themselves. `ironkv archive URL` is short for \
-`ironkv archive run URL`, and `ironkv restore URL` makes data directories \
-from an archive. A URL is s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///PATH. \
-Credentials come from the usual environment variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL."""
+An archive holds snapshots and the log between them, so `ironkv restore URL` can restore any point in time.
+Nodes with the setting archive.url upload to it themselves. `ironkv archive URL`, which is short for
+`ironkv archive run URL`, runs the uploader as a separate process instead. A cluster that was restored from
+the archive uploads to a new folder under the same URL. The data of each cluster is called a history.
+
+A URL is s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///PATH. Credentials come from
+the usual environment variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL."""
 
 RUN_EPILOG = """\
-It runs until SIGTERM or Ctrl-C, and goes on through failures of nodes and of the store. It may be killed at \
-any moment, and several may write to the same archive. It needs temporary space for one snapshot in TMPDIR."""
+The uploader runs until SIGTERM or Ctrl-C, and retries when a node or the object store fails. It is safe to
+kill the uploader at any moment, and to run several for the same archive. TMPDIR needs disk space for one
+snapshot."""
 
 VERIFY_EPILOG = """\
-It reads every object, replays the log from each snapshot to the next, and compares the result with the \
-digest that the cluster had there. Then it restores the newest point into a temporary directory in TMPDIR. \
-This needs as much memory as a node."""
+The command reads every object, replays the log from each snapshot to the next, and checks that the result
+has the same digest as that next snapshot. Then it restores the newest data into a temporary directory in
+TMPDIR. This needs as much memory as a node."""
 
 ACCEPT_EPILOG = """\
-A history records that it has refused a copy of the cluster's disks. Until that record is removed, `verify` \
-fails, `restore` needs --history, and no old objects are deleted. First stop the refused cluster, or give it \
-another URL. Otherwise it writes the record again."""
+If a cluster and a copy of its disks use the same URL, the archive refuses one of them and records that. The
+archive cannot tell which one is the original, so `verify` fails, `restore` needs --history, and no old
+objects are deleted. If the refused cluster was the copy, stop it or give it another URL, and then run this
+command to remove the record. A copy that keeps running would write the record again."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -71,11 +76,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         title="commands", metavar="COMMAND", parser_class=arguments.CommandLineParser
     )
     running = add_command(actions, "run", "Upload each committed write within a second or two", run)
-    listing = add_command(actions, "list", "Show the points that can be restored", show)
+    listing = add_command(actions, "list", "Show the time ranges that can be restored", show)
     verifying = add_command(actions, "verify", "Check that an archive restores the cluster's data", verify)
-    forgetting = add_command(actions, "forget", "Make the nodes forget an archive and its errors", forget)
+    forgetting = add_command(
+        actions, "forget", "Make the nodes stop tracking an archive, and clear its errors", forget
+    )
     deleting = add_command(actions, "delete", "Delete one history of an archive", delete)
-    accepting = add_command(actions, "accept", "Confirm that a history is right after a refusal", accept)
+    accepting = add_command(
+        actions, "accept", "Confirm that a history is from the original cluster, not from a copy", accept
+    )
     for each in (running, listing, verifying, forgetting, deleting, accepting):
         each.add_argument("archive", type=backups.url, metavar="URL", help="location of the archive")
     running.epilog = RUN_EPILOG
@@ -84,11 +93,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     defaults = RetentionPolicy()
     running.add_argument(
         "--node", type=_address, action="append", default=[], metavar="HOST:PORT",
-        help="a further node of any shard, in case the first is down at the start; may be repeated",
+        help="another node (of any shard) to try if the first one is down at startup; may be repeated",
     )  # fmt: skip
     running.add_argument(
         "--keep-days", type=arguments.integer(0, 36_500), default=defaults.keep_days, metavar="DAYS",
-        help="keep every point of so many days, and delete older ones; 0: delete none (default: 0)",
+        help="delete the objects that a restore of the last DAYS days does not need (default: 0, keep all)",
     )  # fmt: skip
     running.add_argument(
         "--snapshot-every", type=arguments.seconds, default=defaults.snapshot_every_s, metavar="SECONDS",
@@ -102,14 +111,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     running.add_argument("--json", action="store_true", help="write the log as JSON, one object on each line")
     backups.add_recipients(running)
     verifying.add_argument(
-        "--latest", action="store_true", help="begin at the snapshot before the newest, which takes less time"
+        "--latest",
+        action="store_true",
+        help="verify only from the second newest snapshot on, which is faster",
     )
     for each in (listing, verifying, deleting, accepting):
         backups.add_identities(each)
     arguments.add_quiet(verifying)
     backups.add_history(verifying, "verify only this history (default: all)")
     for each in (deleting, accepting):
-        backups.add_history(each, "the history, as `ironkv archive list` names it", required=True)
+        backups.add_history(each, "id of the history, as shown by `ironkv archive list`", required=True)
     deleting.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     for each in (parser, listing, verifying, forgetting, deleting, accepting):
         arguments.add_json(each)
@@ -137,7 +148,7 @@ def run(options: argparse.Namespace) -> int:
         try:
             context = connection_options.access_from(options).context
         except (Refused, OSError) as error:  # a renewal may have written only one of the files so far
-            log.warning("keeping the old certificates: %s", error)
+            log.warning("cannot reload the TLS certificates, so the old ones stay in use: %s", error)
         return context
 
     def uploaders_from(nodes: Sequence[Access]) -> Uploaders:
@@ -147,7 +158,7 @@ def run(options: argparse.Namespace) -> int:
     uploaders = uploaders_from(seeds)
     log_format.begin("info", "json" if options.json else "text")
     if not policy.keep_days:
-        log.info("this uploader deletes no old points: --keep-days limits the archive's size")
+        log.info("this uploader never deletes old objects: use --keep-days to limit the size of the archive")
     if options.once:
         with closing(uploaders):
             uploaders.run_once()
@@ -193,7 +204,8 @@ def accept(options: argparse.Namespace) -> int:
     for refusal in refusals:
         archive.bucket.delete(refusal.name)
     text = (
-        f"{options.archive}: removed {counted(len(refusals), 'refusal')} from the history {options.history}"
+        f"{options.archive}: accepted the history {options.history}, and removed "
+        f"{counted(len(refusals), 'record')} of a refused cluster"
     )
     output.result(options, text, url=options.archive, history=options.history, refusals=len(refusals))
     return 0
@@ -205,8 +217,14 @@ def forget(options: argparse.Namespace) -> int:
         with nodes.connect() as client:
             known += bool(client.call("IRONKV", "FORGET-ARCHIVE", url))
     if not known:
-        raise Refused(f"this node does not know {options.archive}: `ironkv doctor` names the archives")
-    text = f"{options.archive}: the nodes forget it until an uploader reports again; its objects remain"
+        raise Refused(
+            f"this node does not track the archive {options.archive}: `ironkv doctor` lists the archives "
+            "that it tracks"
+        )
+    text = (
+        f"{options.archive}: the nodes no longer track this archive, unless an uploader writes to it again. "
+        "No objects were deleted"
+    )
     output.result(options, text, url=options.archive)
     return 0
 
@@ -332,7 +350,10 @@ def _verify_together(
     if not options.json:
         for each in facts.get("shards", ()):
             if each["ranges"] and each["url"] not in facts.get("newest", {}).values():
-                line(f"{each['url']}: an earlier history of {each['shard']}, which only --at restores")
+                line(
+                    f"{each['url']}: an earlier history of {each['shard']}, which is restored only for a "
+                    "time that you give with --at"
+                )
         line("all shards together: ok" if is_needed else "the cluster no longer has shards: ok")
 
 
@@ -358,7 +379,7 @@ def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> 
                 f"entry {manifest.index:,}, {counted(manifest.keys, 'key')}, state {manifest.digest.hex()}"
             )
             line(f"{url}: ok; {state_text}")
-            line(f"replays that gave the cluster's digest: {verdict.compared}")
+            line(f"snapshots whose digest was reproduced by replaying the log: {verdict.compared}")
     state = (
         {"index": manifest.index, "keys": manifest.keys, "digest": manifest.digest.hex()} if manifest else {}
     )
@@ -368,23 +389,26 @@ def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> 
 def _divergence(archive: Archive, catalog: Catalog) -> list[str]:
     """Return the problems of an archive that may have the writes of a copy of the cluster."""
     problems = [
-        f"{refusal}. Either that cluster or the history {archive.history_id} is of a copy of the disks. If "
-        "the history is right, confirm it with `ironkv archive accept`. Otherwise remove it with `ironkv "
-        "archive delete`. Until then, `ironkv restore` needs --history"
+        f"{refusal}. One of the two clusters was started from a copy of the other's disks. If the history "
+        f"{archive.history_id} is from the original cluster, confirm it with `ironkv archive accept`. "
+        "Otherwise remove it with `ironkv archive delete`. Until then, `ironkv restore` needs --history"
         for refusal in catalog.refusals[:1]
     ]
     if archive.side is not None:
         problems.append(
-            f"{archive.bucket.url} is a mixture: copies of the cluster have written different entries, and "
-            f"{archive.history_id} is one side. `ironkv restore` needs --history to choose a side, and "
-            "`ironkv archive delete` removes the wrong one"
+            f"{archive.bucket.url} is a mixture of different writes from a cluster and from a copy of its "
+            f"disks. The history {archive.history_id} has the writes of one of them. Choose a history with "
+            "`ironkv restore --history`, and remove the wrong one with `ironkv archive delete`"
         )
     return problems
 
 
 def _print_flaws(catalog: Catalog, problems: list[str]) -> None:
     for before, after in catalog.gaps():
-        line(f"gap: the points between {before} and {after} were not uploaded")
+        line(
+            f"gap: the writes between {before} and {after} were not uploaded, so no time in between can be "
+            "restored"
+        )
     for problem in problems:
         line(f"problem: {arguments.one_line(problem)}")
 

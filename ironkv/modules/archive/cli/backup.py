@@ -50,9 +50,9 @@ examples:
   ironkv backup monday.backup.age -p 7000 --recipient age1...
   ironkv backup - -p 7000 | ssh vault 'cat > monday.backup'
 
-Any node can be backed up, and it serves clients meanwhile. The backup holds everything that the node had
-applied at the time of the request. With --leader, that includes every acknowledged write. `ironkv restore`
-makes data directories from the file. For a sharded cluster, FILE is a folder with a file per shard."""
+You can back up any node, and the node keeps serving clients. The backup contains every write that the node
+had applied when the command started. With --leader, that includes every acknowledged write. `ironkv restore`
+creates data directories from the backup. For a sharded cluster, FILE is a folder with one file per shard."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -61,10 +61,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "file",
         type=arguments.path_or_stream,
         metavar="FILE",
-        help="the backup; - for standard output, or with --verify for standard input",
+        help="the backup file; - means standard output, or standard input with --verify",
     )
     parser.add_argument(
-        "--leader", action="store_true", help="back up the leader, with every acknowledged write"
+        "--leader", action="store_true", help="back up the leader, so that no acknowledged write is missing"
     )
     parser.add_argument("--verify", action="store_true", help="read and check FILE instead of writing it")
     parser.add_argument("--force", action="store_true", help="replace FILE if it exists")
@@ -122,7 +122,10 @@ def _make(options: argparse.Namespace) -> int:
             if (current := _shards_of(access)) != [ONLY_SHARD]:  # shards may have come or gone
                 shards = current
         else:
-            raise Refused(f"{flaw}, in {ATTEMPTS} attempts: try again when the moves have ended")
+            raise Refused(
+                f"{flaw}, because slots moved between shards during each of {ATTEMPTS} attempts. Try again "
+                "when the slot moves have finished"
+            )
     with destinations[0].report():
         _print(options, files, f"backed up in {time.monotonic() - began:.1f} s", is_folder=folder is not None)
     return 0
@@ -149,7 +152,10 @@ def _new_folder(path: Path | None, shards: Sequence[ShardInfo], *, force: bool) 
     Both the new and the replaced folder pass through a temporary one, whose name belongs to this run alone.
     """
     if path is None:
-        raise WrongUsage("the backup of a sharded cluster is a folder with a file for each shard: name one")
+        raise WrongUsage(
+            "a sharded cluster cannot be backed up to standard output: name a folder, which gets one file "
+            "for each shard"
+        )
     path = path.resolve()
     must_exist(path.parent)
     _check_replaceable(path, [*map(_file_name, shards)], force=force)
@@ -186,8 +192,8 @@ def _check_replaceable(folder: Path, names: Collection[str], *, force: bool) -> 
     for file in sorted(folder.iterdir()):
         if file.name not in names or not file.is_file():
             raise Refused(
-                f"{folder} holds {file.name}, which is not the file of one of the cluster's shards: move "
-                "that away, or name a new folder"
+                f"{folder} holds {file.name}, which is not the backup of a current shard and will not be "
+                "deleted. Move that file away, or name a new folder"
             )
     if not force:
         raise Refused(f"{folder} already exists (--force replaces it)")
@@ -229,7 +235,10 @@ def _fetch_all(
                 raise
             try:
                 if only_leaders and not backup_file.is_current(client):
-                    why = f"no majority confirms that {node.host}:{node.port} has every acknowledged write"
+                    why = (
+                        f"{node.host}:{node.port} cannot confirm with a majority that it has every "
+                        "acknowledged write"
+                    )
                     raise Refused(f"{why}: retry, or omit --leader", exit_status.UNAVAILABLE)
                 begun = backup_file.take_snapshot(node, client, report_progress)
                 manifest, sharding = backup_file.fetch(client, begun, out, report_progress)
@@ -286,7 +295,9 @@ def _check_in_contact(client: Client, node: Access) -> None:
     status = mapped(reply)
     where = f"{node.host}:{node.port}"
     if not status["member"]:
-        raise Refused(f"{where} is not a member of its cluster, so its state is old: back up another node")
+        raise Refused(
+            f"{where} is not a member of the cluster, so its data is out of date: back up another node"
+        )
     if status["leader"] is None:
         print(f"warning: {where} does not know a leader, so the backup may be out of date", file=sys.stderr)
 
@@ -294,9 +305,12 @@ def _check_in_contact(client: Client, node: Access) -> None:
 def _check_origin(shard: ShardInfo, sharding: Sharding | None) -> None:
     """Raise Refused if a snapshot is not of the shard that was meant."""
     if not shard.name and sharding is not None:
-        raise Refused("the cluster has shards, and their backup needs the command SHARDS STATUS")
+        raise Refused(
+            "the cluster has shards, so the backup needs the command SHARDS STATUS: give the user "
+            "+shards|status"
+        )
     if shard.name and (sharding is None or sharding.name != shard.name):
-        raise Refused(f"a node of {shard.name} does not have that shard's state yet: try again")
+        raise Refused(f"a node of {shard.name} has not received the data of that shard yet: try again")
 
 
 # -- checking
@@ -314,7 +328,7 @@ def _verify(options: argparse.Namespace) -> int:
     if in_folder:
         for each in files:
             if each.sharding is None:
-                raise Refused(f"{each.name} is not the backup of a shard: verify it alone")
+                raise Refused(f"{each.name} is not the backup of a shard: verify that file separately")
         if flaw := flaw_of(files):
             raise Refused(f"{options.file} cannot be restored: {flaw}", exit_status.FATAL_ERROR)
         files = [each._replace(size=Path(each.name).stat().st_size) for each in files]  # with the encryption
@@ -341,13 +355,13 @@ def flaw_of(files: Sequence[BackupFile]) -> str:
     if not states:
         return ""
     if not any(each.sharding.is_first for each in states):
-        return "there is no file of the first shard"
+        return "the backup file of the first shard is missing"
     if len({each.sharding.map.id for each in states}) > 1:
-        return "the files are of different clusters"
+        return "the files are from different clusters"
     unsure = restore_points.choose(
         {each.sharding.name: restore_points.LogExcerpt(each.sharding, each) for each in states}
     ).unsure
-    return f"no file has the newest keys of the slots {format_slots(unsure)}" if unsure else ""
+    return f"no file has the current keys of the slots {format_slots(unsure)}" if unsure else ""
 
 
 # -- output

@@ -36,18 +36,18 @@ def url(text: str) -> str:
 def add_recipients(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "-r", "--recipient", action="append", default=[], metavar="KEY",
-        help="encrypt with age for this public key; may be repeated",
+        help="encrypt with this public key (age or SSH); may be repeated",
     )  # fmt: skip
     parser.add_argument(
         "-R", "--recipients-file", type=arguments.path, action="append", default=[], metavar="FILE",
-        help="encrypt for the public keys in this file",
+        help="encrypt with the public keys in this file",
     )  # fmt: skip
 
 
 def add_identities(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "-i", "--identity", type=arguments.path, action="append", default=[], metavar="FILE",
-        help="decrypt with the private key of age in this file; may be repeated",
+        help="decrypt with the private key (age or SSH) in this file; may be repeated",
     )  # fmt: skip
 
 
@@ -92,7 +92,7 @@ def listed(location: str, keys: Keys = ()) -> list[History]:
     """Return the histories of an archive, the oldest first. Raises Refused if there is none, and OSError."""
     found = histories.read_histories(bucket.Bucket(location), keys)
     if not found:
-        raise Refused(f"{location} holds no archive", exit_status.NO_INPUT)
+        raise Refused(f"there is no archive at {location}", exit_status.NO_INPUT)
     return found
 
 
@@ -135,7 +135,7 @@ def summary(history: History) -> str:
         parts.append(f"restored from {origin.cluster_id} at {point}")
         parts.append(f"started at {shown_time(origin.continued_ms)}")
     if history.archive.side is not None:
-        parts.append("one side of a mixture")
+        parts.append("shares a folder with the writes of a copy of the cluster")
     elif history.archive.branch:
         parts.append(f"a branch of {history.archive.cluster_id}")
     end = history.end

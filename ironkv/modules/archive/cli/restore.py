@@ -47,18 +47,22 @@ examples:
   ironkv restore s3://backups/shop --cluster shop2 --into a=data/a --at 2026-11-23T10:15:00Z
   ironkv restore monday.backup --cluster shop2 --into a=data/a --journal old/a --at 2026-11-23T10:15:00Z
 
-The new cluster needs another name, so that no node of the old cluster can join it. Set `cluster.name` and the
-nodes' ids accordingly. A single --into makes a node that runs alone. An archive is restored to its newest
-point, or to --at (an entry or a time). For a file, --journal names the data directory of a stopped node. Its
-entries after the backup are added, up to --at. An --at after its last entry is refused.
+A restore creates the data directories of a new cluster. That cluster needs a new name, so that no node of the
+old cluster can join it. Start the nodes with this `cluster.name`, and with the ids that you gave to --into.
+With a single --into, the node runs alone.
 
-The new cluster can keep the archive's URL, where it begins a history of its own. A restore takes the history
-that was in use last, or at the time of --at. If two went on side by side, it lists them and needs --history.
+An archive is restored up to its newest write, or up to the log entry or time in --at. To go beyond a backup
+file, give the data directory of a stopped node as --journal. The node's later log entries are then replayed,
+up to --at. An --at after the node's last entry is refused.
 
-All shards of a sharded cluster are restored together, from the folder of `ironkv backup`, an archive, or a
-folder with a backup file or a stopped node's directory for each shard. Then --into has the form SHARD/ID=DIR,
-and each node of the first shard needs --address. The new shards are named NAME-1, NAME-2 and so on, or keep
-their names with --same-name."""
+The new cluster can keep the URL of the archive. It uploads to a new folder there, called a history. A restore
+uses the history that was in use last, or at the time in --at. If two clusters ran at the same time, the
+command lists their histories, and you choose one with --history.
+
+All shards of a sharded cluster are restored together: from the folder that `ironkv backup` wrote, from an
+archive, or from a folder with a backup file or a stopped node's data directory for each shard. --into then
+has the form SHARD/ID=DIR, and each node of the first shard needs --address. The new shards are named NAME-1,
+NAME-2 and so on. With --same-name, they keep their names."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -67,7 +71,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "file",
         type=lambda text: backups.url(text) if is_url(text) else arguments.path_or_stream(text),
         metavar="FILE|URL",
-        help="file of `ironkv backup`, - for standard input, or the URL of `ironkv archive`",
+        help="a backup from `ironkv backup`, - for standard input, or the URL of an archive",
     )
     parser.add_argument(
         "--into", action=arguments.NodeDirectories, required=True, metavar="ID=DIR",
@@ -77,31 +81,35 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--cluster", type=arguments.name, required=True, metavar="NAME", help="name of the new cluster"
     )
     parser.add_argument(
-        "--same-name", action="store_true", help="allow the old cluster's name for the new one"
+        "--same-name", action="store_true", help="allow the new cluster to have the same name as the old one"
     )
     parser.add_argument(
         "--joinable", action="store_true", help="with one --into: make a cluster that other nodes can join"
     )
     parser.add_argument(
-        "--journal", type=arguments.path, metavar="DIR", help="a stopped node with entries after the backup"
+        "--journal",
+        type=arguments.path,
+        metavar="DIR",
+        help="data directory of a stopped node, whose log entries are replayed on top of the backup",
     )
     parser.add_argument(
         "--at",
         type=_limit,
         metavar="INDEX|TIME",
-        help="with a URL or --journal: the last entry or time to restore",
+        help="with a URL or --journal: restore up to this log entry or time",
     )
     parser.add_argument(
         "--address", type=restore_shards.address, action="append", default=[],
-        metavar="SHARD/ID=HOST:PORT:CLUSTER_PORT", help="for all shards: where a new node will listen",
+        metavar="SHARD/ID=HOST:PORT:CLUSTER_PORT",
+        help="when restoring all shards: the address on which a new node will listen",
     )  # fmt: skip
     parser.add_argument(
         "--accept-loss", action="store_true",
-        help="for all shards: use older keys if a shard is missing, or the archive lacks its current history",
+        help="when restoring all shards: use older data if a shard or its newest history is missing",
     )  # fmt: skip
     parser.add_argument(
         "--history", action="append", default=[], metavar="ID",
-        help="with a URL: the history to restore, if that is in doubt; may be repeated for further shards",
+        help="with a URL: the history to restore, if several are possible; may be repeated for other shards",
     )  # fmt: skip
     reset_time.add_option(parser)
     backups.add_identities(parser)
@@ -113,11 +121,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     is_archive = isinstance(options.file, str)
     if is_archive and options.journal:
-        raise WrongUsage("--journal is for a backup file: an archive has its own log")
+        raise WrongUsage("--journal works only with a backup file: an archive already contains the log")
     if options.at is not None and not (is_archive or options.journal):
-        raise WrongUsage("--at needs --journal: a backup holds the state as of one entry only")
+        raise WrongUsage(
+            "--at needs --journal or an archive: a backup file contains the data of only one moment"
+        )
     if options.history and not is_archive:
-        raise WrongUsage("--history is for an archive")
+        raise WrongUsage("--history works only with the URL of an archive")
     must_be_empty(options.into)
     limit = options.at or NEWEST
     if restore_shards.is_wanted(options):
@@ -146,8 +156,8 @@ def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> Re
     section = section._replace(start=lambda: nullcontext(backup))
     if backup.header.cluster == options.cluster and not (options.same_name or options.rejoin):
         raise Refused(
-            f"the backup is of a cluster named {options.cluster!r} too, and its nodes could join: choose "
-            "another name (or --same-name if the old cluster is gone)"
+            f"the old cluster is also named {options.cluster!r}, so its nodes could join the new one: choose "
+            "another name, or add --same-name if the old cluster is gone"
         )
     if options.journal:
         node = stack.enter_context(OfflineNode(options.journal))

@@ -96,8 +96,8 @@ def run(options: argparse.Namespace, limit: Limit) -> int:
     """Restore all shards. Raises Refused, FatalError, OSError."""
     if options.journal or options.rejoin or options.unsharded or limit.entry != UNLIMITED:
         raise WrongUsage(
-            "--journal, --rejoin, --unsharded and --at INDEX are for one shard: name its own file or "
-            "archive, and use --into ID=DIR"
+            "--journal, --rejoin, --unsharded and --at INDEX work only for a single shard: name the backup "
+            "file or archive of that shard, and use --into ID=DIR"
         )
     at_ms = limit.time_ms
     into = _by_shard(options.into)
@@ -110,20 +110,25 @@ def run(options: argparse.Namespace, limit: Limit) -> int:
         if isinstance(options.file, str):
             logs = _of_archives(backups.chosen_history(options, options.file, keys, *limit), at_ms)
         elif at_ms != UNLIMITED:
-            raise WrongUsage("--at needs an archive, if all shards are restored")
+            raise WrongUsage("when all shards are restored, --at works only with an archive")
         elif options.file is not None and options.file.is_dir():
             logs = _of_folder(options.file, keys, stack)
         else:
-            raise WrongUsage("--into SHARD/ID=DIR needs the folder of `ironkv backup`, or an archive")
+            raise WrongUsage(
+                "--into SHARD/ID=DIR needs a folder written by `ironkv backup`, or the URL of an archive"
+            )
         found = _first_pass(logs, report)
         _check_begun(found, at_ms)
         replaced = _replaced(found, at_ms)
         if replaced and isinstance(options.file, str) and not options.accept_loss:
-            raise Refused(f"{replaced[0]}. With --accept-loss, the restore uses that one")
+            raise Refused(f"{replaced[0]}. Add --accept-loss to restore the earlier history anyway")
         copies = _choose(found, report)
         absent = _absent(found)
         if absent and not options.accept_loss:
-            raise Refused(f"{absent[0]}. With --accept-loss, the restore uses older keys of other shards")
+            raise Refused(
+                f"{absent[0]}. Add --accept-loss to restore these slots from the older data that other "
+                "shards have"
+            )
         names, new_map = _new_map(found, copies, into, addresses, options)
         results = _second_pass(found, copies, names, new_map, into, report, options)
     for warning in (*replaced, *absent):
@@ -170,7 +175,7 @@ def _by_shard(into: Mapping[str, Path]) -> dict[str, dict[str, Path]]:
     for name, path in into.items():
         shard, _, node = name.partition("/")
         if not (shard and node):
-            raise WrongUsage("for all shards together, each --into has the form SHARD/ID=DIR")
+            raise WrongUsage("to restore all shards, each --into must have the form SHARD/ID=DIR")
         shards.setdefault(shard, {})[node] = path
     return shards
 
@@ -211,7 +216,10 @@ def _of_archives(history: History, at_ms: int) -> list[ShardLog]:
     catalogs = [history.catalog, *(each.catalog for folders in by_name.values() for each in folders)]
     end_ms = max(catalog.end.time_ms if catalog.end else 0 for catalog in catalogs)
     if end_ms < at_ms < UNLIMITED and end_ms:
-        raise OutOfReach(f"--at is after the archive, which ends at {shown_time(end_ms)}: omit it for that")
+        raise OutOfReach(
+            f"--at is after the archive, which ends at {shown_time(end_ms)}: omit --at to restore the newest "
+            "data"
+        )
     return [_of_archive(archive, catalog, at_ms) for archive, catalog in chosen]
 
 
@@ -222,7 +230,8 @@ def _of_archive(archive: Archive, catalog: Catalog, at_ms: int) -> ShardLog:
     if catalog.end is not None and catalog.end.time_ms < at_ms < UNLIMITED:
         # An idle shard uploads nothing, and looks the same as one whose uploader has failed.
         warning = (
-            f"its archive ends with {catalog.end}. If it had writes between that and --at, they are lost"
+            f"its archive ends with {catalog.end}. Any writes to this shard between that time and --at are "
+            "missing"
         )
         limit = NEWEST
     try:
@@ -256,13 +265,15 @@ def _first_pass(logs: list[ShardLog], report: Report) -> dict[str, SurveyedShard
         machine, excerpt = _survey(log.sections[-1], report)
         # After SHARDS DISABLE, the excerpt ends before the restore point, and would lose all later writes.
         if excerpt is None or SHARDING.of(machine.keyspace) is None:
-            raise Refused(f"{log.where} is not a shard at this point: restore it with --into ID=DIR")
+            raise Refused(f"{log.where} is not a shard at this point in time: restore it with --into ID=DIR")
         sharding = excerpt.point.sharding
         for other in found.values():
             if other.excerpt.point.sharding.map.id != sharding.map.id:
                 raise Refused(f"{other.log.where} and {log.where} are shards of different clusters")
         if sharding.name in found:
-            raise Refused(f"{found[sharding.name].log.where} and {log.where} are both {sharding.name}")
+            raise Refused(
+                f"{found[sharding.name].log.where} and {log.where} both contain the shard {sharding.name}"
+            )
         found[sharding.name] = SurveyedShard(
             log, excerpt, SharedState.of(machine.keyspace), machine.keyspace.stamp_ms
         )
@@ -278,7 +289,7 @@ def _check_begun(found: Mapping[str, SurveyedShard], at_ms: int) -> None:
         if history is not None and at_ms < history.began_ms:
             raise Refused(
                 f"--at is before {name} was restored, at {shown_time(history.began_ms)}, and this archive "
-                "has none of its earlier histories"
+                "has no data of the shard from before that restore"
             )
 
 
@@ -292,8 +303,9 @@ def _replaced(found: Mapping[str, SurveyedShard], at_ms: int) -> list[str]:
         if later:
             newest = max(later, key=lambda each: each.place)
             texts.append(
-                f"{state.name} has had the history {newest.name} since {shown_time(newest.began_ms)}, "
-                f"but there is only an earlier one: {found[state.name].log.where}"
+                f"{state.name} was restored at {shown_time(newest.began_ms)} and began the history "
+                f"{newest.name}, but there is only an earlier one to restore from: "
+                f"{found[state.name].log.where}"
             )
     return texts
 
@@ -304,7 +316,7 @@ def _absent(found: Mapping[str, SurveyedShard]) -> list[str]:
     An old backup of another shard may still own these slots, and know nothing of their move.
     """
     return [
-        f"there is nothing of {shard.name}, which has the slots {format_ranges(shard.slots)}"
+        f"there is no data for {shard.name}, which has the slots {format_ranges(shard.slots)}"
         for shard in _newest_map(found).shards
         if shard.slots and shard.name not in found
     ]
@@ -333,10 +345,13 @@ def _newest_map(found: Mapping[str, SurveyedShard]) -> ShardMap:
 
 
 def _why_unsure(slots: int, found: Mapping[str, SurveyedShard]) -> str:
-    text = f"no shard is known to have the newest keys of the slots {format_slots(slots)}"
+    text = f"cannot determine which shard has the current keys of the slots {format_slots(slots)}"
     if missing := [shard.name for shard in _newest_map(found).shards if shard.name not in found]:
-        return f"{text}: there is nothing of {', '.join(missing)} for this point"
-    return f"{text}, which moved between the states of the shards: use another backup, or another time"
+        return f"{text}: there is no data for {', '.join(missing)} at this point in time"
+    return (
+        f"{text}, because these slots were moving between shards at that time: use another backup, or "
+        "another time"
+    )
 
 
 def _new_map(
@@ -350,18 +365,19 @@ def _new_map(
     newest = _newest_map(found)
     first = newest.shards[0].name
     if first not in found:
-        raise Refused(f"there is nothing of the first shard, {first}, which has the users and functions")
+        raise Refused(f"there is no data for the first shard, {first}, which stores the users and functions")
     slots = dict.fromkeys((*(each.name for each in newest.shards), *found), 0)
     for copy in copies:
         slots[copy.shard] |= copy.slots
     needed = [name for name in slots if slots[name] or name == first]
     if unknown := into.keys() - found.keys():
-        raise WrongUsage(f"there is no shard {min(unknown)} at this point, only {', '.join(found)}")
+        raise WrongUsage(f"there is no shard {min(unknown)} at this point in time, only {', '.join(found)}")
     if lacking := [name for name in needed if name not in into]:
         raise WrongUsage(f"--into SHARD/ID=DIR must also name the nodes of {', '.join(lacking)}")
     if lacking := [f"{first}/{node}" for node in into[first] if f"{first}/{node}" not in addresses]:
         raise WrongUsage(
-            f"the other shards must find the first one: add --address {lacking[0]}=HOST:PORT:CLUSTER_PORT"
+            "the other shards need the addresses of the first shard: add --address "
+            f"{lacking[0]}=HOST:PORT:CLUSTER_PORT"
         )
     names = _new_names([name for name in slots if name in into], slots, options)
     shards = []
@@ -382,8 +398,8 @@ def _new_names(kept: list[str], old: Iterable[str], options: argparse.Namespace)
     names = {name: f"{options.cluster}-{number}" for number, name in enumerate(kept, 1)}
     if taken := {*names.values()}.intersection(old):
         raise Refused(
-            f"the old cluster has a shard named {min(taken)!r} too, and its nodes could join: choose another "
-            "name (or --same-name if the old cluster is gone)"
+            f"the old cluster also has a shard named {min(taken)!r}, so its nodes could join the new one: "
+            "choose another name, or add --same-name if the old cluster is gone"
         )
     if not re.fullmatch(NAME, names[kept[-1]].encode()):
         raise WrongUsage(f"--cluster: {names[kept[-1]]!r} is not a valid cluster.name")

@@ -118,20 +118,24 @@ def with_journal(
     journal = node.journal
     if node.identity.get("cluster") != header.cluster:
         raise Refused(
-            f"{node.path} is of cluster {node.identity.get('cluster')!r}, the backup of {header.cluster!r}"
+            f"{node.path} belongs to cluster {node.identity.get('cluster')!r}, but the backup is from "
+            f"cluster {header.cluster!r}"
         )
     if journal.first_index > manifest.index + 1:
         raise Refused(
-            f"{node.path} begins at entry {journal.first_index}, the backup ends at {manifest.index}: "
-            "entries are missing between them"
+            f"the journal in {node.path} begins at entry {journal.first_index}, but the backup ends at entry "
+            f"{manifest.index}, so the entries between them are missing: use a newer backup, or omit "
+            "--journal"
         )
     if journal.last_index < manifest.index:
         raise Refused(
-            f"{node.path} ends at entry {journal.last_index}, before the backup at {manifest.index}: use "
-            "another node's directory, or omit --journal"
+            f"the journal in {node.path} ends at entry {journal.last_index}, before the backup at entry "
+            f"{manifest.index}: use another node's directory, or omit --journal"
         )
     if journal.term(manifest.index) != manifest.term:
-        raise Refused(f"{node.path} and the backup have different entries {manifest.index}")
+        raise Refused(
+            f"the journal in {node.path} does not continue the backup: they differ at entry {manifest.index}"
+        )
     _check_same_log(header, node)
     node.must_be_complete()
     if limit.entry < manifest.index or limit.time_ms < manifest.stamp_ms:
@@ -143,15 +147,16 @@ def with_journal(
         # As with an archive, a node that has stopped early cannot be told from an idle cluster.
         raise Refused(
             f"--at is after the journal of {node.path}, which ends with {end}: use the directory of a node "
-            "that has later entries, or omit --at to restore that"
+            "that has later entries, or omit --at to restore up to that entry"
         )
     # Without an index, the entry after the end must be committed, too. It shows that no write is left out.
     is_confirmed = min(limit.entry, end.entry + 1) <= journal.commit
     if node.first.voters and not is_confirmed:
         print(
-            f"{program}: warning: the restore ends with {end}, and {node.path} does not know what the "
-            f"cluster has committed after entry {journal.commit}. Acknowledged writes may be missing if "
-            "another node's last entry has a higher term, or else a higher index: see `ironkv dump`",
+            f"{program}: warning: the restore ends with {end}, but {node.path} does not record what the "
+            f"cluster committed after entry {journal.commit}. Acknowledged writes may be missing if another "
+            "node has a newer log. Compare the last entries with `ironkv dump`: the newest has the highest "
+            "term, and then the highest index",
             file=sys.stderr,
         )
     entries = partial(node.entries, manifest.index + 1, end.entry)
@@ -174,7 +179,10 @@ def _check_same_log(header: Header, node: OfflineNode) -> None:
     if not backup_id or backup_id == node_id or not (node_id or origins):
         return
     if not any(each.cluster_id == backup_id and each.entry >= manifest.index for each in origins):
-        raise Refused(f"{node.path} is of another cluster of the same name, and does not continue the backup")
+        raise Refused(
+            f"{node.path} belongs to another cluster of the same name, so its journal does not continue the "
+            "backup"
+        )
 
 
 def _until(entries: Iterable[Entry], limit: Limit) -> Iterator[Entry]:
@@ -221,13 +229,13 @@ def end_migration(keyspace: Keyspace, program: str) -> None:
         return
     if migration.lacks_keys:
         raise Refused(
-            f"at this point, the cluster was still copying the keys of Redis at {migration.address}: "
-            "restore another point"
+            "at this point in time, a migration was still copying the keys from Redis at "
+            f"{migration.address}, so the data is incomplete: restore another point in time"
         )
     keyspace.leave_upstream()
     print(
-        f"{program}: warning: at this point, the cluster followed Redis at {migration.address}. The new "
-        "cluster does not follow that server, and accepts writes",
+        f"{program}: warning: at this point in time, the cluster was replicating from Redis at "
+        f"{migration.address}. The new cluster does not continue that migration, and accepts writes",
         file=sys.stderr,
     )
 

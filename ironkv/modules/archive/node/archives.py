@@ -45,7 +45,7 @@ class UploaderGate(Gate):
         return (
             command
             if FOR_UPLOADER in command.own_traits
-            else CommandError("NOPERM the uploader may not run this")
+            else CommandError("NOPERM the archive uploader is not allowed to run this command")
         )
 
 
@@ -133,7 +133,10 @@ class Archives(Feature):
         elif what == b"EVIDENCE":
             self._evidence.note(name, _evidence(args[4]))
         elif not marks.has_room_for(name):
-            raise CommandError(f"ERR the cluster has {MARKS_MAX} archives: see `ironkv archive forget`")
+            raise CommandError(
+                f"ERR the cluster already tracks the maximum of {MARKS_MAX} archives: remove one with "
+                "`ironkv archive forget`"
+            )
         elif what in (b"FAILED", b"LOST"):
             marks.report_trouble(name, _reason(args[4]), is_loss=what == b"LOST")
         else:
@@ -173,11 +176,11 @@ def _reason(text: bytes) -> str:
 
 def _evidence(text: bytes) -> Evidence:
     if len(text) > EVIDENCE_MAX:
-        raise CommandError(f"ERR the evidence for an archive must not exceed {EVIDENCE_MAX} bytes")
+        raise CommandError(f"ERR the EVIDENCE argument must not exceed {EVIDENCE_MAX} bytes")
     try:
         return msgspec.json.decode(text, type=Evidence)
     except (msgspec.MsgspecError, UnicodeDecodeError):
-        raise CommandError("ERR the evidence for an archive must be JSON as an uploader writes it") from None
+        raise CommandError("ERR the EVIDENCE argument must be JSON in the uploader's format") from None
 
 
 def _index(text: bytes) -> int:

@@ -17,9 +17,22 @@ def metrics(stats: Stats) -> Iterator[Metric]:
             "Age of the oldest committed write that is not uploaded; 0 if there is none.",
         ),
         ("uploaded_index", "uploaded", "Index of the newest entry that the archive can restore."),
-        ("gap_timestamp_seconds", "gap_s", "Unix time at which the archive began again after a gap, or 0."),
-        ("loss_timestamp_seconds", "loss_s", "Unix time at which objects were found to be deleted, or 0."),
-        ("failing", "problem", "1 if the uploader fails, is refused, or has not reported for a minute."),
+        (
+            "gap_timestamp_seconds",
+            "gap_s",
+            "Unix time at which the uploader last started over because log entries were deleted before their "
+            "upload, or 0.",
+        ),
+        (
+            "loss_timestamp_seconds",
+            "loss_s",
+            "Unix time at which the uploader last noticed missing objects, or 0.",
+        ),
+        (
+            "failing",
+            "problem",
+            "1 if uploads fail, the archive refuses this cluster, or no uploader has reported for a minute.",
+        ),
     ):
         values = {each["name"]: each[field] for each in stats["archives"]}
         if field == "problem":

@@ -156,8 +156,8 @@ class UploaderSupervisor:
         packages = ["obstore", "pyrage"] if wanted.recipients or wanted.recipients_file else ["obstore"]
         if missing := [package for package in packages if find_spec(package) is None]:
             reason = (
-                f"this node lacks the package {missing[0]}: install IronKV with the extra `archive` "
-                "(docs/guides/install.md), and restart the node"
+                f"the Python package {missing[0]} is missing on this node: install IronKV with the extra "
+                "`archive` (docs/guides/install.md), and restart the node"
             )
             log.error("archive.url is set, but %s", reason)
             self._archives.marks.note_own_failure(reason, is_lasting=True)
@@ -188,7 +188,9 @@ class UploaderSupervisor:
                     self._start_child(name)
                     await self._end_child()
         if name and is_in_charge and self._uploaded(name) < applied:
-            log.warning("%s may lack the last writes until the cluster runs again", name)
+            log.warning(
+                "the last writes may be missing from the archive %s until the cluster is started again", name
+            )
 
     def _uploaded(self, name: str) -> int:
         mark = self._archives.marks.marks.get(name)
@@ -251,15 +253,15 @@ class UploaderSupervisor:
         if child.is_ending:
             return
         if child.was_killed:
-            self._fail("the uploader had stopped running, and was killed")
+            self._fail("the uploader stopped responding, so the node killed it")
         elif status < 0:
-            self._fail(f"the uploader was ended by signal {-status} ({signal.strsignal(-status)})")
+            self._fail(f"the uploader was killed by signal {-status} ({signal.strsignal(-status)})")
         elif status != exit_status.UNAVAILABLE:  # with that status, it has reported a better reason itself
-            self._fail(f"the uploader has ended with status {status}: see the log of this node")
+            self._fail(f"the uploader exited with status {status}: see the log of this node")
         self._delay_next_start()
 
     def _fail(self, reason: str) -> None:
-        log.error("%s. It is started again in %.0f s", reason, self._pause_s)
+        log.error("%s. Restarting the uploader in %.0f s", reason, self._pause_s)
         self._archives.marks.note_own_failure(reason)
 
     def _delay_next_start(self) -> None:

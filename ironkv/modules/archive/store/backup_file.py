@@ -115,16 +115,16 @@ class Reader:
         at = self.offset
         head = self._file.read(_HEAD.size)
         if len(head) < _HEAD.size:
-            raise FatalError(f"{self.name} is cut short at byte {at}: the backup is incomplete")
+            raise FatalError(f"{self.name} is truncated at byte {at}: the backup is incomplete")
         length, crc = _HEAD.unpack(head)
         body = self._file.read(length) if length <= FRAME_MAX else b""
         self.offset += _HEAD.size + len(body)
         if len(body) < length or crc32(body) != crc:
-            raise FatalError(f"{self.name} is damaged at byte {at} (checksum)")
+            raise FatalError(f"{self.name} is corrupt at byte {at} (checksum mismatch)")
         try:
             content = unpack(body)
         except (ValueError, UnpackError) as error:  # the crc of an empty frame matches zeros
-            raise FatalError(f"{self.name} is damaged at byte {at}: {error}") from error
+            raise FatalError(f"{self.name} is corrupt at byte {at}: {error}") from error
         if type(content) is not dict or "sha256" not in content:
             self._sum.update(body)
         return content
@@ -154,7 +154,7 @@ class Reader:
                 f"{self.name} is incomplete: the record count or the hash at its end does not match"
             )
         if self._file.read(1):
-            raise FatalError(f"{self.name} holds more data after its last frame")
+            raise FatalError(f"{self.name} has extra data after the end of the backup")
 
 
 def is_current(client: Client) -> bool:
@@ -228,7 +228,7 @@ def load(reader: Reader, keyspace: Keyspace, report: Report) -> None:
     for done in loading(path, manifest, held, keyspace, {}):
         report("verifying", min(0.99, done / (GROUPS * max(len(keyspace.used()), 1))))
     if (keys := sum(map(len, keyspace.used()))) != manifest.keys:
-        raise FatalError(f"{reader.name} holds {keys} keys, but was made with {manifest.keys}")
+        raise FatalError(f"{reader.name} contains {keys} keys, but its header says {manifest.keys}")
 
 
 def _whole(path: Path, group: SlotGroup, records: list[Record]) -> list[Record]:

@@ -90,7 +90,7 @@ class Bucket:
         except (errors.BaseError, OSError, ValueError) as error:
             reason = getattr(error, "strerror", None) or str(error).partition("\n\nDebug source")[0]
             if "No CA certificates" in str(error):  # the reason itself only says "builder error"
-                reason = "this system has no certificate authorities: install ca-certificates"
+                reason = "this system has no CA certificates: install ca-certificates"
             text = f"{self.where(name)}: {_for_display(reason)}"
             if isinstance(error, FileNotFoundError | errors.NotFoundError) or "404 Not Found" in reason:
                 raise Missing(text) from None

@@ -89,7 +89,10 @@ class Refusal(NamedTuple):
         return f"{REFUSALS}{entry:016}-{term}-{time_ms}"
 
     def __str__(self) -> str:
-        return f"a cluster with the same id was refused, because its log lacks {self.lacked}"
+        return (
+            "a second cluster with the same id was refused, because its log does not contain the archive's "
+            f"{self.lacked}"
+        )
 
 
 class Segment(NamedTuple):
@@ -267,7 +270,10 @@ class Catalog:
 
     def problems(self) -> list[str]:
         """Name the objects that the archive once had and should still have, and those that do not belong."""
-        found = [f"{name} does not belong to an archive" for name in self.foreign]
+        found = [
+            f"the object {name} was not written by an uploader, and does not belong to an archive"
+            for name in self.foreign
+        ]
         for snapshot in self.snapshots:
             if snapshot.count in snapshot.sizes:  # otherwise it is being uploaded, or its uploader was killed
                 found += [f"{snapshot.part(number)} is missing" for number in snapshot.missing]
@@ -287,7 +293,10 @@ class Catalog:
         resumes = min([each.first for each in self.segments if each.first > end], default=self._known + 1)
         last = min(resumes - 1, later.begin.entry if later else UNLIMITED)
         before = one.segments[-1].name if one.segments else one.snapshots[0].name
-        return f"log/{end + 1:016}-* is missing: the entries from {end + 1} to {last}, after {before}"
+        return (
+            f"log/{end + 1:016}-* is missing: it had the entries from {end + 1} to {last}, and followed "
+            f"{before}"
+        )
 
     # -- choosing a point
 
@@ -309,12 +318,16 @@ class Catalog:
             raise OutOfReach(f"--at is before the archive, which begins with {self.ranges[0].begin}")
         if index > one.end.entry and time_ms > one.end.time_ms:
             if loss := self._loss_after(one):
-                raise FatalError(f"{loss}. The last point before is --at {one.end.entry}")
+                raise FatalError(
+                    f"{loss}. To restore up to the last entry before the missing ones, use --at "
+                    f"{one.end.entry}"
+                )
             if one is not self.ranges[-1]:
                 later = self.ranges[self.ranges.index(one) + 1]
                 raise OutOfReach(f"--at is inside a gap of the archive, between {one.end} and {later.begin}")
             if min(index, time_ms) < UNLIMITED:  # writes may have followed that were never uploaded
                 raise OutOfReach(
-                    f"--at is after the archive, which ends with {one.end}: omit it to restore that"
+                    f"--at is after the archive, which ends with {one.end}: omit --at to restore the newest "
+                    "data"
                 )
         return [each for each in one.snapshots if is_reached(each.point)][-1], min(index, one.end.entry)

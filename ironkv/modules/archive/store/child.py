@@ -59,14 +59,14 @@ def main() -> int:
     control = socket.socket(fileno=orders.control)
     _bind_to_node(control)
     log_format.begin(orders.log.level, orders.log.format, orders.log.file)
-    node = ParentNode("its node", 0, control=control)
+    node = ParentNode("the local node", 0, control=control)
     try:
         with closing(_uploader(orders, node)) as uploader:
             on_termination(uploader.stopping.set)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])  # the supervisor has blocked it
             uploader.run(orders.archive.interval_ms / 1000)
     except (OSError, FatalError) as error:
-        log.error("not archiving: %s", error)
+        log.error("the archive uploader is exiting: %s", error)
         with closing(Source([node])) as source:
             source.tell(orders.name, "FAILED", str(error))
         return exit_status.UNAVAILABLE

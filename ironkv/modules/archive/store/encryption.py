@@ -29,7 +29,7 @@ def optional(package: str) -> Any:
         return importlib.import_module(package)
     except ImportError:
         raise NotInstalled(
-            f"this needs the package {package}: install IronKV with the extra `archive` "
+            f"the Python package {package} is missing: install IronKV with the extra `archive` "
             "(docs/guides/install.md)"
         ) from None
 
@@ -75,7 +75,7 @@ def decrypt(data: bytes, keys: Keys, name: str) -> bytes:
 @contextmanager
 def _decryption(keys: Keys, name: str) -> Iterator[Any]:
     if not keys:
-        raise PermissionError(f"{name} is encrypted: name the file of its private key with --identity")
+        raise PermissionError(f"{name} is encrypted: give the file with the private key as --identity")
     age = optional("pyrage")
     try:
         yield age
@@ -83,8 +83,10 @@ def _decryption(keys: Keys, name: str) -> Iterator[Any]:
         raise
     except (age.DecryptError, OSError) as error:
         if "No matching keys" in str(error):
-            raise PermissionError(f"{name} is encrypted for another key than that of --identity") from None
-        raise FatalError(f"{name} is damaged, and cannot be decrypted: {error}") from None
+            raise PermissionError(
+                f"{name} is encrypted with another key than the one in --identity"
+            ) from None
+        raise FatalError(f"{name} is corrupt, and cannot be decrypted: {error}") from None
 
 
 @contextmanager

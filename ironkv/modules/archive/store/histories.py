@@ -176,8 +176,8 @@ def folder_for(
     if parent is None:
         raise WrongCluster(
             f"{root.url} is the archive of cluster {histories[-1].id or 'unknown'}, and cluster {cluster_id} "
-            "was not restored from it. If this cluster has lost its data, replace it by `ironkv restore "
-            f"{root.url}`. A cluster that is meant to be new needs a new prefix"
+            "was not restored from it. If this cluster has lost its data, restore the data with `ironkv "
+            f"restore {root.url}`. If this is a new cluster, give it a URL with a new prefix"
         )
     _must_stay_encrypted(root, parent, recipients)
     # A clock that is behind must not put a history in front of the one from which it was restored.
@@ -201,11 +201,12 @@ def admit_shard(root: Bucket, map_id: str, origins: Sequence[Origin], recipients
             return
     if all(each.map_id for each in histories):
         raise WrongCluster(
-            f"{root.url} is the archive of another sharded cluster, from which this one was not restored. "
-            "A cluster that is meant to be new needs a new prefix"
+            f"{root.url} is the archive of another sharded cluster, and this cluster was not restored from "
+            "it. If this is a new cluster, give it a URL with a new prefix"
         )
     raise Unavailable(
-        f"{root.url} does not know this sharded cluster yet: is its first shard archived there?"
+        f"{root.url} has no data of this sharded cluster yet: check that the first shard is archived to the "
+        "same URL"
     )
 
 
@@ -267,10 +268,13 @@ def choose(
 def _only(candidates: Sequence[Listed], named: Collection[str], owner: str) -> Listed:
     ids = ", ".join(each.archive.history_id for each in candidates)
     if len(candidates) > 1:
-        raise ChoiceNeeded(f"the histories {ids}{owner} may be of different copies of the cluster")
+        raise ChoiceNeeded(f"the histories {ids}{owner} may come from a cluster and from a copy of its disks")
     (only,) = candidates
     if only.catalog.refusals and only.archive.history_id not in named:
-        raise ChoiceNeeded(f"the history {ids}{owner} may be that of a copy ({only.catalog.refusals[0]})")
+        raise ChoiceNeeded(
+            f"the history {ids}{owner} may come from a copy of the cluster's disks "
+            f"({only.catalog.refusals[0]})"
+        )
     return only
 
 
@@ -279,12 +283,16 @@ def _in_use(histories: Sequence[History], index: int, time_ms: int) -> History:
     if index < UNLIMITED:
         having = [each for each in histories if each.has_entry(index)]
         if len(having) > 1:
-            raise ChoiceNeeded(f"{len(having)} histories have an entry {index}")
+            raise ChoiceNeeded(f"entry {index} exists in {len(having)} histories")
         return having[0] if having else histories[-1]
     *earlier, last = [each for each in histories if each.began_ms <= time_ms] or histories[:1]
     earlier = [each for each in earlier if each.archive.log_url != last.archive.log_url]
     if rivals := [each.id for each in earlier if each.ran_beside(last)]:
-        raise ChoiceNeeded(f"the histories {', '.join(rivals)} and {last.id} went on side by side")
+        raise ChoiceNeeded(
+            f"the clusters of the histories {', '.join(rivals)} and {last.id} ran at the same time"
+        )
     if earlier and not last.catalog.ranges:
-        raise ChoiceNeeded(f"the history {last.id} was in use, but has no snapshot")
+        raise ChoiceNeeded(
+            f"the history {last.id} is the one that was in use, but it has no snapshot to restore"
+        )
     return last

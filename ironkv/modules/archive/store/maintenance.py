@@ -72,7 +72,7 @@ def persistently(request: Callable[[], None], stopping: threading.Event) -> None
             return request()
         except BucketError as error:
             if failures % COMPLAIN_EVERY == 0:
-                log.warning("a snapshot cannot be uploaded, trying again: %s", error)
+                log.warning("cannot upload a snapshot, retrying: %s", error)
             failures += 1
     raise Stopped
 
@@ -119,7 +119,7 @@ class ArchiveMaintenance:
         try:
             while not self._stopping.is_set():
                 for error in self.do_chores(time.time_ns() // 1_000_000):
-                    log.warning("maintenance has failed, and is repeated in a minute: %s", error)
+                    log.warning("maintenance of the archive failed, retrying in a minute: %s", error)
                 due = time.monotonic() + EVERY_S
                 while (left_s := due - time.monotonic()) > 0:
                     if self._stopping.wait(min(left_s, PROBE_EVERY_S)):
@@ -247,7 +247,7 @@ class ArchiveMaintenance:
             except Missing:  # another uploader was faster
                 return []
             except FatalError as fault:
-                log.error("%s. Later points can be restored after the next snapshot, which is due now", fault)
+                log.error("%s. Uploading a new snapshot, so that writes from now on can be restored", fault)
                 self._damaged.add(segment)
                 return []
         return frames
@@ -306,7 +306,7 @@ class ArchiveMaintenance:
         if names and self._is_whole(archive, old[-1]):
             for name in names:
                 archive.bucket.delete(name)
-            log.info("deleted %d objects: the archive now begins with %s", len(names), old[-1].point)
+            log.info("deleted %d expired objects: the archive now begins with %s", len(names), old[-1].point)
 
     def _is_whole(self, archive: Archive, snapshot: Snapshot) -> bool:
         """Read a snapshot, because the objects before it are the only other way to its points."""
@@ -316,7 +316,7 @@ class ArchiveMaintenance:
             for number in sorted(snapshot.sizes):
                 archive.part_frame(snapshot, number)
         except FatalError as fault:
-            log.error("%s. Older objects are kept in its place", fault)
+            log.error("%s. Keeping the older objects, because this snapshot cannot replace them", fault)
             self._damaged.add(snapshot)
             return False
         self._whole = snapshot

@@ -168,7 +168,10 @@ class Archive:
         """List the objects."""
         description = self.read_description()
         if description is not None and description.format != FORMAT:
-            raise FatalError(f"{self.bucket.url} has format {description.format}, this ironkv reads {FORMAT}")
+            raise FatalError(
+                f"{self.bucket.url} has archive format {description.format}, but this version of IronKV "
+                f"reads only format {FORMAT}"
+            )
         self.description = description
         self.cluster_id = self.cluster_id or (description.cluster_id if description else "")
         if description is not None and description.origins:
@@ -310,22 +313,23 @@ class Archive:
         data = memoryview(self.bucket.get(name, size))
         where = self.bucket.where(name)
         if data[: len(MAGIC)] != MAGIC:
-            raise FatalError(f"{where} is damaged, or is not an object of an IronKV archive")
+            raise FatalError(f"{where} is corrupt, or is not an object of an IronKV archive")
         frames: list[Frame] = []
         at = len(MAGIC)
         while at < len(data) or not frames:
             length, crc = _HEAD.unpack_from(data, at) if at + _HEAD.size <= len(data) else (0, -1)
             body = data[at + _HEAD.size : at + _HEAD.size + length]
             if len(body) < length or crc32(body) != crc:
-                raise FatalError(f"{where} is damaged at byte {at} (checksum)")
+                raise FatalError(f"{where} is corrupt at byte {at} (checksum mismatch)")
             try:
                 frames.append(_unpack_frame(body))
             except (ValueError, Mismatch) as error:  # the crc of an empty frame matches zeros
-                raise FatalError(f"{where} is damaged at byte {at}: {error}") from None
+                raise FatalError(f"{where} is corrupt at byte {at}: {error}") from None
             self.cluster_id = self.cluster_id or frames[-1].cluster_id
             if frames[-1].cluster_id != self.cluster_id:
                 raise FatalError(
-                    f"{where} is of cluster {frames[-1].cluster_id}, the archive of {self.cluster_id}"
+                    f"{where} was written by cluster {frames[-1].cluster_id}, but the archive belongs to "
+                    f"cluster {self.cluster_id}"
                 )
             at += _HEAD.size + length
         return frames
@@ -337,12 +341,13 @@ class Archive:
         for frame in frames:
             if isinstance(frame.place, str) or frame.place[0] > reached + 1:
                 raise FatalError(
-                    f"{self.bucket.where(segment.name)} is out of place: it holds {_shown(frame)}"
+                    f"{self.bucket.where(segment.name)} does not match its name: it contains {_shown(frame)}"
                 )
             reached = max(reached, frame.place[1])
         if reached != segment.end.entry:
             raise FatalError(
-                f"{self.bucket.where(segment.name)} is out of place: it ends with {_shown(frames[-1])}"
+                f"{self.bucket.where(segment.name)} does not match its name: it ends with "
+                f"{_shown(frames[-1])}"
             )
         return frames
 
@@ -350,7 +355,9 @@ class Archive:
         name = snapshot.part(number)
         frames = self._frames(name, snapshot.sizes[number])
         if [frame.place for frame in frames] != [name]:
-            raise FatalError(f"{self.bucket.where(name)} is out of place: it holds {_shown(frames[-1])}")
+            raise FatalError(
+                f"{self.bucket.where(name)} does not match its name: it contains {_shown(frames[-1])}"
+            )
         return frames[0]
 
     # -- reading
@@ -407,9 +414,9 @@ class Archive:
         try:
             entries = unpack_entries(zstandard.decompress(self._plain(frame, segment.name)))
         except (zstandard.ZstdError, ValueError, Mismatch) as error:
-            raise FatalError(f"{where} is damaged: {error}") from None
+            raise FatalError(f"{where} is corrupt: {error}") from None
         if [entry.index for entry in entries] != [*range(first, last + 1)]:
-            raise FatalError(f"{where} is damaged: it does not hold {_shown(frame)}")
+            raise FatalError(f"{where} is corrupt: it does not contain {_shown(frame)}")
         overlap = after + 1 - first
         if previous is not None:
             fits = entries[overlap - 1] == previous if overlap else frame.after_ms in (0, stamp_of(previous))
@@ -428,7 +435,9 @@ def _continues_start(frame: Frame, after: int, starts: Sequence[Point]) -> bool:
 
 
 def _diverged(where: str, after: int) -> FatalError:
-    return FatalError(f"{where} does not continue entry {after}: it is of a diverged copy of the cluster")
+    return FatalError(
+        f"{where} does not continue entry {after}: it was written by a diverged copy of the cluster"
+    )
 
 
 def _shown(frame: Frame) -> str:

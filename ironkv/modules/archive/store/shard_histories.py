@@ -47,7 +47,9 @@ def in_use(folders: Sequence[Folder], at_ms: int) -> Folder:
     for other in standings:
         if other.map_id != newest.map_id:
             urls = " and ".join(each.folder.archive.bucket.url for each in (other, newest))
-            raise OutOfReach(f"{urls} are shards of different clusters: move the foreign one away")
+            raise OutOfReach(
+                f"{urls} are shards of different clusters: move the other cluster's folder out of the archive"
+            )
     while standings and _had_not_begun(newest, standings[-1], at_ms):
         newest = standings.pop()
     return newest.folder

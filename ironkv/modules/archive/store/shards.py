@@ -106,9 +106,12 @@ def log_of(source: Source, history: str = "") -> str:
     def ask() -> None:
         source.cluster_id = ""  # a surviving node of a replaced shard has another one
         if not source.read(UNLIMITED).is_current:
-            raise NodeError(f"{source.address} does not reach a leader")
+            raise NodeError(f"{source.address} cannot reach a leader")
         if history not in ("", source.cluster_id):
-            raise NodeError(f"{source.address} has an earlier history than {history}")
+            raise NodeError(
+                f"{source.address} is a node from before the shard was restored: it does not have the "
+                f"history {history}"
+            )
 
     with closing(source):
         _from_any_node(source, ask)
@@ -275,7 +278,7 @@ class Uploaders:
     def _keep_workers(self, names: Iterable[str]) -> None:
         """Stop the uploaders of all further shards but these."""
         for name in self._workers.keys() - names:
-            log.info("shard %s was removed: its archive ends here", name)
+            log.info("shard %s was removed, so it is no longer archived", name)
             self._workers.pop(name).stop(is_removed=True)
 
 

@@ -314,7 +314,7 @@ class Source:
     def _leave_foreign_node(self, cluster_id: str) -> ForeignNode:
         """Forget the members that the current node has named, and return the error for that node."""
         node = self.nodes[0]
-        text = f"{self.address} is now of cluster {cluster_id}, not of {self.cluster_id}"
+        text = f"{self.address} now belongs to cluster {cluster_id}, not to cluster {self.cluster_id}"
         self.close()
         self._arrange(node, self._own_nodes)
         self._foreign.add((node.host, node.port))
@@ -375,7 +375,8 @@ class Source:
                 raise self._failed(error) from None
             self.close()
             raise BucketError(
-                f"{gettempdir()} has no space for a snapshot: enlarge it, or set TMPDIR"
+                f"{gettempdir()} has too little disk space for a snapshot: free some space, or set TMPDIR to "
+                "another directory"
             ) from None
         entries = self.read(manifest.index).entries  # this also checks the cluster's id
         # During a migration, and before the first write, the state has no time of its own.

@@ -121,7 +121,11 @@ class Uploader:
                         foreign_since = 0.0
                     failing_since = failing_since or began
                     if began >= complain_at:
-                        log.warning("not uploading for %.0f s: %s", time.monotonic() - failing_since, error)
+                        log.warning(
+                            "uploads to the archive have been failing for %.0f s: %s",
+                            time.monotonic() - failing_since,
+                            error,
+                        )
                         complain_at = began + COMPLAIN_EVERY_S
                     is_brief = time.monotonic() - failing_since < TELL_AFTER_S
                     if isinstance(error, BucketError) and not (is_brief and isinstance(error, Unavailable)):
@@ -130,7 +134,11 @@ class Uploader:
                     pause_s = max(interval_s / 4, waited if isinstance(error, BucketError) else 0.0)
                     continue
                 if failing_since:
-                    log.info("uploading again after %.0f s, at %s", began - failing_since, self.position)
+                    log.info(
+                        "uploads to the archive resumed after %.0f s, and have reached %s",
+                        began - failing_since,
+                        self.position,
+                    )
                     failing_since = foreign_since = complain_at = 0.0
                 if is_last and not is_complete and self._may_finish():
                     continue
@@ -205,7 +213,9 @@ class Uploader:
         assert self.position is not None
         is_ours = self._has(self.position)
         if is_ours is None:
-            return self._begin_branch(f"nothing proves that the nodes' log has {self.position}")
+            return self._begin_branch(
+                f"the nodes can no longer confirm that their log contained the archive's {self.position}"
+            )
         return self._begin() if is_ours else self._leave(self.position)
 
     def _resume(self) -> None:
@@ -226,7 +236,7 @@ class Uploader:
             raise histories.not_encrypting(url)
         self.maintenance.source.cluster_id = source.cluster_id
         if mixtures.sides(archive, catalog):
-            self._begin_branch("copies of this cluster have written different entries there")
+            self._begin_branch("a cluster and a copy of its disks have both written to it")
             return self._resume()
         if uploaded > (catalog.end.entry if catalog.end else 0):
             left = f"it ends with {catalog.end}" if catalog.end else "nothing can be restored"
@@ -243,7 +253,7 @@ class Uploader:
             for problem in catalog.problems():
                 log.error("%s: %s", url, problem)
         if self.maintenance.proof is None and self.position is not None:
-            log.info("continuing %s after %s", url, self.position)
+            log.info("resuming uploads to %s after %s", url, self.position)
         return None
 
     def _enter_history(self, origins: tuple[Origin, ...], branch: str) -> Catalog:
@@ -281,7 +291,7 @@ class Uploader:
             return None
         is_behind = reading.applied < position.entry
         if is_behind and not reading.is_current:
-            raise NodeError(f"{source.address} does not reach a leader")
+            raise NodeError(f"{source.address} cannot reach a leader")
         if self._checked != source.connections or is_behind:
             is_ours = self._has(position)
             if is_ours is None:
@@ -319,7 +329,7 @@ class Uploader:
             self._move_to(position, stamp_of(entries[-1]))
         self._report(position.entry)
         if not reading.is_current:  # it may be cut off, and would then have nothing new for ever
-            raise NodeError(f"{source.address} does not reach a leader")
+            raise NodeError(f"{source.address} cannot reach a leader")
         return position.entry >= reading.applied
 
     def _has(self, point: Point) -> bool | None:
@@ -363,15 +373,15 @@ class Uploader:
         """Leave a folder whose end is not in the nodes' log. Raises WrongCluster unless a branch begins."""
         proof = self.maintenance.proof
         if proof is not None and self._has(proof.point):  # this cluster was there first
-            return self._begin_branch(f"a copy of this cluster has continued it up to {end}")
+            return self._begin_branch(f"a copy of this cluster has written to it, up to {end}")
         self.source.note(self._name, Evidence(self.archive.branch, lacks=end))
         # This cluster may be the original, if a copy was started first. Whoever restores must learn that.
         self.archive.put_refusal(end)
         raise WrongCluster(
-            f"the log of {self.source.address} does not have {end}, with which the archive ends. "
-            "Are the nodes' disks a copy, or were they set back? Such a cluster needs a new prefix in "
-            "archive.url, or a history of its own, which `ironkv recover` gives it. If these nodes are the "
-            "original, stop the copy, and remove its history with `ironkv archive delete`"
+            f"the archive ends with {end}, which is not in the log of {self.source.address}. If the nodes' "
+            "disks are a copy or were rolled back, the cluster needs a new prefix in archive.url, or a new "
+            "cluster id from `ironkv recover`. If these nodes are the original, stop the copy, and remove "
+            "the copy's history with `ironkv archive delete`"
         )
 
     def _begin_branch(self, reason: str) -> bool:
@@ -379,11 +389,11 @@ class Uploader:
         source = self.source
         url = self.archive.bucket.url
         if not source.read(UNLIMITED).is_current:
-            raise NodeError(f"{source.address} does not reach a leader")
+            raise NodeError(f"{source.address} cannot reach a leader")
         branch = secrets.token_hex(8)
         source.note(self._name, Evidence(branch))
         log.error(
-            "%s cannot be continued: %s. Beginning the history %s. A restore now needs --history",
+            "cannot append to %s: %s. Uploading to the new history %s instead. A restore now needs --history",
             url, reason, branch,
         )  # fmt: skip
         self.has_resumed = False
@@ -397,12 +407,12 @@ class Uploader:
         reading = self.source.read(UNLIMITED)
         before = self.position
         if not reading.is_current:
-            raise NodeError(f"{self.source.address} does not reach a leader")
+            raise NodeError(f"{self.source.address} cannot reach a leader")
         if before is not None:
             log.error(
-                "the archive has a gap after %s: the nodes have dropped later entries, because these "
-                "exceeded journal.max_archive_backlog or the disk, or because one was damaged. "
-                "Beginning again with a snapshot",
+                "the archive has a gap after %s: the nodes deleted later log entries before they were "
+                "uploaded, because the backlog exceeded journal.max_archive_backlog or the disk space, or "
+                "because an entry was corrupt. Starting over with a snapshot",
                 before,
             )
         self._update_description()

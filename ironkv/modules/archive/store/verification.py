@@ -45,7 +45,7 @@ def verify(archive: Archive, catalog: Catalog, report: Report, *, latest: bool =
     """
     verdict = Verdict(catalog.problems())
     if archive.description is None:
-        verdict.problems.append(f"{DESCRIPTION} is missing or damaged")
+        verdict.problems.append(f"{DESCRIPTION} is missing or corrupt")
     legs: list[tuple[Snapshot, Snapshot | None, int]] = []
     for one in catalog.ranges:
         for snapshot, following in zip(one.snapshots, [*one.snapshots[1:], None], strict=True):
@@ -89,5 +89,5 @@ def _replay(
     if header.version != __version__:  # another version may encode the same state differently
         return False
     raise FatalError(
-        f"the log after {snapshot.name} leads to another state than the cluster had in {following.name}"
+        f"replaying the log after {snapshot.name} gives other data than the cluster had in {following.name}"
     )

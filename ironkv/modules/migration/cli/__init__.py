@@ -26,7 +26,7 @@ SUBCOMMANDS = (
         Heading.MOVE,
         "migrate",
         f"{__name__}.migrate",
-        "Take over the data of a running Redis server",
+        "Migrate the data of a running Redis server",
         names_other_server=True,
     ),
 )

@@ -41,7 +41,10 @@ def is_append_only(path: Path) -> bool:
         head = stream.read(_HEAD_BYTES)
     found = head.startswith((b"*", b"#TS:")) or any(each in head for each in _PREAMBLES)
     if found and any(path.parent.glob("*.manifest")):
-        raise Corrupt(f"{path} is one of several parts: import its directory, {path.parent.absolute()}")
+        raise Corrupt(
+            f"{path} is only one part of a multi-part append-only file: import its directory, "
+            f"{path.parent.absolute()}"
+        )
     return found
 
 

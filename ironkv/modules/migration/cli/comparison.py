@@ -76,11 +76,11 @@ def _view_of(server: Access, side: str) -> ClientView:
         try:
             return read(*arguments)
         except (ErrorReply, InvalidReply) as error:
-            view.gaps.append(f"not compared: {subject}, which {side} does not show ({error})")
+            view.gaps.append(f"not compared: {subject}, because {side} does not show this ({error})")
             return None
 
     with replace(server, user="", password=None).connect() as stranger:
-        view.needs_login = ask("the need for a login", _needs_login, stranger)
+        view.needs_login = ask("whether a login is required", _needs_login, stranger)
     with server.connect() as client:
         view.users = ask("the users", _users, client)
         for name in ("maxmemory-policy", EVENTS):
@@ -117,9 +117,9 @@ def access_differences(source: ClientView, cluster: ClientView) -> Iterator[str]
     """Yield a line for each difference in who may do what. No line contains the hash of a password."""
     logins = source.needs_login, cluster.needs_login
     if logins == (True, False):
-        yield "the source demands a login, but the cluster serves its data without one"
+        yield "the source requires a login, but the cluster serves its data without one"
     elif logins == (False, True):
-        yield "the cluster demands a login, but the source does not"
+        yield "the cluster requires a login, but the source does not"
     if source.users is None or cluster.users is None:
         return
     for name, theirs in source.users.items():
@@ -129,7 +129,7 @@ def access_differences(source: ClientView, cluster: ClientView) -> Iterator[str]
             continue
         is_reported = name == "default" and logins in ((True, False), (False, True))
         if not theirs.passwords <= ours.passwords and not is_reported:
-            yield f"the user {name!r} has another password at the cluster"
+            yield f"the user {name!r} has a different password at the cluster"
         if theirs.rules != ours.rules:
             yield (
                 f"the user {name!r} has `{' '.join(theirs.rules)}` at the source, and "
@@ -170,7 +170,7 @@ def report(sources: Sequence[Access], leader: Access) -> None:
     for line in [*(f"warning: {line}" for line in access), *others]:
         output.line(line)
     if access:
-        output.line(f"while access differs, the switch needs {ACCEPT}")
+        output.line(f"until the users and passwords match, switching to the cluster needs {ACCEPT}")
 
 
 def check(sources: Sequence[Access], leader: Access, *, is_accepted: bool, is_quiet: bool = False) -> None:
@@ -183,6 +183,6 @@ def check(sources: Sequence[Access], leader: Access, *, is_accepted: bool, is_qu
             output.line(line)
     if access and not is_accepted:
         raise Refused(
-            f"access would differ after the switch: {'; '.join(access)}. Give the cluster the source's "
-            f"password and users, or add {ACCEPT}"
+            f"logins or permissions would change with the switch: {'; '.join(access)}. Give the cluster the "
+            f"source's password and users, or add {ACCEPT}"
         )

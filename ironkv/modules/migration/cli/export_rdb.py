@@ -41,7 +41,10 @@ def items(keyspace: Keyspace) -> Iterator[RdbKey]:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = "Write the data of a stopped node as an RDB file that Redis or Valkey can load."
-    parser.epilog = "The directory is not changed. Export from the last leader: a follower may lack writes."
+    parser.epilog = (
+        "The data directory is not changed. Export from the node that was the leader last, because a "
+        "follower may be missing the latest writes."
+    )
     arguments.add_directory(parser)
     parser.add_argument(
         "file",
@@ -56,16 +59,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--format",
         choices=FORMATS,
         default="redis",
-        help="redis: RDB version 10, which Redis 7.0 and later and Valkey load, or 12 for Redis 7.4 and "
-        "later if hash fields have deadlines; valkey: version 80, with these deadlines, for Valkey 9.0 "
-        "and later (default: %(default)s)",
+        help="redis writes RDB version 10, for Redis 7.0 and later and for Valkey; if any hash field has a "
+        "TTL, it writes version 12, for Redis 7.4 and later. valkey writes version 80, for Valkey 9.0 and "
+        "later (default: %(default)s)",
     )
     target.add_argument(
         "--rdb-version",
         type=int,
         choices=(*range(VERSION, VERSION_MAX + 1), VERSION_VALKEY),
-        help="exactly this version. 11 is for Redis 7.2 and later, and Valkey, and adds the last active "
-        "time of stream consumers",
+        help="write exactly this RDB version. Version 11 is for Redis 7.2 and later and for Valkey, and adds "
+        "the last active time of stream consumers",
     )
     arguments.add_json(parser)
     arguments.add_quiet(parser)
@@ -78,11 +81,11 @@ def _version(keyspace: Keyspace, options: argparse.Namespace) -> int:
         return version
     if options.rdb_version:
         raise Refused(
-            f"hash fields have deadlines, which RDB version {version} cannot hold: use --format redis for "
+            f"some hash fields have a TTL, which RDB version {version} cannot store: use --format redis for "
             "Redis 7.4 and later, or --format valkey for Valkey 9.0 and later"
         )
     print(
-        "warning: hash fields have deadlines, so only Redis 7.4 and later can load the file. For Valkey 9.0 "
+        "warning: some hash fields have a TTL, so only Redis 7.4 and later can load the file. For Valkey 9.0 "
         "and later, use --format valkey",
         file=sys.stderr,
     )
@@ -115,7 +118,9 @@ def run(options: argparse.Namespace) -> int:
             print(f"warning: the file has only the keys of the shard {sharding.name}", file=sys.stderr)
         if (migration := MIGRATION.of(machine.keyspace)) is not None and migration.lacks_keys:
             print(
-                f"warning: the file does not have all keys of Redis at {migration.address}", file=sys.stderr
+                f"warning: the migration from Redis at {migration.address} had not copied all keys yet, so "
+                "the file is incomplete",
+                file=sys.stderr,
             )
         if FEEDS.of(machine.keyspace).by_stream:
             print("warning: the file has the streams of change feeds, but not their rules", file=sys.stderr)

@@ -54,9 +54,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "cluster, or into new data directories."
     )
     parser.epilog = (
-        "The import finds the leader, also if it changes. After an interruption, the same command continues. "
-        "The exit status is 0 if all keys are in the cluster, and 1 if some exist with other values "
-        "or may have been evicted."
+        "The import finds the leader, and continues after a failover. If the import is interrupted, run the "
+        "same command again to resume. The exit status is 0 if all keys are in the cluster, and 1 if some "
+        "keys already exist with other values or may have been evicted."
     )
     parser.add_argument(
         "file",
@@ -68,7 +68,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--into",
         action=arguments.NodeDirectories,
         metavar="ID=DIR",
-        help="create a new node's data directory instead; repeat it for each node of a new cluster",
+        help="create the data directory of a new node instead of writing to a running cluster; repeat it for "
+        "each node",
     )
     parser.add_argument(
         "--cluster",
@@ -87,8 +88,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--indexes-from",
         type=connection_options.url,
         metavar="URL",
-        help="also create the search indexes of this running Redis server, which an RDB file cannot provide. "
-        f"{PASSWORD} may hold its password",
+        help="also copy the search index definitions from this running Redis server, because they cannot be "
+        f"read from an RDB file. {PASSWORD} may hold the server's password",
     )
     arguments.add_json(parser)
     arguments.add_quiet(parser)
@@ -107,7 +108,7 @@ class Skipped:
         if self.count <= SHOWN_MAX:
             print(f"skipped: key {key.key!r} in database {key.db} is {key.what}", file=sys.stderr)
         elif self.count == SHOWN_MAX + 1:
-            print("skipped: more keys, which are only counted", file=sys.stderr)
+            print("skipped: more keys, which are counted but not listed", file=sys.stderr)
 
 
 @contextlib.contextmanager
@@ -201,18 +202,24 @@ def _into_cluster(options: argparse.Namespace) -> int:
             has_evicted = evictions.has_evicted()
     except (KeyboardInterrupt, Refused):
         if todo.keys:
-            print(f"{todo.keys:,} keys are in the cluster. The same command continues", file=sys.stderr)
+            print(
+                f"{todo.keys:,} keys are in the cluster. Run the same command again to resume",
+                file=sys.stderr,
+            )
         raise
     finally:
         cluster.close()
     _report(options, todo, contents, catalog, skipped, time.monotonic() - began)
     if different:
         names = index_copy.listed(different)
-        print(f"search indexes exist with other definitions: {names} (see --replace)", file=sys.stderr)
+        print(
+            f"these search indexes already exist with other definitions: {names} (--replace overwrites them)",
+            file=sys.stderr,
+        )
     if has_evicted:
         print(
-            "the cluster has evicted keys meanwhile, so some of the file may be missing: raise maxmemory, "
-            "and repeat the command",
+            "the cluster has evicted keys during the import, so some keys of the file may be missing: raise "
+            "maxmemory, and repeat the command",
             file=sys.stderr,
         )
     return 1 if todo.different or different or has_evicted else 0
@@ -321,7 +328,7 @@ def _report(
     _report_indexes(catalog, is_from_server=options.indexes_from is not None)
     what = "keys or libraries" if contents.libraries else "keys"
     if done.there_already:
-        print(f"{done.there_already:,} {what} were there already, as in the file")
+        print(f"{done.there_already:,} {what} already existed with the same values")
     if done.expired:
         print(f"{done.expired:,} keys had expired")
     if contents.empty_keys:
@@ -330,7 +337,8 @@ def _report(
         print(f"{skipped.count:,} keys were skipped, because IronKV does not have their type")
     if done.different:
         print(
-            f"{what} that exist with other values, and were not changed: {done.different:,} (see --replace)"
+            f"{what} that already exist with other values, and were not changed: {done.different:,} "
+            "(--replace overwrites them)"
         )
     for each in passed_over:
         print(f"skipped: {each}")
@@ -339,7 +347,9 @@ def _report(
 def run(options: argparse.Namespace) -> int:
     """Run the import and return the exit status. Raises Refused, Corrupt, OSError."""
     if "url" in options and options.url.database:
-        raise WrongUsage("-u must not name a database: each key goes into the one that it has in the file")
+        raise WrongUsage(
+            "-u must not name a database: each key is imported into the database that it has in the file"
+        )
     try:
         return _into_directories(options) if options.into else _into_cluster(options)
     except Unsupported as error:

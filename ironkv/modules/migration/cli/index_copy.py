@@ -19,7 +19,9 @@ from ironkv.modules.migration.client.source_indexes import IndexesRefused, defin
 from ironkv.modules.search.state.indexes import IndexCatalog, IndexDefinition, create_command
 from ironkv.resp.quoting import quoted
 
-NOT_COPIED: Final = "An alias that is not listed here is missing. PHONETIC and TEMPORARY are not copied"
+NOT_COPIED: Final = (
+    "Aliases that are not listed here were not copied. The options PHONETIC and TEMPORARY are never copied"
+)
 """What FT.INFO does not show."""
 NEAR_KEYS: Final = 2_000
 """Maximum number of keys that may still wait for indexing when a migration switches."""
@@ -122,7 +124,8 @@ def wait_until_indexed(cluster: ClusterClient, meanwhile: Callable[[], None] = l
         if broken := fields.get("search_first_broken_index"):
             raise Refused(
                 f"the search index {broken} is broken on the leader, so its queries would fail after the "
-                f"switch. `FT.INFO {broken}` there names the key: change or delete that key at the source"
+                f"switch. `FT.INFO {broken}` on the leader names the key that broke the index: change or "
+                "delete that key at the source"
             )
         building = int(fields.get("search_indexes_building", 0))
         dirty = int(fields.get("search_dirty_keys", 0))
@@ -130,7 +133,7 @@ def wait_until_indexed(cluster: ClusterClient, meanwhile: Callable[[], None] = l
             return
         if time.monotonic() >= next_line:
             left = f"{counted(building)} to build" if building else f"{dirty:,} keys to index"
-            output.line(f"the switch waits for the cluster, which has {left}")
+            output.line(f"waiting for the search indexes before the switch: the cluster has {left}")
             next_line = time.monotonic() + SHOW_EVERY_S
         meanwhile()
         time.sleep(0.1)

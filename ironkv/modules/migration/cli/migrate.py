@@ -45,13 +45,14 @@ LEADER_S: Final = 30.0
 
 EPILOG = """\
 examples:
-  ironkv migrate -p 7000 redis://10.0.0.5:6379    # copy the data, and keep following the source
+  ironkv migrate -p 7000 redis://10.0.0.5:6379    # copy the data, and keep replicating new writes
   ironkv migrate -p 7000 redis+sentinel://10.0.0.5,10.0.0.6,10.0.0.7/mymaster
-                                                  # the same, through the failovers of Sentinel
-  ironkv migrate -p 7000 --finish                 # move the writes to the cluster
+                                                  # the same, and follow the failovers of Sentinel
+  ironkv migrate -p 7000 --finish                 # switch the writes over to the cluster
 
-The connection options name a node of the IronKV cluster, which must be empty. For a Redis Cluster, SOURCE is
-any of its nodes, and the IronKV cluster needs one shard for each primary."""
+The IronKV cluster becomes a replica of the Redis server, the source, until you run --finish. The connection
+options name a node of the IronKV cluster, which must be empty. For a Redis Cluster, SOURCE is any of its
+nodes, and the IronKV cluster needs one shard for each primary."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -59,17 +60,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "source", nargs="?", type=sentinel_source.source_url, metavar="SOURCE",
         help=f"the Redis server, as {connection_options.URL_FORM}, or its Sentinels, as "
-        f"{sentinel_source.URL_FORM}. `rediss` uses TLS. {PASSWORD} may hold the password of the data",
+        f"{sentinel_source.URL_FORM}. `rediss` uses TLS. {PASSWORD} may hold the password of the Redis "
+        "server",
     )  # fmt: skip
     steps = parser.add_mutually_exclusive_group()
     steps.add_argument(
-        "--finish", action="store_true", help="stop writes at the source, and make this cluster writable"
+        "--finish",
+        action="store_true",
+        help="switch over: make the source refuse writes, and the IronKV cluster accept them",
     )
-    steps.add_argument("--abort", action="store_true", help="delete what has arrived, and stop following")
+    steps.add_argument("--abort", action="store_true", help="stop replicating, and delete the copied keys")
     steps.add_argument(
         "--release-source",
         action="store_true",
-        help="let the source accept writes again, unless the switch has happened",
+        help="after a failed --finish, let the source accept writes again",
     )
     parser.add_argument(
         "--mode", choices=("replica", "scan"), default="replica",
@@ -78,13 +82,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     sentinel_source.add_user_option(parser.add_argument)
     parser.add_argument(
         "--force", action="store_true",
-        help="with --finish: continue if the source cannot refuse writes, or a proxy relays to another "
-        "source, and do not wait for Sentinels or search indexes. With --release-source: go back although "
-        "the switch has happened, or the cluster does not answer",
+        help="with --finish: switch even if the source cannot be made to refuse writes or a proxy relays to "
+        "another source, and do not wait for Sentinels or search indexes. With --release-source: release the "
+        "source even if the cluster already accepts writes or does not answer",
     )  # fmt: skip
     parser.add_argument(
         comparison.ACCEPT, action="store_true", dest="accepts_access",
-        help="switch although the cluster differs from the source in its users, passwords or permissions",
+        help="switch even if the cluster has other users, passwords or permissions than the source",
     )  # fmt: skip
     arguments.add_json(parser)
     add_options(parser)
@@ -166,7 +170,7 @@ def _url(options: argparse.Namespace) -> connection_options.Url | SentinelUrl:
         if options.mode == "scan":
             raise WrongUsage("--mode scan cannot follow a failover: name the primary, not the Sentinels")
     elif url.database is not None:
-        raise WrongUsage("the source must not name a database: all databases are taken over")
+        raise WrongUsage("the source must not name a database: all databases are migrated")
     return url
 
 
@@ -222,7 +226,7 @@ def _sentinels(data: Access, addresses: list[tuple[str, int]], master_name: str,
 def _explain_finish(options: argparse.Namespace) -> None:
     given = vars(options)
     address = "".join(f" --{name} {given[name]}" for name in ("host", "port") if name in given)
-    output.line(f"Reads work here. To move the writes: ironkv migrate{address} --finish")
+    output.line(f"The cluster now serves reads. To switch the writes over: ironkv migrate{address} --finish")
 
 
 def _scan(target: ClusterClient, options: argparse.Namespace) -> None:
@@ -231,7 +235,7 @@ def _scan(target: ClusterClient, options: argparse.Namespace) -> None:
     if migration_steps.has_several_shards(target):
         raise Refused("--mode scan needs a cluster without shards: add them after the migration")
     if info(target.call("INFO", "migration")).get("migration_state") != "none":
-        raise Refused("the cluster follows a server already: see --abort")
+        raise Refused("a migration is already running: cancel it with --abort first")
     migration_steps.check_single_primary(source)
     with client_for_import(target.find_leader()) as cluster:
         fence = scan_source.take_over(

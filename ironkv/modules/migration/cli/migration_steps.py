@@ -66,7 +66,10 @@ MOVES_S: Final = 120.0
 """Maximum seconds for giving the empty shards their slots."""
 FAILOVER_S: Final = 60.0
 """Maximum seconds for which the switch waits until a failover of the source has ended."""
-BEGIN_AGAIN: Final = "Let the source finish its moves, then run `ironkv migrate --abort`, and begin again"
+BEGIN_AGAIN: Final = (
+    "Wait until the source has finished resharding, run `ironkv migrate --abort`, and start the migration "
+    "again"
+)
 
 Fields = Mapping[str, str]
 """Fields of a reply to INFO."""
@@ -104,7 +107,7 @@ def _targets(cluster: ClusterClient) -> Iterator[list[TargetShard]]:
         while (status := shards.current_status(first)) is not None and not status.is_settled:
             if time.monotonic() > give_up:
                 raise Refused(
-                    "slots are moving between the shards, or one is down: see `ironkv shards status`"
+                    "slots are moving between the shards, or a shard is down: see `ironkv shards status`"
                 )
             time.sleep(0.05)
     assert status is not None
@@ -130,9 +133,9 @@ def _wrong_count(primaries: int, count: int) -> Refused:
     if count > primaries:
         step = f"remove {count - primaries} with `ironkv shards remove`"
     return Refused(
-        f"the source has {primaries} {'primary' if primaries == 1 else 'primaries'} with slots, and this "
-        f"cluster {output.counted(count, 'shard')}. Each primary needs one empty shard: {step}, and run this "
-        "command again. After the migration, `ironkv shards` can change their number"
+        f"the source has {primaries} {'primary' if primaries == 1 else 'primaries'} with slots, but this "
+        f"cluster has {output.counted(count, 'shard')}. Each primary needs one empty shard: {step}, and run "
+        "this command again. After the migration, you can change the number of shards with `ironkv shards`"
     )
 
 
@@ -164,11 +167,11 @@ def begin(cluster: ClusterClient, named: MigrationSource) -> None:
         for target, primary in pairs:
             _follow(target, named._replace(server=primary.access), product)
         keys = _show_progress(pairs)
-    following = f"all {len(pairs)} shards follow" if len(pairs) > 1 else "the cluster follows"
+    following = f"all {len(pairs)} shards replicate" if len(pairs) > 1 else "the cluster replicates"
     if switched:
-        following = f"all shards but {', '.join(switched)}, where the switch has happened, follow"
+        following = f"all shards but {', '.join(switched)} (already switched) replicate"
     arrived = "1 key is" if keys == 1 else f"{keys:,} keys are"
-    output.line(f"{arrived} here, and {following} the source.")
+    output.line(f"{arrived} copied, and {following} new writes from the source.")
     index_copy.explain_followed(cluster)
     if warning := relays.mismatch(cluster):
         output.line(warning)
@@ -191,15 +194,20 @@ def _check_source(cluster: ClusterClient, source: MigrationSource) -> str:
         address = format_address(source.server.host, source.server.port)
         raise Refused(f"the source is a Sentinel: name it as redis+sentinel://{address}/MASTER")
     if "ironkv_version" in fields:
-        raise Refused("the source is an IronKV node: ironkv backup copies its data")
+        raise Refused(
+            "the source is an IronKV node, not a Redis server: use `ironkv backup` to copy its data"
+        )
     if source.sentinels is None and isinstance(listeners, list) and listeners[1]:
         output.line(
-            "Sentinel watches this server. To follow failovers, see docs/guides/migration.md#with-sentinel"
+            "Sentinel monitors this server. To keep migrating through failovers, see "
+            "docs/guides/migration.md#with-sentinel"
         )
     logins = [source.server, *(source.sentinels.members if source.sentinels else ())]
     has_password = any(login.password is not None for login in logins)
     if has_password and info(cluster.call("INFO", "host")).get("host_cluster_secret") == "none":
-        output.line("without cluster.secret, the journals will hold the source's password as it is")
+        output.line(
+            "without cluster.secret, the nodes will store the source's password on disk in plain text"
+        )
     if "valkey_version" in fields:
         return f"Valkey {fields['valkey_version']}"
     return f"Redis {fields.get('redis_version', '')}"
@@ -229,7 +237,9 @@ def _assign(found: list[TargetShard], primaries: list[SourceNode]) -> None:
         _pairs(found, primaries)
     for each in found:
         if each.leader.call("DBSIZE"):
-            raise Refused(f"{each.name} has keys, and only empty shards can follow. FLUSHALL deletes them")
+            raise Refused(
+                f"{each.name} has keys, but a migration needs empty shards. FLUSHALL deletes the keys"
+            )
     words = [(each.name, format_ranges(node.slots)) for each, node in zip(found, primaries, strict=True)]
     output.line("giving the shards the slots of the source's primaries")
     found[0].leader.call("SHARDS", "MOVE", *(word for pair in words for word in pair))
@@ -243,8 +253,8 @@ def _pairs(
     for each in found:
         if each.slots not in by_slots:
             raise SlotMoves(
-                f"the source has moved slots: none of its primaries has exactly those of {each.name}, "
-                f"{format_ranges(each.slots) or 'none'}. {BEGIN_AGAIN}"
+                f"the source has moved slots: none of its primaries has exactly the slots of {each.name} "
+                f"({format_ranges(each.slots) or 'none'}). {BEGIN_AGAIN}"
             )
     return [(each, by_slots[each.slots]) for each in found]
 
@@ -269,8 +279,8 @@ def _check_unchanged(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> None:
 
 def _failed_over(target: TargetShard, primary: SourceNode) -> Refused:
     return Refused(
-        f"the source has failed over to {primary.address}, which {target.subject} does not follow. Run "
-        "`ironkv migrate SOURCE` again"
+        f"the source has failed over to {primary.address}, but {target.subject} does not replicate from that "
+        "server yet. Run `ironkv migrate SOURCE` again"
     )
 
 
@@ -283,8 +293,8 @@ def _check_functions(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> None:
     for _, primary in others:
         if redis_cluster.libraries(primary) - kept:
             raise Refused(
-                f"{primary.address} has function libraries that {first.address} lacks, but all shards share "
-                "theirs: load the same libraries into all primaries"
+                f"{primary.address} has function libraries that {first.address} does not have, but all "
+                "IronKV shards share one set of libraries: load the same libraries into all primaries"
             )
 
 
@@ -304,9 +314,9 @@ def _follow(target: TargetShard, source: MigrationSource, product: str) -> None:
             output.line(f"{address}: {text}" if target.name else text)
     target.leader.call("IRONKV", "FOLLOW", *_follow_words(source))
     if target.name:
-        output.line(f"{target.name}: taking over {address}, slots {format_ranges(target.slots)}")
+        output.line(f"{target.name}: migrating from {address}, slots {format_ranges(target.slots)}")
     else:
-        output.line(f"taking over {product} at {address}")
+        output.line(f"migrating from {product} at {address}")
     if source.sentinels is not None:
         count = output.counted(len(source.sentinels.members), "Sentinel")
         output.line(f"following the failovers of {source.sentinels.master_name} through {count}")
@@ -333,8 +343,8 @@ def _check_same_source(status: Fields, new: Access) -> None:
         return
     if (replication.get("role"), replication.get("master_replid")) == ("master", replid):
         raise Refused(
-            f"the cluster follows {old}, which is still a primary, and this server has other data. "
-            "To follow another source, run --abort first"
+            f"the cluster replicates from {old}, which is still a primary, and the server that you named has "
+            "other data. To migrate from another source, run --abort first"
         )
 
 
@@ -362,9 +372,12 @@ def _running(target: TargetShard) -> Fields:
     status = target.status()
     migration = f"the migration of {target.name}" if target.name else "the migration"
     if status["migration_state"] == "none":
-        raise Refused(f"{migration} was ended")
+        raise Refused(f"{migration} is no longer running: another command has finished or aborted it")
     if status["migration_state"] == "stopped":
-        raise Refused(f"{migration} has stopped: {status['migration_error']}. See --abort")
+        raise Refused(
+            f"{migration} has stopped: {status['migration_error']}. Fix the cause, run --abort, and start "
+            "again"
+        )
     return status
 
 
@@ -427,15 +440,16 @@ def finish(
         if _has_switched(found):
             output.line("the switch has happened already: this cluster accepts writes")
             output.line(
-                "source:  the switch may have missed a replica. Keep those stopped that were down then"
+                "source:  replicas that were down during the switch can still accept writes: keep them "
+                "stopped"
             )
             return
         statuses = [each.status() for each in found]
         if not is_sharded and (state := statuses[0]["migration_state"]) != "following":
-            raise Refused(f"nothing to finish: the state of the migration is {state!r}")
+            raise Refused(f"cannot finish: the state of the migration is {state!r}, and must be 'following'")
         sources = [source_of(status) for status in statuses if status["migration_state"] != "none"]
         if not sources:
-            raise Refused("nothing to finish: no shard follows a source")
+            raise Refused("nothing to finish: no shard replicates from a source")
         seeds = [source.server for source in sources]
         relays.refuse_for_redis_cluster(found[0].leader, seeds[0])
         if not force and (warning := relays.mismatch(found[0].leader)):
@@ -451,7 +465,9 @@ def finish(
             if status["migration_state"] != "none":
                 followers.append(_FollowingShard(target, primary, client, tag, force=force))
             elif not _was_switched(target, client):
-                raise Refused(f"{target.name} does not follow {primary.address}: run `ironkv migrate SOURCE`")
+                raise Refused(
+                    f"{target.name} does not replicate from {primary.address}: run `ironkv migrate SOURCE`"
+                )
         servers = [primary.access for _, primary in pairs]
         comparison.check(servers, found[0].leader.find_leader(), is_accepted=accepts_access)
         members = maps(cluster.call("RAFT", "MEMBERS"))
@@ -460,7 +476,7 @@ def finish(
         took, warnings = _switch(followers, pairs, replicas, sentinels, tag, force=force)
     weakest = min(followers, key=lambda each: (each.fence.is_durable, each.fence.may_refuse))
     accepting = f"all {len(found)} shards accept" if is_sharded else "this cluster accepts"
-    output.line(f"{accepting} writes. No server accepted writes for {took:.2f} s")
+    output.line(f"{accepting} writes. Writes were paused for {took:.2f} s")
     if relaying:
         proxies = "1 relaying proxy moves its" if relaying == 1 else f"{relaying} relaying proxies move their"
         output.line(f"proxies: {proxies} clients to this cluster")
@@ -470,7 +486,7 @@ def finish(
         output.line(f"clients: replace the addresses of the source by {address}, or any other node")
     elif name := statuses[0].get("migration_master_name"):
         addresses = ", ".join(format_address(each["host"], each["port"]) for each in members)
-        output.line(f"clients: use a proxy, or replace the Sentinels by {addresses}")
+        output.line(f"clients: use a proxy, or replace the addresses of the Sentinels by {addresses}")
         output.line(f"         the master's name is still {name}: see docs/guides/migration.md#with-sentinel")
     else:
         explain_addresses(weakest.source_address, members)
@@ -555,7 +571,7 @@ class _FollowingShard:
             # other writes in the two streams. Only PSYNC tells, and the cluster then takes the new id.
             raise _failed_over(self.target, self._primary)
         if status["migration_state"] == "following" and not self.target.name:
-            raise Refused("the cluster follows another server than this source")
+            raise Refused("the cluster replicates from another server than this source")
         raise Refused(f"{self.target.subject} does not have all keys of {self._primary.address} yet")
 
 
@@ -629,11 +645,11 @@ def without_switch(
         except MigrationLocked:
             raise
         except switch_log.ERRORS as error:
-            doubt = f"the cluster does not say whether the switch has happened ({error})"
+            doubt = f"cannot find out from the cluster whether the switch has happened ({error})"
             if not force:
                 raise Refused(
-                    f"{doubt}. Name one of its nodes with --host and --port. If the cluster is lost, stop "
-                    "the relaying proxies, and add --force"
+                    f"{doubt}. Name an IronKV node with --host and --port. If the cluster is lost, stop the "
+                    "proxies that have --relay-to, and add --force"
                 ) from error
             output.line(f"{doubt}: keep all clients and proxies away from the cluster")
         else:
@@ -673,7 +689,7 @@ def abort(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource]
     empty = "all shards are empty" if len(found) > 1 else "the cluster is empty"
     output.line(f"the migration is aborted, and {empty}. The source was not changed")
     if fenced:
-        output.line("the source still refuses writes since an earlier switch: see --release-source")
+        output.line("the source still refuses writes because of an earlier --finish: see --release-source")
 
 
 def _sources(found: Sequence[TargetShard]) -> list[Fields]:
@@ -714,7 +730,8 @@ def _discard(found: Sequence[TargetShard], following: Sequence[TargetShard]) -> 
         if each not in following and each.leader.call("DBSIZE"):
             raise Refused(
                 f"{each.name} has keys and accepts writes, so a switch may have been interrupted: repeat "
-                "--finish. To give the migration up, save its writes with `ironkv backup`, and send FLUSHALL"
+                "--finish. To abandon the migration instead, save the shard's writes with `ironkv backup`, "
+                "and send FLUSHALL"
             )
     for each in following:
         each.leader.call("IRONKV", "FOLLOW", "NO", "ONE", "DISCARD")

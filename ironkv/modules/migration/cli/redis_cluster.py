@@ -101,7 +101,9 @@ def primaries(seeds: Iterable[Access]) -> list[SourceNode]:
             raise SlotMoves(f"two primaries of the source claim the slots {format_slots(twice)}")
         covered |= bits_of(node.slots)
     if lacking := ranges_of(bits_of(ALL_SLOTS) & ~covered):
-        raise Refused(f"no primary of the source has the slots {format_ranges(lacking)} now: try again")
+        raise Refused(
+            f"no primary of the source currently serves the slots {format_ranges(lacking)}: try again"
+        )
     return sorted(found, key=lambda each: each.slots)
 
 

@@ -30,8 +30,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     option = parser.add_argument_group("migration").add_argument
     option(
         "--relay-to", type=sentinel_source.source_url, metavar="SOURCE",
-        help="relay the clients to this Redis until `ironkv migrate --finish`. Name it as for "
-        "`ironkv migrate`, but without a login. `rediss` uses --cacert, --cert and --key",
+        help="forward all requests to this Redis server until `ironkv migrate --finish`. Use the same URL as "
+        "for `ironkv migrate`, but without user and password. `rediss` uses --cacert, --cert and --key",
     )  # fmt: skip
     sentinel_source.add_user_option(option)
 
@@ -46,7 +46,9 @@ def frontend(options: argparse.Namespace) -> MakeFrontend | None:
     from ironkv.proxy.link import NodeAddress
 
     if url.user or url.password is not None or getattr(url, "database", None) is not None:
-        raise WrongUsage("--relay-to takes no login and no database: each client sends its own")
+        raise WrongUsage(
+            "--relay-to takes no login and no database: each client sends its own AUTH and SELECT"
+        )
     # --insecure is only for the nodes. The clients' passwords must not go to an unverified server.
     given = argparse.Namespace(**{**vars(options), "tls": url.tls, "insecure": False})
     context = connection_options.context_of(given)

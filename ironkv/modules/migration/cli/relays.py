@@ -31,6 +31,6 @@ def mismatch(cluster: ClusterClient) -> str:
     if not count(cluster, "migration_relays_to_other_sources"):
         return ""
     return (
-        "a proxy relays to another source than the cluster follows, and its log says so. Restart it with "
-        "--replace, and give --relay-to the same addresses as `ironkv migrate`"
+        "a proxy relays to another source than the one that is being migrated. That proxy has logged a "
+        "warning. Restart it with --replace, and give --relay-to the same addresses as `ironkv migrate`"
     )

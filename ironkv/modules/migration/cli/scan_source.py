@@ -82,7 +82,10 @@ class Changes:
         self._first_calls = self._calls
         if not self._calls:
             unseen = "SWAPDB" if _track_flushes(client) else "FLUSHALL, FLUSHDB or SWAPDB"
-            output.line(f"the source hides INFO commandstats: nobody may send {unseen}")
+            output.line(
+                f"the source does not show INFO commandstats, so the tool cannot notice {unseen}. Make sure "
+                "that no client sends this during the migration"
+            )
         client.call("PSUBSCRIBE", "__keyspace@*__:*")
 
     def __len__(self) -> int:
@@ -105,7 +108,9 @@ class Changes:
             place, _, key = message[2].partition(b"__:")
             self._keys[int(place.rpartition(b"@")[2]), key] = None
         if self._shows_settings and not _has_all_events(_event_classes(self._source) or ""):
-            raise MissedChanges(f"the source no longer publishes all events, because {_EVENTS} was changed")
+            raise MissedChanges(
+                f"the source no longer publishes all keyspace events, because {_EVENTS} was changed"
+            )
         self._check_calls()
 
     def _check_calls(self) -> None:
@@ -172,7 +177,9 @@ class ScanCopy:
         done = 0
         shown_at = -SHOW_EVERY_S
         if max(counts, default=0) >= DATABASES:
-            raise OSError(f"the source uses database {max(counts)}, IronKV has {DATABASES} databases")
+            raise OSError(
+                f"the source uses database {max(counts)}, but IronKV has only {DATABASES} databases"
+            )
         for database in counts:
             self._source.call("SELECT", database)
             for keys in self._scan(self._source.call):
@@ -220,7 +227,10 @@ class ScanCopy:
             if not to_the_end and len(self._changes) <= NEAR_KEYS:
                 break
             if time.monotonic() > give_up:
-                raise OSError("the source changes faster than the tool can copy. Try again at a quiet time")
+                raise OSError(
+                    "the source's keys change faster than the tool can copy them. Try again when there are "
+                    "fewer writes"
+                )
         if self._too_large.count:
             raise OSError(str(self._too_large))
 
@@ -268,9 +278,12 @@ class ScanCopy:
             size = 0
             for key, value, time_ms in zip(part, replies[::2], replies[1::2], strict=True):
                 if isinstance(value, ErrorReply) or isinstance(time_ms, ErrorReply):
-                    raise OSError(f"the source refuses to copy key {key!r}: {value}")
+                    raise OSError(f"the key {key!r} cannot be read from the source: {value}")
                 if (database, key) == (0, SCAN_MARK) and value is not None:
-                    raise OSError(f"the source has a key {SCAN_MARK.decode()}, a name that --mode scan needs")
+                    raise OSError(
+                        f"the source has a key {SCAN_MARK.decode()}, but --mode scan reserves that name: "
+                        "rename or delete the key"
+                    )
                 if value is None or time_ms == -2:
                     commands.append([b"DEL", key])
                     continue
@@ -322,8 +335,12 @@ def take_over(
     source: Access, cluster: ClusterClient, *, at_once: bool, force: bool, accepts_access: bool
 ) -> SourceFence:
     """Take over the data, and make the switch at once, or when the user presses Enter. Raises OSError."""
-    output.line("--mode scan is weaker than replication. Until the switch, the keys here are of different")
-    output.line("moments, and nothing keeps other clients from writing to this cluster")
+    output.line(
+        "With --mode scan, the copy is not consistent until the switch, because each key is copied at a"
+    )
+    output.line(
+        "different time. The cluster does not refuse writes during the copy, so keep clients away from it"
+    )
     give_up = time.monotonic()
     owner = secrets.token_hex(8)
     while True:
@@ -370,10 +387,10 @@ def _attempt(
             if indexes := copy.copy_indexes():
                 output.line(index_copy.summary(indexes))
                 output.line(index_copy.NOT_COPIED)
-            output.line("all keys are here, and the cluster follows the source")
+            output.line("all keys are copied, and the tool keeps copying the keys that change")
             if not at_once:
                 _discard_typed()
-                output.line("Reads work here. To move the writes, press Enter")
+                output.line("The cluster now serves reads. To switch the writes over, press Enter")
                 while not _enter_pressed():
                     copy.catch_up()
             if not force:
@@ -402,7 +419,7 @@ def _attempt(
                 switch_log.commit([attempt], [fence], replicas, format_address(access.host, access.port))
             # From here on, nothing may be copied again: clients write to the cluster.
             took = time.monotonic() - began
-            output.line(f"this cluster accepts writes. No server accepted writes for {took:.2f} s")
+            output.line(f"this cluster accepts writes. Writes were paused for {took:.2f} s")
             source_replicas.explain(replicas, warnings)
             return fence
 
@@ -425,7 +442,7 @@ def _claim(cluster: ClusterClient, address: bytes) -> None:
     )
     has_indexes = isinstance(indexes, list) and bool(indexes)
     if mark != address and (_databases(keyspace) or has_indexes):
-        raise OSError("the cluster is in use: only an empty cluster can take over a Redis server")
+        raise OSError("the cluster is in use: a migration needs an empty cluster")
     if mark != address and _write(cluster, 0, [[b"FUNCTION", b"LIST"]])[0]:
         raise OSError(f"the cluster is in use: {Tables.libraries.blocks_migration}")
     _write(cluster, 0, [[b"SET", SCAN_MARK, address]])
@@ -435,10 +452,14 @@ def _check_kept(cluster: ClusterClient, evictions: EvictionWatch) -> None:
     """Raise OSError if copied keys were evicted, or deleted by FLUSHALL or an `--abort` that met no lock."""
     (exists,) = _write(cluster, 0, [[b"EXISTS", SCAN_MARK]])  # the node in use is up to date after this read
     if evictions.has_evicted(asks_all=False):
-        raise OSError("the cluster has evicted keys: raise maxmemory, run FLUSHALL there, and begin again")
+        raise OSError(
+            "the cluster has evicted keys: raise maxmemory, run FLUSHALL on the IronKV cluster, and start "
+            "again"
+        )
     if not exists:
         raise OSError(
-            "the migration was aborted, or the cluster was flushed: run FLUSHALL there, and begin again"
+            "the migration was aborted, or the cluster was flushed: run FLUSHALL on the IronKV cluster, and "
+            "start again"
         )
 
 
@@ -512,7 +533,8 @@ def _probe(source: Client, changes: Changes) -> None:
         except TimeoutError:
             # The tool must not end the pause itself, because another cluster may have taken over behind it.
             raise OSError(
-                "the source delays writes, as after an interrupted switch: see --release-source"
+                "writes to the source time out, perhaps because an interrupted --finish has left it paused: "
+                "see --release-source"
             ) from None
         changes.receive()
         if not changes.discard((0, key) for key in keys) or failed:

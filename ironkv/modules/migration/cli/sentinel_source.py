@@ -69,7 +69,7 @@ def add_user_option(option: Callable[..., object]) -> None:
     """Add `--sentinel-user`, with the `add_argument` of a parser or a group."""
     option(
         "--sentinel-user", metavar="USER",
-        help=f"user at the Sentinels (default: default). {PASSWORD} holds its password",
+        help=f"user for logging in to the Sentinels (default: default). {PASSWORD} holds the password",
     )  # fmt: skip
 
 
@@ -93,12 +93,15 @@ class SentinelSet(NamedTuple):
         views = self._views(majority)
         primary = newest(views)
         if primary.address != followed:
-            return f"the Sentinels name {primary.address} as the primary, and the cluster follows {followed}"
+            return (
+                f"the Sentinels name {primary.address} as the primary, but the cluster replicates from "
+                f"{followed}"
+            )
         agreeing = [view for view in views if view.address == followed]
         if any(view.is_failing_over for view in agreeing):
             return "the Sentinels are carrying out a failover"
         if sum(not view.is_down for view in agreeing) < majority:
-            return f"no majority of the Sentinels reaches {followed} as the primary"
+            return f"no majority of the Sentinels confirms that {followed} is the primary and is up"
         return ""
 
     def _views(self, minimum: int) -> list[SentinelView]:

@@ -80,8 +80,8 @@ class SourceFence:
         """Raise OSError if the source is a replica, unless forced."""
         if not force and info(self.source.pipeline([["INFO", "replication"]])[0]).get("role") == "slave":
             raise OSError(
-                "the source is a replica, so its primary would accept writes after the switch. Use --force, "
-                "and stop all clients of the primary before the switch"
+                "the source is a replica, so its primary would still accept writes after the switch. Stop "
+                "all clients of the primary, and then add --force"
             )
 
     def check(self, *, force: bool) -> None:
@@ -89,13 +89,16 @@ class SourceFence:
         self.check_role(force=force)
         if not (self.may_pause or self.may_refuse or force):
             raise OSError(
-                "the source can neither delay nor refuse all writes, so it would accept some after the "
-                "switch. Use --force, and stop all clients before the switch"
+                "the source cannot be made to pause or refuse all writes, so writes to it after the switch "
+                "would be lost. Stop all clients, and then add --force"
             )
         if not self.may_refuse:
-            output.line("the source cannot refuse writes: it will delay them until --release-source")
+            output.line(
+                "the source cannot refuse writes, so they will stay paused (CLIENT PAUSE) until "
+                "--release-source"
+            )
         if not self.is_durable:
-            output.line("the source will accept writes again after a restart")
+            output.line("if the source restarts after the switch, it will accept writes again")
 
     def delay(self) -> None:
         """Let the source delay writes, or refuse them if it cannot."""
@@ -127,11 +130,14 @@ class SourceFence:
     def explain(self) -> None:
         """Print until when the source does not accept writes."""
         if self.may_pause or self.may_refuse:
-            does = "refuses" if self.may_refuse else "delays"
+            does = "refuses" if self.may_refuse else "pauses"
             until = "until" if self.is_durable else "until it restarts, or until"
             output.line(f"source:  it {does} writes {until} `ironkv migrate --release-source SOURCE`")
         if not self.is_durable:
-            output.line("source:  stop it, or keep its clients away: writes to it would be lost")
+            output.line(
+                "source:  stop the server, or keep clients away from it: any write that it accepts would be "
+                "lost"
+            )
 
     def undo(self) -> None:
         """Let the source accept writes again, unless the fence `is_inherited`. Raises OSError."""
@@ -171,10 +177,15 @@ def raised(fences: Sequence[SourceFence], catch_up: Callable[[], None] = lambda:
             fence.secure()
         catch_up()
         if not all(fence.has_held() for fence in fences):
-            raise OSError("the source may have accepted writes during the switch. Try again")
+            raise OSError(
+                "the source may have accepted writes during the switch, so the switch was cancelled. Try "
+                "again"
+            )
         may_expire = any(fence.may_pause and fence.may_refuse for fence in fences)
         if may_expire and time.monotonic() - began > PAUSE_MS / 1000:
-            raise OSError("the switch took longer than the source delays writes. Try again")
+            raise OSError(
+                "the switch took longer than the CLIENT PAUSE at the source, so it was cancelled. Try again"
+            )
     except BaseException:
         undo(fences)
         raise
@@ -186,15 +197,15 @@ def confirm(fences: Sequence[SourceFence]) -> None:
         try:
             if fence.has_held():
                 continue
-            why = "INFO shows a change"
+            why = "the source's INFO shows a write or a save"
         except (OSError, ErrorReply, InvalidReply) as error:
             if fence.may_refuse:  # no client can end this fence, and a failover does not either
                 continue
-            why = f"it cannot be asked: {error}"
+            why = f"the source does not answer: {error}"
         raise Refused(
-            f"the cluster accepts writes now, but may lack the last writes of the source ({why}). Relaying "
-            "proxies move their clients to the cluster. Move the others, too, and keep the source's data for "
-            "a comparison"
+            f"the cluster accepts writes now, but may be missing the last writes of the source ({why}). "
+            "Proxies with --relay-to move their clients to the cluster. Move all other clients too, and keep "
+            "the source's data so that you can compare it"
         )
 
 
@@ -214,12 +225,12 @@ def undo(fences: Sequence[SourceFence]) -> None:
     fences = [fence for fence in fences if fence.may_pause or fence.may_limit]
     result = "nothing was changed: the source accepts writes again"
     if any(fence.is_inherited for fence in fences):
-        result = "the source still refuses writes since an earlier switch: see --release-source"
+        result = "the source still refuses writes because of an earlier --finish: see --release-source"
     for fence in fences:
         try:
             fence.undo()
         except OSError:
-            result = "the source may refuse writes now: see --release-source"
+            result = "the source could not be reached, and may still refuse writes: run --release-source"
     if fences:
         output.line(result)
 
@@ -242,14 +253,14 @@ def check_tag(source: Client, tag: int) -> None:
     if is_fenced(source):
         if _tag_in(_min_replicas(source)) == tag:
             return
-        doubt = "another cluster has fenced the source"
+        doubt = "a migration to another cluster has made the source refuse writes"
     elif SourceFence(source).may_limit:
         return
     else:
-        doubt = "the source can only be paused, and does not show for which cluster"
+        doubt = "the source does not show whether a migration to another cluster has paused it"
     raise Refused(
-        f"this cluster has not taken over, but {doubt}. If no other cluster accepts writes in place of the "
-        "source, add --force"
+        f"the writes were not switched to this cluster, but {doubt}. If no other cluster accepts writes in "
+        "place of the source, add --force"
     )
 
 

@@ -106,14 +106,17 @@ def fenced(replicas: Sequence[Access], tag: int, *, force: bool) -> Iterator[lis
                     role = info(client.call("INFO", "replication")).get("role")
             except _ERRORS as error:
                 why = str(getattr(error, "strerror", None) or error).removeprefix(f"{address}: ")
-                warnings.append(f"its replica {address} could not be reached ({why})")
+                warnings.append(f"the replica {address} could not be reached ({why})")
                 continue
             if role == "master" and not force:
-                raise Refused(f"{address} is a primary, too: the source is failing over. Try again later")
+                raise Refused(
+                    f"the replica {address} has become a primary, so the source is failing over. Try again "
+                    "later"
+                )
             if not fence.may_refuse:
-                warnings.append(f"its replica {address} cannot refuse all writes")
+                warnings.append(f"the replica {address} cannot be made to refuse all writes")
             elif not fence.is_durable:
-                warnings.append(f"its replica {address} refuses writes only until it restarts")
+                warnings.append(f"the replica {address} refuses writes only until it restarts")
         yield warnings
     except BaseException:
         unfence(changed)
@@ -139,4 +142,4 @@ def explain(replicas: Sequence[Access], warnings: Sequence[str]) -> None:
     if count := len(replicas) - len(warnings):
         output.line(f"source:  {output.counted(count, 'replica')} will refuse writes after a failover")
     for warning in warnings:
-        output.line(f"source:  {warning}: stop it for good, because it could be promoted")
+        output.line(f"source:  {warning}: keep it stopped, because it could be promoted and accept writes")

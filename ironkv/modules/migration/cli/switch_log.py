@@ -50,8 +50,8 @@ def check_no_switch(attempts: Sequence[Attempt]) -> None:
     standings = {attempt.standing for attempt in attempts}
     if Standing.SWITCHED in standings and Standing.MIGRATING not in standings:
         raise Refused(
-            "the switch has happened already, so a new copy would undo the cluster's writes. To give these "
-            "up, run --release-source --force with the source of that switch"
+            "the switch has happened already, so a new migration would overwrite the cluster's own writes. "
+            "To discard these writes, run --release-source --force with the source of the earlier migration"
         )
 
 
@@ -90,7 +90,8 @@ def commit(
             if len(attempts) > 1:
                 state = "Some shards may accept writes already"
             raise Refused(
-                f"{str(error) or 'interrupted'}. {state}, so the source accepts no writes: repeat --finish"
+                f"{str(error) or 'interrupted'}. {state}, so the source stays closed to writes: repeat "
+                "--finish"
             ) from error
     try:
         source_fence.confirm(fences)
@@ -124,11 +125,13 @@ def revoke(attempts: Sequence[Attempt], *, force: bool) -> None:
     standings = {attempt.standing for attempt in attempts}
     if not force and standings & {Standing.SWITCHED, Standing.IN_USE}:
         raise Refused(
-            "the cluster has taken over, and may have writes that the source lacks. To go back without these "
-            "writes, stop the cluster's clients, and add --force"
+            "the cluster already accepts writes, and may have some that the source does not have. To go back "
+            "to the source and lose these writes, stop the cluster's clients, and add --force"
         )
     for attempt in attempts:
         attempt.leader.call(*_END, "RELEASE", attempt.number)
     if Standing.SWITCHED in standings:
-        output.line("the cluster no longer has a record of the switch")
-        output.line("proxies: those with --relay-to refuse their clients. Give these the source's address")
+        output.line("deleted the cluster's record of the switch")
+        output.line(
+            "proxies: those with --relay-to now refuse all clients. Point the clients at the source again"
+        )

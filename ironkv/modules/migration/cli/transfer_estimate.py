@@ -70,7 +70,7 @@ def describe(source: Access, measured_s: float | None = None) -> Iterator[str]:
         if seconds < BRIEF_S:
             return
         duration = f"{seconds:.0f} s" if seconds < 120 else f"{seconds / 60:.0f} minutes"
-        basis = "" if measured_s is None else "at this speed, "
+        basis = "" if measured_s is None else "at the measured throughput, "
         yield f"{basis}copying the keys will take about {duration}"
         time.sleep(SAMPLE_S)
         bytes_per_s = written_bytes(before, info(client.call("INFO"))) / (time.monotonic() - began)
@@ -109,10 +109,10 @@ def advice(limit: BufferLimit | None, bytes_per_s: float, seconds: float) -> Ite
     needed_mib = ceil(MARGIN * seconds * bytes_per_s / MIB)
     hard = f"{max(needed_mib, ceil(present.hard_bytes / MIB))}mb" if present.hard_bytes else "0"
     yield (
-        f"warning: the source receives {output.size(int(bytes_per_s))} a second, and may have to buffer "
-        f"{output.size(needed_mib * MIB)} for this cluster. With {'its' if limit else 'the default'} "
-        f"{SETTING}, it could close the connection, and the copy would begin again. If the source has that "
-        "much free memory, send it this command now:"
+        f"warning: the source receives {output.size(int(bytes_per_s))} of writes per second, and may have to "
+        f"buffer {output.size(needed_mib * MIB)} during the copy. That exceeds "
+        f"{'its' if limit else 'the default'} {SETTING}, so the source could close the connection, and the "
+        "copy would start over. If the source has that much free memory, send it this command now:"
     )
     yield f'    CONFIG SET {SETTING} "replica {hard} {needed_mib}mb {present.soft_s}"'
 

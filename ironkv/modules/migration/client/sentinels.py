@@ -57,7 +57,7 @@ def ask_for_primary(sentinel: Client, master_name: str) -> SentinelView:
                 raise InvalidReply(f"the Sentinel names no valid primary: {error}") from None
             flags = str(fields.get("flags")).split(",")
             return SentinelView(*primary, int(epoch), "s_down" in flags, "failover_in_progress" in flags)
-    raise InvalidReply("the reply is not that of a Sentinel")
+    raise InvalidReply("the server does not reply like a Sentinel")
 
 
 def newest(views: Sequence[SentinelView]) -> SentinelView:

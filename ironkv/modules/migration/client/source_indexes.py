@@ -115,10 +115,10 @@ def definition_from(reply: Reply) -> IndexDefinition:
     except CommandError as error:
         raise IndexesRefused(str(error).removeprefix("ERR ")) from None
     except (KeyError, TypeError, ValueError, AttributeError):
-        raise IndexesRefused("its FT.INFO does not have the form of Redis 8") from None
+        raise IndexesRefused("the reply to FT.INFO does not have the format of Redis 8") from None
     # A later release may show an option that changes the results. Ignoring it would drop it silently.
     if unknown:
-        raise IndexesRefused(f"IronKV does not know its option {quoted(unknown[0])}")
+        raise IndexesRefused(f"IronKV does not know the option {quoted(unknown[0])}")
     return definition
 
 

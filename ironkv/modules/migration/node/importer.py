@@ -196,7 +196,7 @@ class RedisImporter(Feature, ReplyReceiver):
             # A member of an older version may not know a command of the stream, or apply it differently.
             self._trouble = ""
             if older := ", ".join(self.keyspace.outdated_members):
-                self._trouble = f"all members must have this version first: upgrade {older}"
+                self._trouble = f"the migration waits until all members run the same version: upgrade {older}"
             return
         try:
             is_primary = self._follow_sentinels(state, now)
@@ -232,8 +232,12 @@ class RedisImporter(Feature, ReplyReceiver):
             if is_in_contact:
                 self._note(EffectKind.CONTACT, state, 0)
         elif without_s >= LOST_AFTER_S and self._note(EffectKind.CONTACT, state, round(1000 * without_s)):
-            why = self._trouble or "it sends nothing"
-            log.error("the Redis server %s is lost, so reads are refused: %s", state.address, why)
+            why = self._trouble or "the server sends nothing"
+            log.error(
+                "lost contact with the Redis server %s, so reads are refused until it is back: %s",
+                state.address,
+                why,
+            )
 
     def _note(self, kind: EffectKind, state: Migration, *values: object) -> bool:
         """Log an effect that is no part. Return False if another one is in flight, which may outdate it."""
@@ -299,7 +303,9 @@ class RedisImporter(Feature, ReplyReceiver):
         make_context = self._tls_context if state.tls else None
         state = replace(state, password=self._password_of(state), is_sealed=False)
         if not self._trouble:  # else this is one of many attempts, and the log already has the reason
-            log.info("following the Redis server %s from offset %d", state.address, state.offset)
+            log.info(
+                "replicating from the Redis server %s, starting at offset %d", state.address, state.offset
+            )
         port = self.settings.server.port
         limit = self.settings.limits.max_json_document_bytes
         link = SourceLink(
@@ -332,7 +338,9 @@ class RedisImporter(Feature, ReplyReceiver):
         try:
             return sealed_password.unseal(login.password, self.group.links.secrets)
         except ValueError as error:
-            why = f"the password cannot be read, because {error}: repeat the first command"
+            why = (
+                f"the stored password cannot be decrypted, because {error}: run `ironkv migrate SOURCE` again"
+            )
             raise _CannotConnect(why) from None
 
     def reseal(self) -> None:
@@ -372,7 +380,7 @@ class RedisImporter(Feature, ReplyReceiver):
             self._retry_at = clock.boot_s() + RETRY_S
         if why and why != self._trouble:
             address = link.state.address
-            log.warning("the connection to the Redis server %s has ended: %s", address, why)
+            log.warning("the connection to the Redis server %s failed: %s", address, why)
         if why and link.received:
             self._broken_transfer = link.token, why
         self._trouble = why
@@ -459,13 +467,13 @@ class RedisImporter(Feature, ReplyReceiver):
         broken_token, failure = self._broken_transfer
         if before.phase is Phase.FOLLOWING:
             why = (
-                f"{before.address} cannot continue the stream at offset {before.offset}. It has restarted or "
-                "failed over, or its repl-backlog-size is too small"
+                f"{before.address} cannot resume replication at offset {before.offset}. The server has "
+                "restarted or failed over, or its repl-backlog-size is too small"
             )
         elif broken_token == before.token:
-            why = f"the previous transfer broke off: {failure}"
+            why = f"the previous full sync failed: {failure}"
         else:
-            why = "the cluster's leader or the source's primary changed during the previous transfer"
+            why = "the cluster's leader or the source's primary changed during the previous full sync"
         log.warning("all keys are copied again, because %s", why)
         self._repeated_transfer = token, why
 
@@ -532,7 +540,9 @@ class RedisImporter(Feature, ReplyReceiver):
         """Log a part. Return False if it is too large, which stops the migration."""
         item = Effects([[SOURCE, int(received.kind), guard, *values]])
         if item.size > ITEM_MAX:
-            self._after(link, f"a value or transaction of {item.size} bytes is too large for the log", True)
+            self._after(
+                link, f"a value or transaction of {item.size} bytes is too large for one log entry", True
+            )
             return False
         # `_memory_of` has already found room. Admission must not check again, because `cost` also counts
         # values that the part itself deletes later.
@@ -602,7 +612,7 @@ class RedisImporter(Feature, ReplyReceiver):
         trouble = "" if link.online or link.copies else self._trouble
         if not is_alive:
             link_state = "down"
-            trouble = f"it has sent nothing for {now - link.heard_s:.0f} s"
+            trouble = f"the source has sent nothing for {now - link.heard_s:.0f} s"
         elif link.online:
             link_state = "up"
         elif link.received:

@@ -18,15 +18,35 @@ def metrics(stats: Stats) -> Iterator[Metric]:
     )
     if migration:
         lost = migration["source_lost"]
-        yield gauge("migration_source_lost", "1 while the source is lost, so that reads are refused.", lost)
+        yield gauge(
+            "migration_source_lost",
+            "1 while reads are refused because contact with the source is lost.",
+            lost,
+        )
         without_s = migration["without_source_s"]
-        yield gauge("migration_without_source_seconds", "Time without the source; 0 in contact.", without_s)
+        yield gauge(
+            "migration_without_source_seconds",
+            "Time since contact with the source was lost; 0 while connected.",
+            without_s,
+        )
     if migration and migration["sentinels_agreeing"] is not None:
-        yield gauge("migration_sentinels", "Sentinels of the source.", migration["sentinels"])
+        yield gauge(
+            "migration_sentinels", "Number of Sentinels that monitor the source.", migration["sentinels"]
+        )
         agreeing = migration["sentinels_agreeing"]
-        yield gauge("migration_sentinels_agreeing", "Sentinels that name the followed primary.", agreeing)
+        yield gauge(
+            "migration_sentinels_agreeing",
+            "Number of Sentinels that confirm the primary from which the cluster replicates.",
+            agreeing,
+        )
     if migration and "lag_s" in migration:
-        yield gauge("migration_link_up", "1 while the source sends its stream.", migration["link"] == "up")
-        yield gauge("migration_keys", "Keys transferred from the source.", migration["keys"])
-        yield gauge("migration_offset", "Offset in the source's stream.", migration["offset"])
-        yield gauge("migration_lag_seconds", "Delay behind the source.", migration["lag_s"])
+        yield gauge(
+            "migration_link_up",
+            "1 while the replication link to the source is up.",
+            migration["link"] == "up",
+        )
+        yield gauge("migration_keys", "Keys copied from the source by the full sync.", migration["keys"])
+        yield gauge(
+            "migration_offset", "Replication offset that the cluster has reached.", migration["offset"]
+        )
+        yield gauge("migration_lag_seconds", "Replication lag behind the source.", migration["lag_s"])

@@ -106,7 +106,7 @@ class RelayLeases(Feature):
         """
         driver = self.group.driver
         if not self.group.leading or driver.applied_term != driver.core.term:
-            raise CommandError("TRYAGAIN only the leader grants leases")
+            raise CommandError("TRYAGAIN only the leader can allow a proxy to relay")
         if self.keyspace.feature_level < feature_level.RECORDED_SWITCH:
             raise CommandError("TRYAGAIN the relay needs feature level 5: upgrade all members")
         state, reason = self._state_for(decode_text(args[2]).split())
@@ -140,7 +140,7 @@ class RelayLeases(Feature):
             return RelayState.REFUSED, "the migration uses --mode scan"
         if standing is Standing.SWITCHED:
             if set(SWITCH.of(keyspace).names).isdisjoint(names):
-                return RelayState.REFUSED, "the cluster has taken over from another source"
+                return RelayState.REFUSED, "the cluster was migrated from another source"
             return RelayState.SWITCHED, ""
         if standing is Standing.EMPTY:
             return RelayState.NONE, ""

@@ -101,7 +101,7 @@ class IndexesChanged(OSError):
     """The source's search indexes have changed around the beginning of a transfer. The next one may work."""
 
     def __init__(self) -> None:
-        super().__init__("its search indexes changed while the transfer began")
+        super().__init__("the source's search indexes changed while the full sync was starting")
 
 
 class Closed(Exception):
@@ -158,7 +158,7 @@ class Wire:
                     return line
                 self._kept_alive()
             elif len(line) > LINE_MAX:
-                raise Unusable("the source's reply to the handshake is not that of a Redis server")
+                raise Unusable("the source does not reply to the handshake like a Redis server")
 
     def reply(self) -> bytes:
         """Return a simple reply or a bulk string. Raises Refused for an error."""
@@ -179,19 +179,19 @@ class Wire:
 
 def _number(text: bytes) -> int:
     if not text.isdigit() or len(text) > 18:
-        raise Unusable(f"the source sent {text[:40]!r} where a length belongs")
+        raise Unusable(f"the source sent {text[:40]!r} instead of a length")
     return int(text)
 
 
 def _replid(text: bytes) -> bytes:
     if len(text) != 40 or not text.isalnum():
-        raise Unusable(f"the source sent {text[:60]!r} where a replication id belongs")
+        raise Unusable(f"the source sent {text[:60]!r} instead of a replication id")
     return text
 
 
 def _known_database(index: int) -> int:
     if index >= DATABASES:
-        raise Unusable(f"the source uses database {index}, IronKV has {DATABASES} databases")
+        raise Unusable(f"the source uses database {index}, but IronKV has only {DATABASES} databases")
     return index
 
 
@@ -431,10 +431,10 @@ class SourceLink:
         """Receive all keys, and return the database in which the stream begins."""
         head = wire.line()
         if not head.startswith(b"$"):
-            raise Unusable(f"the source sent {head[:40]!r} where the length of the transfer belongs")
+            raise Unusable(f"the source sent {head[:40]!r} instead of the length of the RDB file")
         if head.startswith(b"$EOF:"):
             if len(head) != 5 + MARK_SIZE:
-                raise Unusable("the mark at the end of the transfer must have 40 bytes")
+                raise Unusable("the EOF marker of the source's RDB file does not have 40 bytes")
             pieces = until_mark(lambda: wire.some(CHUNK), head[5:])
         else:
             self.expected_bytes = _number(head[1:])
@@ -455,7 +455,8 @@ class SourceLink:
                 raise Closed
             if self.received - self._key_begins > VALUE_BYTES:
                 raise Unusable(
-                    f"a key at byte {self._key_begins} of the transfer has more than {VALUE_BYTES >> 20} MB"
+                    f"a key at byte {self._key_begins} of the source's RDB file is larger than "
+                    f"{VALUE_BYTES >> 20} MB"
                 )
             return data
 
@@ -468,15 +469,15 @@ class SourceLink:
             creations = _index_commands(indexes, reading.indexes)
             count = self._give_keys(chain(first, keys), too_large)
         except Corrupt as error:
-            raise Unusable(f"the transfer cannot be read {error}") from None
+            raise Unusable(f"the source's RDB file cannot be read {error}") from None
         if reading.modules:
             raise Unusable(
-                f"the source has data of the module {reading.modules[0]}, which IronKV does not know"
+                f"the source has data of the module {reading.modules[0]}, which IronKV does not support"
             )
         for each in sorted(reading.dropped):
             log.warning("the migration has dropped %s", each)
         if next(pieces, b"") or reading.offset != self.received:
-            raise Unusable(f"the transfer has more data behind its end, at byte {reading.offset}")
+            raise Unusable(f"the source's RDB file has extra data after its end, at byte {reading.offset}")
         # A master begins its stream with SELECT. A source that is itself a replica passes on its master's
         # stream unchanged, and names the selected database in the file instead.
         database = _known_database(_number(reading.aux.get(b"repl-stream-db", b"0")))
@@ -512,7 +513,7 @@ class SourceLink:
             is_string = type(value) is bytes
             data = value if is_string else payload.dump(value, VERSION_MAX)
             if len(data) > VALUE_BYTES:
-                raise Unusable(f"key {key[:100]!r} has more than {VALUE_BYTES >> 20} MB")
+                raise Unusable(f"key {key[:100]!r} is larger than {VALUE_BYTES >> 20} MB")
             if is_string:
                 records += key, deadline_ms or 0, data
                 memory += len(data)

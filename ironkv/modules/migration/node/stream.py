@@ -97,7 +97,9 @@ class ReplicationStream:
         # strings. Any other encoding would make the offset wrong, and a later PSYNC would skip or repeat
         # bytes.
         if self._parser.idle and end != self._received and self._parser.error is None:
-            raise Unusable(f"after offset {self.offset} of the stream: a command in an unknown form")
+            raise Unusable(
+                f"after offset {self.offset} of the replication stream: a command in an unknown encoding"
+            )
         writes = self._writes
         normalized = source_commands.normalized
         for place, args in enumerate(requests):
@@ -110,15 +112,15 @@ class ReplicationStream:
             except CommandError as error:
                 name = args[0][:64].decode("utf-8", "replace")
                 offset = self.offset + wire_size(requests[:place])
-                raise Unusable(f"{name} at offset {offset} of the stream: {error}") from None
+                raise Unusable(f"{name} at offset {offset} of the replication stream: {error}") from None
         self.offset = end
         if self._parser.error is not None:
             text = str(self._parser.error).removeprefix("ERR ")
-            raise Unusable(f"after offset {end} of the stream: {text}")
+            raise Unusable(f"after offset {end} of the replication stream: {text}")
         if self._in_transaction:
             if self._received - self._begin > TRANSACTION_BYTES:
                 raise Unusable(
-                    f"a transaction after offset {self._begin} has over {TRANSACTION_BYTES >> 20} MB"
+                    f"a transaction after offset {self._begin} is larger than {TRANSACTION_BYTES >> 20} MB"
                 )
         elif self._items or self._messages or end - self._begin > IDLE_BYTES:
             yield self._cut()
@@ -143,16 +145,18 @@ class ReplicationStream:
             self.wants_ack |= len(args) > 1 and args[1].upper() == b"GETACK"
             return
         if name in _OF_SLOT_MOVES:
-            raise CommandError("the source moves slots between its primaries")
+            raise CommandError(
+                "the source is moving slots between its primaries, which it must not do during a migration"
+            )
         command = source_commands.find_command(args)
         if name == b"SELECT":
             self._database = integer(args[1])
             if not 0 <= self._database < DATABASES:
-                raise CommandError(f"IronKV has {DATABASES} databases")
+                raise CommandError(f"IronKV has only {DATABASES} databases")
         elif name == b"MULTI" or name == b"EXEC":
             begins = name == b"MULTI"
             if begins == self._in_transaction:
-                raise CommandError("it is nested, or has no MULTI")
+                raise CommandError("nested MULTI, or EXEC without MULTI")
             self._in_transaction = begins
         elif command.publishes:
             self._messages.append(args)

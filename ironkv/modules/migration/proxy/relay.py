@@ -43,7 +43,8 @@ class Relay(Frontend, LinkOwner):
         trusts_clock = not clock.may_stop()
         if not trusts_clock:
             log.warning(
-                "each relayed request waits for the leader: a hypervisor can stop this machine's clock (%s)",
+                "each relayed request needs an extra round trip to the leader, because a hypervisor can "
+                "pause this machine's clock (%s)",
                 clock.source(),
             )
         self._route = Route(trusts_clock=trusts_clock)
@@ -202,18 +203,29 @@ class Relay(Frontend, LinkOwner):
         """Return a log level, and what the proxy does with its clients."""
         route = self._route
         if route.destination is Destination.CLUSTER:
-            return logging.INFO, "the cluster has taken over, and serves the clients: remove --relay-to"
+            return (
+                logging.INFO,
+                "the migration has finished, and the cluster now serves the clients: remove --relay-to at "
+                "the next restart",
+            )
         if route.destination is Destination.NOBODY:
             return logging.ERROR, f"refusing clients: {route.refusal}"
         if route.source_problem:
             return logging.ERROR, f"refusing new clients: {route.source_problem}"
         if route.state is RelayState.SWITCHING:
-            return logging.INFO, "holding requests for the switch"
+            return logging.INFO, "holding requests while the migration switches to the cluster"
         if self._is_holding or route.primary is None:
             level = logging.WARNING if route.state or self._error else logging.INFO
-            return level, f"holding requests: {self._error or self.problem or 'no leader renews the lease'}"
+            return (
+                level,
+                "holding requests: "
+                f"{self._error or self.problem or 'no leader confirms that relaying may continue'}",
+            )
         if route.state is RelayState.OTHER:
-            return logging.WARNING, f"relaying to {route.primary}, but the cluster follows another source"
+            return (
+                logging.WARNING,
+                f"relaying to {route.primary}, but the cluster is migrating from another source",
+            )
         return logging.INFO, f"relaying to {route.primary}"
 
     def _log_change(self) -> None:
@@ -228,6 +240,14 @@ class Relay(Frontend, LinkOwner):
             "Who serves the clients: 0 not known yet, 1 the source, 2 the cluster, 3 nobody.",
             self._route.destination.value,
         )
-        yield "relay_holding", "1 if requests wait because the proxy has no lease.", self._is_holding
+        yield (
+            "relay_holding",
+            "1 while requests wait because no leader confirms that relaying may continue.",
+            self._is_holding,
+        )
         relayed = sum(isinstance(client, RelayedClient) for client in self._proxy.clients)
-        yield "relayed_clients", "Connections that the cluster does not serve.", relayed
+        yield (
+            "relayed_clients",
+            "Client connections that go to the source of the migration, not yet to the cluster.",
+            relayed,
+        )

@@ -58,7 +58,10 @@ class Route:
             # After a switch, the source has old data. A cluster that was wiped or restored must not send the
             # clients back there. Only a new migration from that source does. A release looks the same.
             self.destination = Destination.NOBODY
-            self.refusal = reason or "the cluster no longer has a record of the switch"
+            self.refusal = reason or (
+                "the cluster no longer has a record of the switch from Redis, so either side may be out "
+                "of date"
+            )
         elif state is RelayState.IN_USE and self.destination is not Destination.SOURCE:
             # The keys may come from a switch without a record. A proxy that relays already would have seen a
             # record, so a key that somebody writes to the cluster by mistake does not cut off its clients.

@@ -20,8 +20,8 @@ from tests.programs import Release
         ("a on #1 +@write +@read -keys", "a on #1 +@read +@write -keys", ""),
         ("a off #1", "b on #1", ""),
         ("a on #1", "a off #1", "cannot log in"),
-        ("a on #1", "a on #2", "another password"),
-        ("a on #1", "a on nopass", "another password"),
+        ("a on #1", "a on #2", "different password"),
+        ("a on #1", "a on nopass", "different password"),
         ("a on #1 +@read -get", "a on #1 -get +@read", "at the source"),
         ("a on #1 (~x +get) (~y +set)", "a on #1 (~x +set) (~y +get)", "at the source"),
         ("a off", "a on nopass", "needs no password"),
@@ -53,7 +53,7 @@ def test_the_switch_is_refused_until_access_is_equal(
         theirs.call(*user)
         assert ACCEPT in ironkv(*tool, "--mode", "scan", "--finish").err
         said = ironkv(*tool).out
-        for words in ("demands a login", "'app' cannot log in", "allkeys-lru", "notify-keyspace-events"):
+        for words in ("requires a login", "'app' cannot log in", "allkeys-lru", "notify-keyspace-events"):
             assert words in said
         refused = ironkv(*tool, "--finish", "--force")
         assert refused.status == 1
@@ -84,4 +84,4 @@ def test_what_the_source_hides_is_named(tmp_path: Path, monkeypatch: pytest.Monk
         assert ironkv(*tool, "--finish").status == 1
         finished = ironkv(*tool, "--finish", ACCEPT)
         assert finished.status == 0
-        assert "accepted: the source demands a login" in finished.out
+        assert "accepted: the source requires a login" in finished.out

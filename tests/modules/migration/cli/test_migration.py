@@ -121,7 +121,7 @@ def test_the_tool_begins_aborts_and_refuses(
     assert "the cluster is in use: database 0 has keys" in capfd.readouterr().err
     cluster.write("FLUSHALL")
     assert ctl(cluster, address) == 0
-    assert "1 key is here" in capfd.readouterr().out
+    assert "1 key is copied" in capfd.readouterr().out
     assert cluster.write("GET", "a") == b"1"
     with source.connect() as client:
         client.call("SET", "b", 1)
@@ -188,7 +188,7 @@ def test_a_source_with_tls_refuses_writes_after_a_restart(
         with source.connect() as client:
             client.pipeline([["SET", f"key {n}", "x" * 1_000] for n in range(5_000)])
             assert ctl(cluster, "--cacert", authority.file, address) == 0
-            assert "without cluster.secret, the journals will hold" in capfd.readouterr().out
+            assert "without cluster.secret, the nodes will store" in capfd.readouterr().out
             client.call("CLIENT", "KILL", "TYPE", "replica")
             client.pipeline([["SET", f"key {n}", "y" * 1_000] for n in range(5_000)])
         assert ctl(cluster, "--cacert", authority.file, "--finish") == 0

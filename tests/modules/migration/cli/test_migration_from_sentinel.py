@@ -173,7 +173,7 @@ def test_the_guide(source: WatchedSource, cluster: Cluster) -> None:
         (replica,) = (each for each in others if each is not primary)
 
         finished = succeeded(migrate(cluster, "--finish"))
-        assert f"its replica {first.address} could not be reached" in finished
+        assert f"the replica {first.address} could not be reached" in finished
         assert "1 replica will refuse writes" in finished
         assert str(leader.port) not in finished.partition("source: ")[2], "a node is no replica to fence"
         with pytest.raises(ErrorReply, match="NOREPLICAS"):
@@ -252,7 +252,7 @@ def test_failovers_there_and_back_with_lost_writes_and_lost_leaders(
 def test_planned_failover_needs_no_new_transfer(source: WatchedSource, cluster: Cluster) -> None:
     first, second, _ = source.servers
     first.call("SET", "a", 1)
-    assert "Sentinel watches this server" in succeeded(migrate(cluster, f"redis://{first.address}"))
+    assert "Sentinel monitors this server" in succeeded(migrate(cluster, f"redis://{first.address}"))
     first.call("FAILOVER", "TO", "127.0.0.1", second.port)
     wait_for(lambda: first.info()["master_failover_state"] == "no-failover", "the roles are swapped")
     second.call("INCR", "a")
@@ -372,7 +372,7 @@ def test_new_address_must_be_of_the_same_source(tmp_path: Path) -> None:
     ):
         login = f"redis://:{quote(SOURCE_PASSWORD)}@127.0.0.1"
         succeeded(migrate(cluster, f"{login}:{one.port}"))
-        assert "To follow another source, run --abort first" in migrate(cluster, f"{login}:{other.port}").err
+        assert "another source, run --abort first" in migrate(cluster, f"{login}:{other.port}").err
 
         # A promoted replica that was behind the cluster must not pass for the followed stream.
         with one.connect() as primary, other.connect() as replica:

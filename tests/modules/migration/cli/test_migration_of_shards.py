@@ -97,7 +97,7 @@ def test_each_primary_gets_a_shard(
         call(two, "FUNCTION", "LOAD", LIBRARY)
         assert "load the same libraries into all primaries" in migrate(address).err
         call(one, "FUNCTION", "LOAD", LIBRARY)
-        assert "all 2 shards follow" in migrate(address).out
+        assert "all 2 shards replicate" in migrate(address).out
 
         open_move(one, two)
         assert f"the source is moving slot {B}" in migrate("--finish").err
@@ -105,7 +105,7 @@ def test_each_primary_gets_a_shard(
         assert "the source has moved slots" in migrate("--finish").err
         open_move(two, one)
         end_move(two, one)
-        assert "the source moves slots between its primaries" in migrate("--finish").err
+        assert "the source is moving slots between its primaries" in migrate("--finish").err
         assert migrate("--abort").status == 0
 
         assert migrate(address).status == 0
@@ -142,11 +142,11 @@ def test_each_primary_gets_a_shard(
         at_owner(first, "FUNCTION", "FLUSH")
         assert migrate(address).status == 0
         at_owner(first, "IRONKV", "FOLLOW", "NO", "ONE", "DISCARD")
-        assert "shard1 does not follow" in migrate("--finish").err
+        assert "shard1 does not replicate" in migrate("--finish").err
     with pytest.raises(ErrorReply, match="NOREPLICAS"):
         call(one, "SET", "b", 1)
     assert call(two, "CONFIG", "GET", "min-replicas-to-write")[1] != b"0", "it could be promoted"
     released = ironkv("migrate", "-p", first.port, "--release-source", "--force", address)
-    assert "the cluster does not say" in released.out
+    assert "cannot find out from the cluster" in released.out
     assert released.out.count("accepts writes again") == 3
     assert call(one, "SET", "b", 1) == "OK"

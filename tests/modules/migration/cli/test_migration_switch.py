@@ -59,7 +59,7 @@ def test_second_switch_is_refused_and_a_restore_does_not_follow_the_source(
     restored = ironkv("restore", tmp_path / "backup", "--cluster", "new", "--into", f"n={tmp_path / 'new'}")
     keyspace = state_of(tmp_path / "new")
     assert (keyspace.tables.migration, keyspace.database(0).find(b"a")) == (None, b"x")
-    assert "does not follow" in restored.err
+    assert "does not continue that migration" in restored.err
 
 
 @pytest.mark.smoke
@@ -116,7 +116,7 @@ def test_no_file_is_made_of_a_part_of_the_keys(source: SourceServer, tmp_path: P
         with pytest.raises(ErrorReply, match="LOADING"):
             ours.call("SYNC")
         node.stop()
-        assert "does not have all keys" in ironkv("export", node.data_dir, tmp_path / "dump.rdb").err
+        assert "the file is incomplete" in ironkv("export", node.data_dir, tmp_path / "dump.rdb").err
 
 
 def test_failed_switch_leaves_the_fence_of_an_earlier_one(source: SourceServer) -> None:
@@ -230,7 +230,7 @@ def test_source_that_can_only_be_paused_loses_no_write_silently(
         assert "Try again" in ran.err
     else:
         assert ran.status == 1
-        assert "may lack the last writes" in ran.err
+        assert "may be missing the last writes" in ran.err
 
 
 @pytest.mark.parametrize("mode", ["replica", "scan"])
@@ -257,8 +257,8 @@ def test_all_steps_know_of_a_completed_switch(ours: Client, theirs: Client, mode
     assert "has happened already" in migrate(ours, "--finish").out
     assert "has happened already" in migrate(ours, "--mode", "scan", "--finish", address).err
     assert "has happened" in migrate(ours, "--abort").err
-    assert "has taken over" in migrate(ours, "--release-source", address).err
-    assert "does not say" in ironkv("migrate", "-p", 1, "--release-source", address).err
+    assert "already accepts writes" in migrate(ours, "--release-source", address).err
+    assert "cannot find out" in ironkv("migrate", "-p", 1, "--release-source", address).err
     assert source_fence.is_fenced(theirs)
     assert migrate(ours, "--release-source", "--force", address).status == 0
     assert theirs.call("SET", "more", 1) == "OK"
@@ -362,7 +362,7 @@ def test_source_before_redis_7_stays_paused(
     ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(source_fence, "info", lambda reply: info(reply) | {"redis_version": "6.2.6"})
-    assert "it delays writes" in switch(ours, theirs, "replica").out
+    assert "it pauses writes" in switch(ours, theirs, "replica").out
     theirs.set_timeout(0.05)
     with pytest.raises(TimeoutError):
         theirs.call("EVAL", "return 1", 0)
@@ -452,7 +452,7 @@ def test_scan_notices_a_flush_but_no_swap_if_the_source_hides_its_statistics(
     )
     ran = switch(ours, theirs, "scan")
     assert (ran.status, ours.call("KEYS", "*")) == (0, [b"old"] if "SWAPDB" in command else [])
-    assert "nobody may send SWAPDB" in ran.out
+    assert "cannot notice SWAPDB" in ran.out
 
 
 @pytest.mark.smoke

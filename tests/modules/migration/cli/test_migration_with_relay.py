@@ -143,7 +143,7 @@ def test_a_replaced_proxy_and_a_source_that_can_only_be_paused(
         with proxy(*words) as (old, _), writing("numbers", port) as writer, proxy(*words, "--replace"):
             assert old.wait(30) == 0
             writer.wait_for_progress()
-            assert "it delays writes" in succeeded(migrate(cluster, "--finish", ACCEPT))
+            assert "it pauses writes" in succeeded(migrate(cluster, "--finish", ACCEPT))
             writer.wait_for_progress()
             writer.stopping.set()
             writer.join()

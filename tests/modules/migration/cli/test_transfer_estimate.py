@@ -93,7 +93,7 @@ def test_tool_names_a_setting_that_redis_accepts(
         monkeypatch.setattr(transfer_estimate, "KEYS_PER_S", 1 / 420)
         monkeypatch.setenv("IRONKV_SOURCE_PASSWORD", PASSWORD)
         assert main(["migrate", "-p", str(server.port), f"redis://127.0.0.1:{source.port}"]) == 0
-        *_, duration, _, remedy = capsys.readouterr().out.partition("taking over")[0].splitlines()
+        *_, duration, _, remedy = capsys.readouterr().out.partition("migrating from")[0].splitlines()
         assert duration.endswith("about 7 minutes")
         assert remedy.endswith('"replica 0 81mb 7"')
         assert redis.call(*shlex.split(remedy)) == "OK"

@@ -223,7 +223,7 @@ def test_slots_between_the_cuts_come_from_the_source_before_it_released_them(
     url = f"file://{tmp_path}/archive"
     entries = pair.until("swept").entries
     upload(url, pair.one, [4, entries["swept"]], entries["swept"], tmp_path)
-    assert "there is nothing of two" in pair.restore(url).err
+    assert "there is no data for two" in pair.restore(url).err
     upload(folder_of(url, "two", "0" * 16), pair.two, [2], entries["importing"], tmp_path)
     assert "is after the archive" in pair.restore(url, "--at", STAMP_MS + 99).err
     ran = pair.restore(url, "--at", STAMP_MS + entries["swept"])
@@ -240,7 +240,7 @@ def test_files_between_which_a_slot_has_moved_are_refused(pair: Pair, tmp_path: 
     (folder / "two.backup").write_bytes(backup_of(pair.two, entries["importing"], tmp_path))
     for ran in (pair.restore(folder), ironkv("backup", folder, "--verify")):
         assert ran.status
-        assert f"the newest keys of the slots {A}" in ran.err
+        assert f"the current keys of the slots {A}" in ran.err
     assert not (tmp_path / "new").exists()
     (folder / "two.backup").write_bytes(backup_of(pair.two, entries["imported"], tmp_path))
     assert "--into SHARD/ID=DIR must also name the nodes of two" in (
@@ -270,7 +270,7 @@ def test_shard_that_the_newest_map_names_must_not_be_missing(pair: Pair, tmp_pat
     assert pair.restore(folder).status == 1
     ran = pair.restore(folder, "--accept-loss")
     assert ran.status == 0
-    assert f"warning: there is nothing of three, which has the slots {A}" in ran.err
+    assert f"warning: there is no data for three, which has the slots {A}" in ran.err
 
 
 @pytest.mark.system
