@@ -251,7 +251,7 @@ def _fetch_all(
             _check_origin(shard, sharding)
         return BackupFile(destination.name, manifest, sharding, destination.written)
 
-    # The first shard needs no thread, so Ctrl-C ends the backup of a cluster without shards at once.
+    # The first shard needs no thread, so Ctrl-C immediately aborts the backup of an unsharded cluster.
     files = []
     with ThreadPoolExecutor(len(shards)) as pool:
         others = [pool.submit(fetch, *each) for each in zip(shards[1:], destinations[1:], strict=True)]

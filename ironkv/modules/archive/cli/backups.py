@@ -22,7 +22,7 @@ from ironkv.modules.archive.store.histories import History
 from ironkv.modules.archive.store.objects import Archive
 
 SUFFIX: Final = ".backup"
-"""End of the names of the files in the backup of a sharded cluster."""
+"""Suffix of the file names in the backup of a sharded cluster."""
 
 
 def url(text: str) -> str:

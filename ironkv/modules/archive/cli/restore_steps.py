@@ -220,7 +220,7 @@ def replay(
 
 
 def end_migration(keyspace: Keyspace, program: str) -> None:
-    """End the migration that a restored state is in, with a warning. Raises Refused if it lacks keys.
+    """Stop a migration that a restored state is in, with a warning. Raises Refused if keys are missing.
 
     The new cluster would connect to the source, and replace the restored keys by what that server has now.
     """

@@ -1,1 +1,1 @@
-"""The commands of an uploader. All are LOCAL, so only their rows are here."""
+"""The commands of an uploader. All are LOCAL, so only their declarations are here."""

@@ -1,4 +1,4 @@
-"""Rows of the commands that `modules.archive.node.archives` serves."""
+"""Declarations of the commands that `modules.archive.node.archives` serves."""
 
 from ironkv.state.commands.local import declare
 

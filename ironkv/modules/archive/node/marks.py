@@ -103,7 +103,7 @@ class ArchiveMarks:
         self._tell_peers([messages.ARCHIVE_TROUBLE, name, is_loss, reason])
 
     def note_own_failure(self, reason: str, *, is_lasting: bool = False) -> None:
-        """Record why this node's own uploader fails. Unless it `is_lasting`, the next progress ends that.
+        """Record why this node's own uploader fails. Unless it `is_lasting`, the next progress clears it.
 
         This makes no mark, so a mistyped `archive.url` leaves nothing behind once it is corrected.
         """
@@ -181,8 +181,8 @@ class ArchiveMarks:
         last = min(self._group.machine.applied, first + READ_ENTRIES - 1)
         if not self.first_index <= first <= last:
             return ()
-        # Read through the Raft log, not from the journal. Until a pending write ends, the journal may still
-        # hold an overwritten entry at a committed index.
+        # Read through the Raft log, not from the journal. Until a pending write completes, the journal may
+        # still hold an overwritten entry at a committed index.
         try:
             return self._group.driver.core.log.slice(first, last, max_bytes)
         except DamagedEntry:

@@ -1,4 +1,4 @@
-"""The part of the archive in a node: builds its features, and starts and stops the uploader."""
+"""The archive's `ModulePart`: builds the node's archive features, and starts and stops the uploader."""
 
 from __future__ import annotations
 

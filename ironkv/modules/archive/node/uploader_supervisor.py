@@ -6,7 +6,7 @@ inherits one end of a pair of sockets, the *control socket*, which serves three 
     connections   The child makes another pair, and passes one end through it. The node serves that end as an
                   `OwnConnection`. No port and no file leads there, so no password is needed.
     heartbeats    The child sends a byte each second. The node kills a child that has stopped doing so.
-    lifetime      The child ends when the node's end is closed, which the kernel does if the node is killed.
+    lifetime      The child exits when the node's socket is closed, which also happens if the node is killed.
 
 A former leader keeps its child until it knows of another leader, because a node without a majority may hold
 the last copy of the newest writes. Two uploaders at once do no harm.
@@ -41,10 +41,10 @@ FROZEN_S: Final = 10.0
 STARTING_S: Final = 60.0
 """The same before its first heartbeat, which follows its imports."""
 LAST_UPLOAD_S: Final = 5.0
-"""Seconds that the child has for its last upload, after it was asked to end."""
+"""Seconds that the child has for its last upload, after it was asked to exit."""
 RESTART_MIN_S: Final = 1.0
 RESTART_MAX_S: Final = 30.0
-"""Limits of the pause before the next start. It doubles while children end within the maximum."""
+"""Limits of the pause before the next start. It doubles while children exit within the maximum."""
 
 
 class _ChildProcess:
@@ -71,7 +71,7 @@ class _ChildProcess:
         environment = {key: value for key, value in os.environ.items() if not key.startswith("IRONKV_")}
         environment["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, sys.path))
         # The child inherits the mask, and lifts it once it can handle SIGTERM. Otherwise a child that is
-        # asked to end during its imports would die without a last upload.
+        # asked to exit during its imports would die without a last upload.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
         try:
             # Unlike uvloop, subprocess uses vfork, which does not copy the page tables of a large node. In a
@@ -135,7 +135,7 @@ class _ChildProcess:
 
 
 class UploaderSupervisor:
-    """Starts, watches and ends the uploader of this node."""
+    """Starts, watches and stops the uploader of this node."""
 
     def __init__(self, server: Server, archives: Archives) -> None:
         self._server = server

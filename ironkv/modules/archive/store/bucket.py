@@ -23,10 +23,10 @@ from ironkv.storage.flush import flush, sync_directory
 ENDPOINTS: Final = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AZURE_STORAGE_ENDPOINT")
 SMALL_BYTES: Final = 1 << 20
 SMALL_TIMEOUT: Final = timedelta(seconds=20)
-"""Time for a request of up to `SMALL_BYTES`. It ends the wait for a store that has stopped answering."""
+"""Timeout of a request of up to `SMALL_BYTES`, so that a store which hangs is noticed soon."""
 LARGE_TIMEOUT: Final = timedelta(minutes=10)
 CONNECT_TIMEOUT: Final = timedelta(seconds=15)
-"""Time for a new connection. It includes the DNS lookup, which takes 5 s for each silent name server."""
+"""Timeout for a new connection. It includes the DNS lookup, which takes 5 s for each silent name server."""
 RETRIES: Final = {
     "max_retries": 3,
     "retry_timeout": timedelta(seconds=10),

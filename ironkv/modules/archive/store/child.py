@@ -74,9 +74,9 @@ def main() -> int:
 
 
 def _bind_to_node(control: socket.socket) -> None:
-    """Make sure that this process ends with its node, and before it if memory runs out."""
+    """Make sure that this process exits with the node, and that the OOM killer prefers it to the node."""
     if sys.platform == "linux":
-        # The thread below cannot end a process that is stopped. It covers a node that has ended already.
+        # The thread below cannot run in a stopped process. It covers a node that has exited already.
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         with suppress(OSError):
             Path("/proc/self/oom_score_adj").write_text("1000")
@@ -88,7 +88,7 @@ def _bind_to_node(control: socket.socket) -> None:
         poll.register(control, select.POLLIN)
         with suppress(OSError):
             control.sendall(b".")
-            while not poll.poll(1000 * HEARTBEAT_S):  # the node sends nothing, so an event is its end
+            while not poll.poll(1000 * HEARTBEAT_S):  # the node sends nothing, so an event means EOF
                 control.sendall(b".")
         os._exit(exit_status.FAILED)
 

@@ -1,7 +1,7 @@
 """Maintenance of an archive. It runs in a thread beside the uploader, so that it never delays an entry.
 
 Once a minute, the thread lists the archive. It notices lost objects, joins small segments, takes a snapshot
-if one is due, and deletes what the retention policy no longer needs. Each step is safe if the process is
+if one is due, and deletes what the retention policy no longer needs. Each task is safe if the process is
 killed, or if another uploader does the same.
 
 The thread changes a folder only once the uploader has proven that the folder's end is in the nodes' log.
@@ -89,7 +89,7 @@ class ArchiveMaintenance:
         self.in_doubt = threading.Event()
         """Set if the archive may not be as the uploader has left it. The uploader then looks at it again."""
         self.wait_for_entries: Callable[[], object] = self._pause
-        """Lets `proof` advance. Without the thread, that is the uploader's own step."""
+        """Lets `proof` advance. Without the thread, this calls the uploader's `upload`."""
         self._damaged: set[Segment | Snapshot] = set()
         self._whole: Snapshot | None = None
         """Last snapshot that was read without a fault."""
@@ -107,7 +107,7 @@ class ArchiveMaintenance:
         self.source.close()
 
     def raise_error(self) -> None:
-        """Raise the error that has ended the thread. The process must not go on as if all were well."""
+        """Raise the error that has stopped the thread. The process must not go on as if all were well."""
         if self._error is not None:
             raise self._error
 

@@ -105,7 +105,7 @@ class Archive:
         self.recipients = recipients
         self._identities = identities
         self._token = secrets.token_hex(4)
-        """End of the name of this writer's claim. Another uploader of the cluster must not withdraw that."""
+        """Suffix of this writer's claim. Another uploader of the cluster must not withdraw that."""
         self.cluster_id = ""
         """Id of the cluster, from archive.json or else from the first object that is read."""
         self.origins: tuple[Origin, ...] = ()
@@ -219,7 +219,7 @@ class Archive:
 
         Some stores refuse or ignore the condition of a write. So a cluster first writes a claim and then
         lists the folder, as in Dekker's algorithm: of two clusters, at least one sees the other's claim and
-        steps back. The claim stays until archive.json exists. It also stays after an error, because a write
+        backs off. The claim stays until archive.json exists. It also stays after an error, because a write
         that has timed out may still arrive.
         """
         bucket = self.bucket

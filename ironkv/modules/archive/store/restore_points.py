@@ -126,7 +126,8 @@ def _is_newest(copy: SlotCopy, excerpts: Mapping[str, LogExcerpt]) -> bool:
     theirs = excerpt.earliest.map
     if move.id > theirs.last_move or move in theirs.moves:
         return True
-    # The move has ended. If no later one has, the map tells how. Else the slots may have gone and come back.
+    # The move has finished or was cancelled. The map shows which, unless a later move is over as well: the
+    # slots may then have moved away and back.
     later = theirs.last_move - known.last_move
     is_last_ended = later == sum(each.id > known.last_move for each in theirs.moves)
     holder = theirs.by_name.get(copy.shard)

@@ -36,7 +36,7 @@ from ironkv.modules.archive.store.uploader import COMPLAIN_EVERY_S, Uploader
 log = logging.getLogger(__name__)
 
 LOOK_EVERY_S: Final = 1.0
-"""Interval in which the map is read, and in which a shard that cannot be archived is tried again."""
+"""Interval in which the map is read, and in which a shard that cannot be archived is retried."""
 FIRST_SHARD_S: Final = 0.5
 """Maximum seconds that the other shards wait at the start, until the first has checked the archive."""
 
@@ -151,7 +151,7 @@ class Uploaders:
         watcher = self._thread("shards", lambda: self._watch(interval_s))
         try:
             self._first.run(interval_s)
-        except NodeError as error:  # of its last upload, if another shard has ended it with a better reason
+        except NodeError as error:  # of its last upload, if another shard's error has stopped it
             self._errors.append(error)
         finally:
             self.stopping.set()
@@ -217,7 +217,7 @@ class Uploaders:
         return Uploader(Archive(bucket, recipients=first.recipients), make_source, self._policy)
 
     def _thread(self, name: str, work: Callable[[], None]) -> threading.Thread:
-        """Start a thread. An error in it ends all uploaders: the process must not look well without it."""
+        """Start a thread. An error in the thread stops all uploaders, or the process would look healthy."""
 
         def guarded() -> None:
             try:
@@ -313,7 +313,7 @@ class _Worker:
         return self._nodes.history not in ("", uploader.source.cluster_id)
 
     def stop(self, *, is_removed: bool = False) -> None:
-        """Let the uploader end after one more upload."""
+        """Let the uploader stop after one more upload."""
         self._is_removed = is_removed
         self._stopping.set()
         if self._uploader is not None:

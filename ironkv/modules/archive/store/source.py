@@ -62,7 +62,7 @@ class WrongCluster(OSError):
 
 
 class ForeignNode(NodeError):
-    """Error: a node is of another cluster. It may be a trial restore on a machine that a member has left."""
+    """Error: a node belongs to another cluster, such as a test restore at a former member's address."""
 
     def __init__(self, message: str, node: Access, *, is_last: bool) -> None:
         super().__init__(message)

@@ -87,9 +87,9 @@ class Uploader:
         self._stamp_ms = 0
         """Timestamp of the entry at `position`; 0 if it has none, or if it is not known."""
         self._finish_by = 0.0
-        """Monotonic time at which `FINISH_S` ends; 0 until the request to stop was noticed."""
+        """Monotonic time at which `FINISH_S` expires; 0 until the request to stop was noticed."""
         self._trusted_until = 0.0
-        """Monotonic time at which `TRUSTED_S` ends."""
+        """Monotonic time at which `TRUSTED_S` expires."""
         self._checked = 0
         """Number of the last connection whose node was found to have the archive's log."""
 
@@ -177,7 +177,7 @@ class Uploader:
         try:
             return self._upload()
         except WrongCluster as refusal:
-            # The process ends now. Without a word to the nodes, nothing but its log would show that.
+            # The process is about to exit. Unless it tells the nodes, only its own log would show why.
             self.source.tell(self._name, "FAILED", str(refusal))
             raise
 

@@ -30,7 +30,7 @@ class Verdict:
 
     @contextmanager
     def noting(self) -> Iterator[None]:
-        """End the block at a problem, and record it."""
+        """Abort the block at the first problem, and record that problem."""
         try:
             yield
         except (FatalError, Missing) as error:

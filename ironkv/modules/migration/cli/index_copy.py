@@ -1,7 +1,7 @@
 """Index copy: creates search indexes in a cluster, for `ironkv import` and `ironkv migrate --mode scan`.
 
-Every step can be repeated. An index is in the cluster if FT.INFO there shows the same definition, no matter
-which attempt created it.
+Every operation is safe to repeat. An index is in the cluster if FT.INFO there shows the same definition, no
+matter which attempt created it.
 """
 
 from __future__ import annotations
@@ -144,7 +144,7 @@ def explain_followed(cluster: ClusterClient) -> None:
     try:
         names = _names(cluster.call("FT._LIST"))
         aliases = [alias for name in names for alias in _names(cluster.call("FT.ALIASLIST", name))]
-    except (OSError, ErrorReply):  # a shard has no indexes, and the step has succeeded in any case
+    except (OSError, ErrorReply):  # a shard has no indexes, and the command has succeeded anyway
         return
     if names:
         output.line(summary(names, aliases))

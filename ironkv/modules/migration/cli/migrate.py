@@ -41,7 +41,7 @@ from ironkv.modules.migration.state.migration import format_address, parse_addre
 
 PASSWORD: Final = "IRONKV_SOURCE_PASSWORD"
 LEADER_S: Final = 30.0
-"""Seconds for which each step waits for a leader."""
+"""Seconds for which each request waits for a leader."""
 
 EPILOG = """\
 examples:
@@ -95,7 +95,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the step that the options name. Raises Refused, OSError, ErrorReply."""
+    """Begin, finish or abort a migration, as the options say. Raises Refused, OSError, ErrorReply."""
     with (
         _interruptible(),
         arguments.commentary(options),
@@ -136,7 +136,7 @@ def _interruptible() -> Iterator[None]:
 
 
 def _run_step(target: ClusterClient, options: argparse.Namespace) -> str:
-    """Run the step, and return the state in which it leaves the migration."""
+    """Do what the options ask for, and return the new state of the migration."""
     if options.release_source:
         _release(target, _named_source(options), force=options.force)
         return "released"

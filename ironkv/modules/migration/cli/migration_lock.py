@@ -1,9 +1,9 @@
 """Lock that keeps two runs of `ironkv migrate` from disturbing each other.
 
-The lock is the name of a connection, so it ends with its process. A run names its connection, and then looks
-for other such names in CLIENT LIST. Of two runs that begin at once, at least one sees the other.
+The lock is the name of a connection, so it is released when the process exits. A run names its connection,
+and then looks for other locks in CLIENT LIST. Of two runs that start together, at least one sees the other.
 
-The source is locked because a switch that fails ends its pause, on which another switch would still rely. The
+The source is locked because a failed switch lifts the pause, on which another switch would still rely. The
 nodes are locked because `--abort` deletes the keys of the cluster, and must work without the source. A
 managed source may have no CLIENT LIST, so only the lock of the nodes is required.
 """

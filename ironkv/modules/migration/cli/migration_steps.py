@@ -65,7 +65,7 @@ LOOK_EVERY_S: Final = 1.0
 MOVES_S: Final = 120.0
 """Maximum seconds for giving the empty shards their slots."""
 FAILOVER_S: Final = 60.0
-"""Maximum seconds for which the switch waits until a failover of the source has ended."""
+"""Maximum seconds for which the switch waits until a failover of the source has completed."""
 BEGIN_AGAIN: Final = (
     "Wait until the source has finished resharding, run `ironkv migrate --abort`, and start the migration "
     "again"
@@ -368,7 +368,7 @@ def _is_following(status: Fields) -> bool:
 
 
 def _running(target: TargetShard) -> Fields:
-    """Return the status of a shard's migration. Raises Refused if it has ended."""
+    """Return the status of a shard's migration. Raises Refused unless it is running."""
     status = target.status()
     migration = f"the migration of {target.name}" if target.name else "the migration"
     if status["migration_state"] == "none":
@@ -461,7 +461,7 @@ def finish(
         followers: list[_FollowingShard] = []
         for (target, primary), status in zip(pairs, statuses, strict=True):
             client = stack.enter_context(primary.access.connect())
-            lock(client, owner)  # first: `_FollowingShard` then finds a migration that another run has ended
+            lock(client, owner)  # first: `_FollowingShard` then finds a migration that another run finished
             if status["migration_state"] != "none":
                 followers.append(_FollowingShard(target, primary, client, tag, force=force))
             elif not _was_switched(target, client):

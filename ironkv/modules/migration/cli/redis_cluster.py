@@ -25,7 +25,7 @@ from ironkv.state.slot_ranges import (
 
 _OPEN_SLOT: Final = re.compile(r"\[(\d+)-[<>]-")
 _ENDED: Final = ("completed", "canceled", "cancelled", "success", "failed")
-"""States of the atomic migrations that Redis and Valkey still list after their end."""
+"""States of the atomic migrations that Redis and Valkey still list when they are over."""
 
 
 class SourceNode(NamedTuple):

@@ -1,17 +1,17 @@
 """`ironkv migrate --mode scan`: copies from a Redis server that refuses PSYNC, as managed services do.
 
 The tool itself copies every key by DUMP and RESTORE. Keyspace events name the keys that change meanwhile, and
-it copies those again. Every step can be repeated, so a lost event connection, another leader or an
+it copies those again. Copying is safe to repeat, so a lost event connection, another leader or an
 interruption costs only time. After each scan, it deletes the keys that the source does not have.
 
 This is weaker than replication: until the switch, the keys in the cluster come from different moments, and
 nothing keeps other clients from writing to it. FLUSHALL, FLUSHDB and SWAPDB cause no event. The tool sees
 from INFO how often the source has run them, and begins again after each, and after a CONFIG RESETSTAT, which
 may hide one. If the source hides these statistics, CLIENT TRACKING still tells of a flush. Reading and
-acknowledging in a consumer group cause no event either, so the switch copies all streams with groups once
-more. For the same reason it compares the search indexes and the function libraries once more, and scans again
-for the types whose writes cause no event (`ValueType.silent_in_redis`). An application may switch the events
-off with a CONFIG SET of its own, so the tool keeps checking that setting.
+acknowledging in a consumer group cause no event either, so the switch copies all streams with consumer groups
+once more. For the same reason it compares the search indexes and the function libraries once more, and scans
+again for the types whose writes cause no event (`ValueType.silent_in_redis`). An application may switch the
+events off with a CONFIG SET of its own, so the tool keeps checking that setting.
 """
 
 from __future__ import annotations
@@ -531,7 +531,7 @@ def _probe(source: Client, changes: Changes) -> None:
         try:
             failed = [reply for reply in source.pipeline(commands) if isinstance(reply, ErrorReply)]
         except TimeoutError:
-            # The tool must not end the pause itself, because another cluster may have taken over behind it.
+            # The tool must not lift the pause itself, because another cluster may have taken over behind it.
             raise OSError(
                 "writes to the source time out, perhaps because an interrupted --finish has left it paused: "
                 "see --release-source"

@@ -66,7 +66,7 @@ def source_url(text: str) -> connection_options.Url | SentinelUrl:
 
 
 def add_user_option(option: Callable[..., object]) -> None:
-    """Add `--sentinel-user`, with the `add_argument` of a parser or a group."""
+    """Add `--sentinel-user`, with the `add_argument` of a parser or an argument group."""
     option(
         "--sentinel-user", metavar="USER",
         help=f"user for logging in to the Sentinels (default: default). {PASSWORD} holds the password",

@@ -5,7 +5,7 @@ makes this survive a restart of the source. The value also has a *tag* of the cl
 because only that cluster's log says whether the fence may fall: 1,481,516,002 is the tag 481,516 and the old
 value 2. The tag is 0 if no single cluster can tell.
 
-A source that hides CONFIG can only be paused, and any of its clients can end that with CLIENT UNPAUSE. The
+A source that hides CONFIG can only be paused, and any of its clients can lift that with CLIENT UNPAUSE. The
 tool cannot prevent this. It renews the pause, and sees from INFO whether the source has accepted a write.
 A source before Redis 7.0 stays paused, too, because its scripts ignore `min-replicas-to-write`.
 """
@@ -73,7 +73,7 @@ class SourceFence:
             self._may_rewrite = True
         version = info(source.call("INFO", "server")).get("redis_version", "0")
         self.may_refuse = self.may_limit and int(version.partition(".")[0]) >= 7
-        """Whether that limit stops all writes, so that the pause may end."""
+        """Whether that limit stops all writes, so that the pause can be lifted."""
         self.is_durable = self.may_refuse and self._may_rewrite
 
     def check_role(self, *, force: bool) -> None:
@@ -165,8 +165,8 @@ def raised(fences: Sequence[SourceFence], catch_up: Callable[[], None] = lambda:
     """Delay writes during the block, and refuse them from its end on. Undo both if the block fails.
 
     `catch_up` is called once writes are refused, and must bring over all that the cluster still lacks: any
-    client of a source may have ended its pause during the block. Raises OSError if a source may have accepted
-    writes since. `switch_log.commit` is the next step.
+    client of a source may have lifted the pause during the block. Raises OSError if a source may have
+    accepted writes since. `switch_log.commit` is the next step.
     """
     began = time.monotonic()
     try:
@@ -199,7 +199,7 @@ def confirm(fences: Sequence[SourceFence]) -> None:
                 continue
             why = "the source's INFO shows a write or a save"
         except (OSError, ErrorReply, InvalidReply) as error:
-            if fence.may_refuse:  # no client can end this fence, and a failover does not either
+            if fence.may_refuse:  # no client can lift this fence, and a failover does not either
                 continue
             why = f"the source does not answer: {error}"
         raise Refused(

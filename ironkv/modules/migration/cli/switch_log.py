@@ -1,6 +1,6 @@
 """The tool's side of the switch in the cluster's log, which alone says whether the switch has happened.
 
-A COMMIT without a reply may still take effect. So a step that depends on the outcome first logs a CANCEL.
+A COMMIT without a reply may still take effect. So the tool logs a CANCEL before it relies on the outcome.
 Behind that entry, no earlier attempt can commit, and the reply says whether one has.
 """
 
@@ -113,7 +113,7 @@ def _standings_after_failure(attempts: Sequence[Attempt]) -> set[Standing]:
 
 def _reject_delayed(fences: Sequence[SourceFence]) -> None:
     for fence in fences:
-        with contextlib.suppress(*ERRORS):  # the pause ends by itself
+        with contextlib.suppress(*ERRORS):  # the pause expires by itself
             fence.reject_delayed()
 
 

@@ -5,7 +5,7 @@ buffer exceeds `client-output-buffer-limit replica`, the source closes the conne
 again. The estimate is rough, so it only warns. The setting can be raised while the copy runs.
 
 INFO does not tell the number of elements, and a source that consists of small hashes takes 15 times as long
-as its size suggests. So the estimate is made again once the copy has shown its speed.
+as its size suggests. So the estimate is made again once the copy's throughput is known.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from ironkv.cli import output
 
 KEYS_PER_S: Final = 25_000
 BYTES_PER_S: Final = 20_000_000
-"""Speed of a copy, by the source's keys and its memory. The two times add up."""
+"""Throughput of a copy, in keys and in bytes of the source's memory per second. The two times add up."""
 BRIEF_S: Final = 5
 """Duration of a copy below which no estimate is made."""
 MEASURED_AFTER_S: Final = 15
 MEASURED_SHARE: Final = 0.1
-"""Time and share of the keys after which the speed of a copy counts. One huge key can hold it up at first."""
+"""Time and share of the keys after which the measured throughput counts. One huge key can distort it."""
 SAMPLE_S: Final = 2.0
 """Time for which the source's writes are measured."""
 MARGIN: Final = 2
@@ -48,7 +48,7 @@ class BufferLimit(NamedTuple):
     """Time for which the buffer may stay above `soft_bytes`."""
 
     def is_exceeded(self, bytes_per_s: float, seconds: float) -> bool:
-        """Return whether the source drops a replica whose buffer grows at this rate for this time."""
+        """Return whether the source drops a replica whose buffer grows by `bytes_per_s` for this time."""
         if 0 < self.hard_bytes < bytes_per_s * seconds:
             return True
         return 0 < self.soft_bytes < bytes_per_s * (seconds - self.soft_s)

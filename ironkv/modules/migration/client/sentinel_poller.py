@@ -51,7 +51,7 @@ class SentinelPoller:
             threading.Thread(target=self._poll, args=(position,), name="sentinel", daemon=True).start()
 
     def close(self) -> None:
-        """Make the threads end soon."""
+        """Make the threads exit soon."""
         self._closed.set()
 
     def _poll(self, position: int) -> None:
@@ -65,7 +65,7 @@ class SentinelPoller:
                     while not self._closed.is_set():
                         self._answers[position] = ask_for_primary(client, self._master_name)
                         self._closed.wait(POLL_S)
-            except Exception as error:  # if the thread ended, its last view would count for ever
+            except Exception as error:  # if the thread exited, its last view would count for ever
                 self._answers[position] = f"{address}: {str(error).removeprefix(f'{address}: ')}"
                 self._closed.wait(POLL_S)
 

@@ -4,7 +4,7 @@ The leader connects to the source (`ironkv.modules.migration.node`), and logs wh
 
     ["SOURCE", kind, guard, value, …]
 
-An effect may reach the log late, for example after the migration was ended and another one begun. So the
+An effect may reach the log late, for example after the migration was aborted and another begun. So the
 `guard` names what the effect belongs to: the number of the migration, or the token of the transfer. Keys and
 commands also name the position at which they begin. An effect that does not match the state changes nothing.
 So nothing is applied twice or out of order, whichever leader has logged it.
@@ -42,7 +42,7 @@ from ironkv.modules.migration.state.switch import (
 )
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
-from ironkv.state.commands.admin import ironkv_container  # noqa: F401  (IRONKV's own row comes first)
+from ironkv.state.commands.admin import ironkv_container  # noqa: F401  (IRONKV must be declared first)
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.deletion import delete
 from ironkv.state.commands.local import declare
@@ -249,7 +249,7 @@ declare(
     counterparts="replicaof slaveof",
 )
 def follow(db: Database, args: Args, now_ms: int) -> Reply:
-    """Take over the data of a Redis server and follow it, or end this.
+    """Take over the data of a Redis server and follow it, or stop following.
 
     IRONKV FOLLOW (host port [TLS] [AUTH username password]
     [SENTINELS master-name config-epoch addresses [AUTH username password]] |
@@ -349,7 +349,7 @@ def _record_switch(keyspace: Keyspace, names: tuple[str, ...]) -> None:
 
 
 def _end(keyspace: Keyspace, now_ms: int, *, discard: bool) -> Reply:
-    """End the migration: keep the data if it is complete, or delete it."""
+    """Leave the migration: keep the data if it is complete, or delete it."""
     current = MIGRATION.of(keyspace)
     if current is None:
         return OK
@@ -483,7 +483,7 @@ def _complete(
     items: list[Any],
     database: int = 0,
 ) -> None:
-    """End the transfer if all its keys have arrived, and expect the stream from `offset` on."""
+    """Complete the transfer if all its keys have arrived, and expect the stream from `offset` on."""
     if current.phase is not Phase.TRANSFER or count != current.keys:
         return
     for each in items:

@@ -60,7 +60,7 @@ _PUBLIC_NAMES: Final = {
 
 
 def find_command(args: Args) -> Command:
-    """Return the row of a command of the source, and give `args` its public name. Raises CommandError.
+    """Look up a command of the source, and give `args` the command's public name. Raises CommandError.
 
     Redis Open Source puts an underscore in front of each FT.* name, and Redis Enterprise does not.
     """

@@ -1,8 +1,9 @@
 """Importer: keeps a link to the source open on the leader, logs what arrives, and reports the progress.
 
-A part takes this way: the link's thread posts it to the event loop, where it joins `_waiting`. Once there is
-memory for it, it is submitted and moves to `_sent`. When its entry has been applied, `deliver` tells the
-link, which may then acknowledge the offset to the source.
+A *part* is a piece of the transfer or of the replication stream that becomes one log entry. The link's thread
+posts each part to the event loop, where the part joins `_waiting`. Once there is enough free memory, the part
+is submitted and moves to `_sent`. When its entry has been applied, `deliver` tells the link, which may then
+acknowledge the offset to the source.
 
 After any failure, the importer closes the link and forgets the waiting parts. The next link starts from the
 position in the replicated state, so nothing is lost or applied twice.
@@ -74,7 +75,7 @@ class MigrationProgress(NamedTuple):
     link: str
     """`up`, `transfer` or `down`."""
     trouble: str
-    """Why the last link has ended or no link can be opened; empty while data arrives."""
+    """Why the last link has failed or no link can be opened; empty while data arrives."""
     offset: int
     lag_s: float
     """Seconds for which the oldest uncommitted part has waited, or for which the stream has been down."""
@@ -122,7 +123,7 @@ class RedisImporter(Feature, ReplyReceiver):
         self._link: SourceLink | None = None
         self._retry_at = 0.0
         self._trouble = ""
-        """Reason why the last link ended."""
+        """Reason why the last link failed."""
         self._broken_transfer = (b"", "")
         """Token of the last transfer whose link has failed on this node, and the reason."""
         self._repeated_transfer = (b"", "")
@@ -141,7 +142,7 @@ class RedisImporter(Feature, ReplyReceiver):
         self._polled: tuple[SourceSentinels | None, str, bool] | None = None
         """The Sentinels, the primary's address and the use of TLS at the time when `_poller` started."""
         self._notes = ReplyReceiver()
-        """Receiver for the effects that are no parts. Only one of these is in flight at a time."""
+        """Receiver for the effects that carry no data of the source. Only one is in flight at a time."""
         self._read_gate = MigrationReadGate(server, self._replaces_keys)
         self.route(self._run_follow, lambda command: command.name == "IRONKV|FOLLOW")
         self.group.cron.every(STORAGE_INTERVAL_S, self.check)
@@ -156,7 +157,7 @@ class RedisImporter(Feature, ReplyReceiver):
         try:
             seal_password(args, self.group.links.secret)
         except CommandError as error:
-            if self.settings.forwards and not self.group.leading:  # otherwise the next step refuses it
+            if self.settings.forwards and not self.group.leading:  # otherwise `writes.run` refuses it
                 client.reply(error)
                 return True
         else:
@@ -240,7 +241,7 @@ class RedisImporter(Feature, ReplyReceiver):
             )
 
     def _note(self, kind: EffectKind, state: Migration, *values: object) -> bool:
-        """Log an effect that is no part. Return False if another one is in flight, which may outdate it."""
+        """Log a fact about the source. Return False if another one is in flight, which may outdate it."""
         if self._notes.pending:
             return False
         effect = [SOURCE, int(kind), state.number, *values]
@@ -386,7 +387,7 @@ class RedisImporter(Feature, ReplyReceiver):
         self._trouble = why
 
     def close(self) -> None:
-        """End the link and the questions to the Sentinels."""
+        """Close the link, and stop polling the Sentinels."""
         self._stop_polling()
         if self._link is not None:
             self._end(self._link, "")
@@ -404,7 +405,7 @@ class RedisImporter(Feature, ReplyReceiver):
     # -- on the event loop
 
     def _after(self, link: SourceLink, why: str, is_final: bool) -> None:
-        """Handle the end of a link. If `is_final`, a new link would fail as well, so stop the migration."""
+        """Handle a closed link. If `is_final`, a new link would fail as well, so stop the migration."""
         if link is not self._link:
             return
         self._end(link, why)
@@ -435,7 +436,7 @@ class RedisImporter(Feature, ReplyReceiver):
             self._waiting.popleft()
 
     def _log(self, link: SourceLink, token: bytes, received: Received, arrived_s: float) -> bool:
-        """Log a part. Return False if it must wait, or if the link has ended."""
+        """Log a part. Return False if it must wait, or if the link was closed."""
         admission = self.server.admission
         if (space_error := admission.recheck_space_error()) is not None:
             self._end(link, str(space_error))
@@ -544,8 +545,8 @@ class RedisImporter(Feature, ReplyReceiver):
                 link, f"a value or transaction of {item.size} bytes is too large for one log entry", True
             )
             return False
-        # `_memory_of` has already found room. Admission must not check again, because `cost` also counts
-        # values that the part itself deletes later.
+        # `_memory_of` has already found enough free memory. Admission must not check again, because `cost`
+        # also counts values that the part itself deletes later.
         self.server.admission.submit(self, item, cost, need=Need.NOTHING)
         self._sent.append((link, received, arrived_s))
         self.group.proposals.close_batch()  # one part for each entry, since a large entry stalls all nodes

@@ -26,7 +26,7 @@ from ironkv.state.slots import slot_of
 
 
 class _Machine:
-    """Room in the machine, whatever `maxmemory` says. Implements `MemoryLimits`."""
+    """Free memory of the machine, whatever `maxmemory` says. Implements `MemoryLimits`."""
 
     limits_data = True
     """Makes the meter note what each write stores, so that a later delete can give it back."""
@@ -69,7 +69,7 @@ class PartWrites:
         """Upper bound of the cost of all writes, unless they `depend_on_state`."""
 
     def _each(self) -> Iterator[tuple[Command, Args, int]]:
-        """Yield (row of the command table, arguments, database index) for each write to keys."""
+        """Yield (command, arguments, database index) for each write to keys."""
         database = self._database
         for item in self._items:
             if isinstance(item, int):

@@ -1,4 +1,4 @@
-"""The part of migration in a node: builds its features, and reports their progress."""
+"""The migration's `ModulePart`: builds the node's migration features, and reports their progress."""
 
 from __future__ import annotations
 

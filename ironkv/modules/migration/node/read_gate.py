@@ -67,7 +67,7 @@ class MigrationReadGate(Gate, Observer):
         may_wait = command.route is READ or command.needs_current_state
         if may_wait and not self._reads.is_current_for(client):
             return False
-        refusal = self._refusal(client) or COPYING  # the link's thread may have just ended the transfer
+        refusal = self._refusal(client) or COPYING  # the link's thread may have just finished a transfer
         client.refuse(command, args, CommandError(refusal))
         return True
 

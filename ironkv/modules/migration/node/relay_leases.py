@@ -30,7 +30,7 @@ from ironkv.system import clock
 LEASE_S: Final = 1.0
 """Seconds for which the leader honours a lease. A new leader assumes that its predecessor had the same."""
 SHARE: Final = 0.9
-"""Part of that time for which the proxy may use the lease, because its clock may run more slowly."""
+"""Fraction of that time for which the proxy may use the lease, because its clock may run more slowly."""
 LATE_S: Final = 0.25
 """Seconds for which leases are still withheld after a waiting switch was due to continue."""
 PREPARED_S: Final = 2.0
@@ -79,7 +79,7 @@ class RelayLeases(Feature):
         self._notice_term()
         wait_s = self._expired_at - clock.boot_s()
         if wait_s > 0:
-            # This ends by itself, so the proxies go on relaying if the client leaves meanwhile.
+            # This expires by itself, so the proxies go on relaying if the client leaves meanwhile.
             self._withheld_until = self._expired_at + LATE_S
             client.suspend("leases of relays")
             self.group.scheduler.call_later(wait_s + 0.001, client.resume)

@@ -74,9 +74,10 @@ MARK_SIZE: Final = 40
 
 
 class Received(NamedTuple):
-    """A part that the link passes to the event loop. `EffectKind` describes the `values` of each `kind`.
+    """A part of the transfer or the stream, which the link passes to the event loop.
 
-    The importer adds the guard, and logs the part as an effect.
+    `EffectKind` describes the `values` of each `kind`. The importer adds the guard, and logs the part as an
+    effect.
     """
 
     kind: EffectKind
@@ -218,7 +219,7 @@ class SourceLink:
         `post` is called with each part. `ended` is called once, with the reason for the end and whether a new
         link would fail as well. Both are called in the thread. `port` is this node's client port, which the
         source shows in its list of replicas. `token` identifies the new transfer, if one turns out to be
-        needed. A JSON document of more than `document_bytes_max` bytes in the transfer ends the migration.
+        needed. A JSON document of more than `document_bytes_max` bytes in the transfer stops the migration.
         """
         self.state = state
         self.token = state.token
@@ -277,7 +278,7 @@ class SourceLink:
         self._free.release()
 
     def close(self) -> None:
-        """Make the thread end soon, whether it is waiting for the socket or for room to post a part."""
+        """Make the thread exit soon, even if it waits for the socket or for parts in flight."""
         self.closed = True
         if self._socket is not None:
             with contextlib.suppress(OSError):
@@ -540,7 +541,7 @@ class SourceLink:
     # -- stream
 
     def _follow(self, wire: Wire, stream: ReplicationStream) -> None:
-        """Receive the stream and acknowledge what is committed, until the link ends.
+        """Receive the stream and acknowledge what is committed, until the link is closed.
 
         After a transfer that ends with a mark, the source sends nothing until it gets the first ACK.
         """

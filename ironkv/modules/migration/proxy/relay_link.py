@@ -1,8 +1,9 @@
 """Relay link: one client's connection to the source, which knows how many replies the source owes.
 
 As at a node, one request group is in flight at a time, and a request stays in the queue until it has its
-reply. A blocking command is a group of its own, so nothing waits behind it at the source. Whenever no reply
-is owed, the queue therefore holds only requests that have not happened, and the connection state is complete.
+reply. A blocking command is a request group of its own, so nothing waits behind it at the source. Whenever no
+reply is owed, the queue therefore holds only requests that have not run, and the connection state is
+complete.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ class RelayLink(LinkOwner):
         self._is_plain = False
         """Whether their replies may be passed on without a look at each."""
         self._alone: Command | None = None
-        """Command of the first request, if that is a group of its own outside a transaction."""
+        """Command of the first request, if that is a request group of its own outside a transaction."""
         self.wait: SlicedWait | None = None
         self.connection = links.open(address, self, Urgency.REQUEST)
         self.connection.ask([b"PING"], self._on_ping)
@@ -130,7 +131,7 @@ class RelayLink(LinkOwner):
         return self._socket.has_input_ended()
 
     def _prepare_alone(self, args: Args) -> Args:
-        """Return what to send for a request that is a group of its own, so that its replies can be counted.
+        """Return what to send for a request that is sent alone, so that its replies can be counted.
 
         `GroupSender` refuses and changes the same requests, so clients meet no new refusal after the switch.
         """

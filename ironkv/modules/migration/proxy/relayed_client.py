@@ -27,7 +27,7 @@ from ironkv.resp.parser import SINGLE
 DEPOSED_S: Final = 1.5
 """Maximum seconds of waiting for the replies of a primary that the Sentinels have replaced."""
 ABANDONED_S: Final = 0.3
-"""Seconds for which the requests of a client that has ended its input may still wait for a lease."""
+"""Seconds for which the requests of a client that has half-closed its socket may still wait for a lease."""
 
 
 class RelayContext(NamedTuple):
@@ -59,14 +59,14 @@ class RelayedClient:
         self._questions: int | None = None
         """`Route.questions` when the next request group was ready to be sent."""
         self._abandoned_at: float | None = None
-        """Time since which that group has waited although the client has ended its input."""
+        """Time since which that request group has waited although the client has half-closed its socket."""
         self._leaving_at: float | None = None
         """Time since which the client has waited for the last replies of the source."""
 
     # -- deciding what to do next
 
     def advance(self) -> None:
-        """Do whatever can be done next. As in `ProxyClient`, every event ends here."""
+        """Do whatever can be done next. As in `ProxyClient`, every event leads here."""
         socket = self.socket
         link = self._link
         if socket.closing or socket.owner is not self:
@@ -88,7 +88,7 @@ class RelayedClient:
 
     @property
     def _has_all_input(self) -> bool:
-        """Whether the connection ends after the requests that have arrived."""
+        """Whether the connection is closed after the requests that have arrived."""
         return self.socket.ending or self.socket.blocks_until is not None
 
     def _begin(self) -> None:

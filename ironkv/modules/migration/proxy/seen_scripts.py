@@ -46,7 +46,7 @@ class _ScriptLoad(LinkOwner):
     def __init__(self, network: ProxyNetwork, requests: list[Args]) -> None:
         self._network = network
         self.requests = requests
-        """AUTH and SCRIPT LOAD; empty once the attempts have ended."""
+        """AUTH and SCRIPT LOAD; empty after the last attempt."""
         self._link: NodeLink | None = None
         self._leader: NodeAddress | None = None
         """The node at the other end of `_link`."""
@@ -99,7 +99,7 @@ class SeenScripts:
         return any(each.requests for each in self._loads)
 
     def prepare(self, group: list[Args], sender: ConnectionState) -> None:
-        """Remember the scripts in a group for the source, and let its SCRIPT EXISTS find no unseen ones."""
+        """Remember the scripts in a request group, and make SCRIPT EXISTS report unseen ones as missing."""
         for at, args in enumerate(group):
             if args[0] not in _NAMES or not sender.is_logged_in:
                 continue

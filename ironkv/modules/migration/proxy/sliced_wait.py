@@ -19,7 +19,7 @@ from ironkv.state.commands.table import Args, Command
 SLICE_MS: Final = 1_000
 """Maximum timeout at the source. The switch holds requests for about as long, so it seldom waits for one."""
 EARLY: Final = 0.98
-"""Part of a slice before which a null must be the result of CLIENT UNBLOCK."""
+"""Fraction of a slice before which a null must be the result of CLIENT UNBLOCK."""
 _NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
 
 
@@ -32,7 +32,7 @@ class SlicedWait:
         self._args = args
         self.began_at = now
         self._repeats_from = inf
-        """Time from which a null only ends the present slice."""
+        """Time from which a null only means that the present slice has timed out."""
         self._is_sliced = True
         """False if the source has refused something that slices need. The command is then sent as it is."""
         self.open_ends: list[tuple[bytes, int]] = []
