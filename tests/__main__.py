@@ -1,7 +1,8 @@
 """Test runner of `tools/test`: some tiers of the suite in parallel, or the nightly campaigns.
 
-No process that a test starts outlives the run, however the run ends. Orphaned processes become children of
-this one (PR_SET_CHILD_SUBREAPER), and it kills them at the end. Only Linux supports this.
+No process that a test starts outlives the run, even if pytest crashes or is interrupted. Orphaned processes
+become children of the runner (PR_SET_CHILD_SUBREAPER), which kills them before it exits. Only Linux supports
+this.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 """Fork server: starts nodes from a process that has already imported their modules.
 
-Imports take most of the processor time of a node's start, and the tests start hundreds of nodes. Such a node
+Imports take most of the CPU time of a node's start, and the tests start hundreds of nodes. Such a node
 is a process like any other, with its own session, environment, directory and files, and runs the same command
 line.
 
 Each test process has `SERVERS` fork servers. Strings hash differently in each, so not all nodes of a cluster
-iterate over sets in the same order. A fork server ends with the test process, and kills its nodes then.
+iterate over sets in the same order. When the test process exits, a fork server kills its nodes and exits.
 """
 
 from __future__ import annotations

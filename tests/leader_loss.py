@@ -1,4 +1,4 @@
-"""The ways in which a campaign ends a leader's term. The orderly ones may cost no more errors than a kill."""
+"""The ways in which a campaign removes a leader. The graceful ones may cause no more errors than a kill."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The profile of a test run, which decides how often random tests repeat.
 
 `full` has the usual numbers. The nightly run uses it, and so does a campaign that is started by hand. `ci`,
-the profile of `tools/test`, has a part of them, so that each change gets its answer within minutes.
+the profile of `tools/test`, has smaller numbers, so that each change gets its answer within minutes.
 `quick` has the fewest.
 """
 

@@ -1,4 +1,4 @@
-"""Encoders and decoders in C raise MemoryError when memory runs out, and do not end the process."""
+"""Encoders and decoders in C raise MemoryError when memory runs out, and do not abort the process."""
 
 from __future__ import annotations
 

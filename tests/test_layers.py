@@ -1,7 +1,7 @@
 """Import rules: imports point one way, towards pure code (see ARCHITECTURE.md).
 
-A rule names what a part of the package may import from the package. Each part may import itself. Imports that
-only the type checker sees do not count for these rules, but they do for cycles.
+A rule names what a subpackage or module may import from `ironkv`. A subpackage may always import its own
+modules. Imports that only the type checker sees do not count for these rules, but they do for cycles.
 """
 
 from __future__ import annotations

@@ -12,8 +12,8 @@ L2 and L3 also detect a write that took effect although its error said that noth
 
 Other loads exist only where a test needs something else: a client library (`tests.clients.failover`), a
 history for the check of linearizability (`tests.chaos.clients`), values of all types beside a real Redis
-(`tests.modules.shards.campaign.growth`, `tests.modules.migration.workload`), or a high and steady rate
-(`bench.loads`).
+(`tests.modules.shards.campaign.growth`, `tests.modules.migration.workload`), or a high and steady
+throughput (`bench.loads`).
 """
 
 from __future__ import annotations

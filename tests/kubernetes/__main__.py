@@ -1,7 +1,7 @@
 """Installs, upgrades, renews, rotates, grows, archives and restores the Helm chart on a real kubelet.
 
-It needs root, Debian 12 and micromamba. It installs no package on the system, and everything that it starts
-or mounts ends with its namespaces.
+It needs root, Debian 12 and micromamba. It installs no package on the system, and its processes and mounts
+are in namespaces that disappear when it exits.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Checked applications behind two proxies with TLS, beside partitions, kills and freezes.
+"""Checked applications behind two proxies with TLS, during partitions, kills and freezes.
 
-It needs Linux, iptables, and the rights to make network namespaces and to mount file systems. SIGUSR1 ends
+It needs Linux, iptables, and the rights to make network namespaces and to mount file systems. SIGUSR1 stops
 the faults early, and the final checks still follow.
 """
 

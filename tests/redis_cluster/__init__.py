@@ -4,7 +4,7 @@ Both have two shards with the same slots, and each shard has a primary and a rep
 requests to the corresponding node of both, and compares the replies, redirections included.
 
     sides        the two clusters
-    cases        random requests for each row of the command table: plain, in transactions and in scripts
+    cases        random requests for each command: plain, in transactions and in scripts
     differences  what differs on purpose. docs/reference/compatibility.md lists the same
     comparison   runs the cases
 

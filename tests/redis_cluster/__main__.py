@@ -1,4 +1,4 @@
-"""Long comparison with a Redis Cluster: python -m tests.redis_cluster [--seed N] [--cases N] [ROW ...]."""
+"""Long comparison with a Redis Cluster: python -m tests.redis_cluster [--seed N] [--cases N] [NAME ...]."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.redis_cluster.sides import running_redis, running_shards
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.redis_cluster", description=__doc__)
-    parser.add_argument("rows", nargs="*", metavar="ROW", help="such as GET or SCRIPT|LOAD; default: all")
+    parser.add_argument("rows", nargs="*", metavar="NAME", help="such as GET or SCRIPT|LOAD; default: all")
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
     parser.add_argument("--cases", type=int, default=300, help="cases for each row")
     options = parser.parse_args()

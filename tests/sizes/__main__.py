@@ -1,6 +1,7 @@
 """Keys that take 100 MB go through snapshots, a move, the archive and a restart, on nodes with 512 MB.
 
-The exit status is 1 if a node ends or stalls, or a limit is missed. Pauses need a machine without other work.
+The exit status is 1 if a node crashes or stalls, or a limit is missed. Measuring pauses needs an idle
+machine.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ The program `ironkv` runs a node and contains all tools. Every command accepts `
 and `-` in place of a file means standard input or output. The programs `ironkv-server`, `ironkv-dump` and
 `ironkv-compact` are the same as `ironkv serve`, `ironkv dump` and `ironkv compact`."""
 CONNECTION = "connection"
-"""Title of the group of options that all commands which talk to a node share."""
+"""Title of the argument group that all commands which talk to a node share."""
 COMMON = frozenset({"print the result as JSON", "do not ask for confirmation", "do not show progress"})
 """Help of the options that many commands have. The page explains them once, and each synopsis names them."""
 
