@@ -1,5 +1,5 @@
-# Prometheus for the cluster of start_cluster.sh, with its data beside that of the nodes:
-#   prometheus --config.file=deploy/prometheus/prometheus.yml --storage.tsdb.path=data/prometheus
+# Prometheus for a cluster with TLS and a token, as docs/guides/production.md sets it up.
+# File names are relative to this file. For the cluster of start_cluster.sh, use local-cluster.yml.
 global:
   scrape_interval: 10s
   evaluation_interval: 10s
@@ -9,8 +9,13 @@ rule_files:
 
 scrape_configs:
   - job_name: ironkv
-    # The first start of the cluster creates this file. For another cluster, name a file with its http.token.
+    # Without http.tls on the nodes, remove scheme and tls_config.
+    scheme: https
+    tls_config:
+      ca_file: ironkv-ca.pem
+    # This file contains the http.token of the nodes. Without a token, remove authorization.
     authorization:
-      credentials_file: ../../data/console.token
+      credentials_file: ironkv-token
     static_configs:
-      - targets: ["127.0.0.1:8379", "127.0.0.1:8381", "127.0.0.1:8383"]
+      # The HTTP ports of all nodes. Each certificate must be valid for the host name that is used here.
+      - targets: ["node1:8379", "node2:8379", "node3:8379"]

@@ -13,6 +13,7 @@ from ironkv.admin.client.access import Unreachable
 from ironkv.admin.client.connection import PASSWORDS, ErrorReply, InvalidReply
 from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.cli.arguments import one_line
+from ironkv.cli.pages import with_full_paths
 from ironkv.errors import IronKVError
 from ironkv.system.redaction import without_credentials
 
@@ -61,7 +62,8 @@ def guarded(program: str, run: Callable[[], int]) -> int:
         _flush_or_drop()
         if isinstance(error, BrokenPipeError):  # | head
             return 0
-        print(f"{program}: error: {one_line(without_credentials(_describe(error)))}", file=sys.stderr)
+        message = with_full_paths(one_line(without_credentials(_describe(error))))
+        print(f"{program}: error: {message}", file=sys.stderr)
         return _status_of(error)
 
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from ironkv import exit_status
 from ironkv.cli.arguments import CommandLineParser, add_command, suggestion
+from ironkv.cli.pages import installed_folder
 from ironkv.cli.subcommand import Heading, Subcommand
 from ironkv.modules.registry import provided
 from ironkv.system.redaction import without_secrets
@@ -101,6 +102,8 @@ class _Program(CommandLineParser):
         formatter.add_text(self.description)
         for title, group in GROUPS.items():
             formatter.add_text("\n".join([f"{title}:", *(f"  {e.name:<12}{e.summary}" for e in group)]))
+        if folder := installed_folder():
+            formatter.add_text(f"The documentation (docs/) and the files for deployment are in\n  {folder}")
         formatter.add_text(self.epilog)
         return formatter.format_help()
 

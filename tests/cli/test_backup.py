@@ -101,6 +101,18 @@ def test_leader_without_a_majority_is_not_backed_up_as_current(tmp_path: Path) -
         assert main(words) == 0
 
 
+def test_user_who_may_not_ask_for_the_leader_gets_every_acknowledged_write(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with Cluster(parent=tmp_path) as cluster:
+        rights = ["+ironkv|backup", "+ironkv|records", "+ironkv|entries", "+info"]
+        cluster.write("ACL", "SETUSER", "backup", "on", ">secret", *rights)
+        cluster.write("SET", "a", 1)
+        login = ["--port", str(cluster.followers()[0].port), "--user", "backup", "--password", "secret"]
+        assert main(["backup", str(tmp_path / "b"), "--leader", *login]) == 0
+        assert ", 1 key, " in capsys.readouterr().out
+
+
 def test_node_that_is_left_behind_is_not_backed_up_silently(tmp_path: Path) -> None:
     with Cluster(parent=tmp_path) as cluster:
         leader = cluster.wait_for_leader()

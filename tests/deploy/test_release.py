@@ -51,7 +51,7 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     tree = tmp_path_factory.mktemp("release")
     names = run("git", "ls-files", "--cached", "--others", "--exclude-standard", cwd=ROOT).splitlines()
     for name in names:
-        if (ROOT / name).is_file() and not name.startswith(("tests/", "docs/")):
+        if (ROOT / name).is_file() and not name.startswith("tests/"):
             (tree / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / name, tree / name)
     run("git", "init", "--quiet", cwd=tree)
@@ -127,6 +127,17 @@ def test_programs_of_the_wheel_work_without_a_checkout(
         assert (
             run(installed / name, "--version", cwd=tmp_path) == f"ironkv {__version__}+{commit_of(release)}\n"
         )
+
+
+def test_wheel_has_the_pages_units_and_rules(installed: Path, tmp_path: Path) -> None:
+    folder = installed.parent / "share" / "ironkv"
+    assert str(folder) in run(installed / "ironkv", "--help", cwd=tmp_path)
+    for name in (
+        "docs/guides/repair.md",
+        "deploy/systemd/ironkv@.service",
+        "deploy/prometheus/prometheus.yml",
+    ):
+        assert (folder / name).read_text() == (ROOT / name).read_text()
 
 
 def test_local_cluster_works_without_a_checkout(release: Path, installed: Path, tmp_path: Path) -> None:

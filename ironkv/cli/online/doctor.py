@@ -18,6 +18,7 @@ from ironkv.cli.files import must_exist
 from ironkv.cli.online import disk
 from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.online.shard_queries import read_cluster
+from ironkv.cli.pages import with_full_paths
 
 MARKS: Final = {
     Level.FINE: "[green]✓[/green]",
@@ -66,6 +67,5 @@ def _print(found: Sequence[Finding], as_json: bool) -> None:
         )
         return
     for each in found:
-        output.out.print(
-            f"{MARKS[each.level]} [bold]{escape(each.heading)}[/bold]: {escape(each.shown())}", soft_wrap=True
-        )
+        text = escape(with_full_paths(each.shown()))
+        output.out.print(f"{MARKS[each.level]} [bold]{escape(each.heading)}[/bold]: {text}", soft_wrap=True)

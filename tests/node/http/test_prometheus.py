@@ -63,11 +63,11 @@ def test_prometheus_accepts_configuration_and_rules() -> None:
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("folder", ["prometheus", "docker/monitoring"])
-def test_a_real_prometheus_scrapes_nodes_that_need_the_token(folder: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("file", ["prometheus/local-cluster.yml", "docker/monitoring/prometheus.yml"])
+def test_a_real_prometheus_scrapes_nodes_that_need_the_token(file: str, tmp_path: Path) -> None:
     settings = {"http": {"enabled": True, "token": TOKEN}}
     with Cluster(1, parent=tmp_path, settings=settings) as guarded:
-        scrape(guarded, DEPLOY / folder / "prometheus.yml", tmp_path)
+        scrape(guarded, DEPLOY / file, tmp_path)
 
 
 def scrape(cluster: Cluster, settings: Path, checkout: Path) -> None:

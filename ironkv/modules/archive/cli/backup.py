@@ -277,6 +277,10 @@ def _choose_node(access: Access, shard: ShardInfo, *, only_leader: bool) -> Acce
         failure = error
     if not shard.name:
         if isinstance(failure, ErrorReply):
+            if failure.code == "NOPERM":
+                # The user may not ask who leads. A follower will do, because the caller waits until the
+                # node has every acknowledged write.
+                return access
             raise failure
         why = f"{access.host}:{access.port} does not know a leader: retry, or omit --leader"
         raise Refused(why, exit_status.UNAVAILABLE)

@@ -1,0 +1,91 @@
+"""Stand-in for `systemctl enable --now`, `restart` and `stop` on the machines of `machines.py`.
+
+It reads the installed unit, and runs the unit's command with its user, environment and state directories.
+For `Type=notify`, it returns when the service is ready. It does not apply the unit's sandbox.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections import defaultdict
+from pathlib import Path
+
+
+def read_unit(name: str) -> dict[str, list[str]]:
+    """Return the values of each directive. The unit `ironkv@node1` is an instance of `ironkv@.service`."""
+    template, at, instance = name.partition("@")
+    text = Path(f"/etc/systemd/system/{template}{at}.service").read_text().replace("%i", instance)
+    unit = defaultdict(list)
+    for line in text.splitlines():
+        directive, _, value = line.partition("=")
+        unit[directive].append(value)
+    return unit
+
+
+def environment_of(unit: dict[str, list[str]]) -> dict[str, str]:
+    assignments = [word for value in unit["Environment"] for word in shlex.split(value)]
+    for value in unit["EnvironmentFile"]:
+        file = Path(value.removeprefix("-"))
+        if file.exists() or not value.startswith("-"):
+            assignments += file.read_text().splitlines()
+    return {"PATH": os.environ["PATH"], **dict(each.split("=", 1) for each in assignments)}
+
+
+def start(name: str) -> None:
+    unit = read_unit(name)
+    (user,) = unit["User"]
+    for directory in " ".join(unit["StateDirectory"]).split():
+        Path("/var/lib", directory).mkdir(parents=True, exist_ok=True)
+        shutil.chown(Path("/var/lib", directory), user, user)
+    notifications = Path(f"/run/{name}.notify")
+    notifications.unlink(missing_ok=True)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, open(f"/run/{name}.log", "ab") as log:
+        manager.bind(str(notifications))
+        notifications.chmod(0o666)
+        service = subprocess.Popen(
+            ["sh", "-c", f'ulimit -n "$(ulimit -Hn)"; exec {unit["ExecStart"][0]}'],
+            env={**environment_of(unit), "NOTIFY_SOCKET": str(notifications)},
+            cwd=next(iter(unit["WorkingDirectory"]), "/"),
+            user=user,
+            group=user,
+            extra_groups=[],
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+        )
+        Path(f"/run/{name}.pid").write_text(str(service.pid))
+        exit_event = os.pidfd_open(service.pid)
+        while unit["Type"] == ["notify"]:
+            if exit_event in select.select([manager, exit_event], [], [])[0]:
+                sys.exit(f"{name} has failed:\n{Path(log.name).read_text()}")
+            if b"READY=1" in manager.recv(4096):
+                break
+
+
+def stop(name: str) -> None:
+    pid_file = Path(f"/run/{name}.pid")
+    if pid_file.exists():
+        process = os.pidfd_open(int(pid_file.read_text()))
+        signal.pidfd_send_signal(process, signal.SIGTERM)
+        select.select([process], [], [])
+        pid_file.unlink()
+
+
+if __name__ == "__main__":
+    match sys.argv[1:]:
+        case ["enable", "--now", name]:
+            start(name)
+        case ["restart", name]:
+            stop(name)
+            start(name)
+        case ["stop", name]:
+            stop(name)
+        case other:
+            sys.exit(f"this stand-in for systemctl does not know {other}")
