@@ -36,6 +36,50 @@ tests:
               summary: "warning: versions"
               description: "`ironkv doctor` and the console say what is wrong, and what to do."
 
+  - name: a busy node and a busy proxy each fire one alert with a remedy, and not also the general warning
+    interval: 10s
+    input_series:
+      - {series: 'ironkv_findings{job="ironkv", instance="a", level="warning", subject="cpu", shard="s2", node="n1"}', values: "1x40"}
+      - {series: 'ironkv_findings{job="ironkv", instance="b", level="warning", subject="cpu", shard="s2", node="n1"}', values: "1x40"}
+      - {series: 'ironkv_findings{job="ironkv", instance="a", level="warning", subject="cpu", node="app1:7379"}', values: "1x40"}
+    alert_rule_test:
+      - {eval_time: 30s, alertname: IronKVHighCPU, exp_alerts: []}
+      - {eval_time: 6m, alertname: IronKVClusterWarning, exp_alerts: []}
+      - eval_time: 2m
+        alertname: IronKVHighCPU
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ironkv, subject: cpu, shard: s2, node: n1}
+            exp_annotations:
+              summary: n1 in s2 has used more than 70 % of a CPU core for five minutes
+              description: &cpu_remedy >-
+                A node or a proxy serves all clients on one core, so latency rises steeply near 100 %. For a node, find the
+                expensive commands with INFO commandstats, send commands in pipelines, or use a faster CPU or more shards.
+                For a proxy, start more proxies and spread the clients over them.
+          - exp_labels: {severity: warning, job: ironkv, subject: cpu, node: "app1:7379"}
+            exp_annotations:
+              summary: app1:7379 has used more than 70 % of a CPU core for five minutes
+              description: *cpu_remedy
+
+  - name: only the cluster whose backups have stopped fires, 26 hours after the newest backup that any node knows
+    interval: 5m
+    input_series:
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="stopped", instance="a"}', values: "1x340"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="stopped", instance="b"}', values: "3600x340"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="stopped", instance="c"}', values: "0x340"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="daily", instance="d"}', values: "1x288 86400x52"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="never", instance="e"}', values: "0x340"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="archived", instance="f"}', values: "1x340"}
+      - {series: 'ironkv_archive_lag_seconds{job="archived", instance="f", archive="s3://backups"}', values: "0x340"}
+    alert_rule_test:
+      - {eval_time: 26h50m, alertname: IronKVBackupOverdue, exp_alerts: []}
+      - eval_time: 27h30m
+        alertname: IronKVBackupOverdue
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stopped}
+            exp_annotations:
+              summary: The last backup was taken more than 26 hours ago
+              description: Check the timer or the CronJob that runs `ironkv backup`, and read the log of its last run.
+
   - name: the last node goes away
     interval: 10s
     input_series:

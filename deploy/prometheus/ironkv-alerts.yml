@@ -1,6 +1,6 @@
 # Alert rules for IronKV: docs/guides/monitoring.md#alerts. ironkv-alerts-test.yml tests them.
 #
-# The thresholds are not here. Each node runs the checks of `ironkv doctor` for the whole cluster, and exports their
+# Only the age of a backup has its threshold here. Each node runs the checks of `ironkv doctor` for the whole cluster, and exports their
 # findings. So the alerts agree with the doctor and the console, and cover the checks of later versions, too.
 # Scrape all nodes of one cluster, with all its shards, in one job.
 groups:
@@ -14,12 +14,34 @@ groups:
           summary: "error: {{ $labels.subject }}{{ with $labels.shard }} in {{ . }}{{ end }}{{ with $labels.node }} ({{ . }}){{ end }}"
           description: "`ironkv doctor` and the console say what is wrong, and what to do."
       - alert: IronKVClusterWarning
-        expr: max by (job, subject, shard, node) (ironkv_findings{level="warning"}) > 0
+        expr: max by (job, subject, shard, node) (ironkv_findings{level="warning", subject!="cpu"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "warning: {{ $labels.subject }}{{ with $labels.shard }} in {{ . }}{{ end }}{{ with $labels.node }} ({{ . }}){{ end }}"
           description: "`ironkv doctor` and the console say what is wrong, and what to do."
+      # The doctor warns about a node or a proxy that has averaged more than 70 % of one core for five minutes.
+      - alert: IronKVHighCPU
+        expr: max by (job, subject, shard, node) (ironkv_findings{level="warning", subject="cpu"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }}{{ with $labels.shard }} in {{ . }}{{ end }} has used more than 70 % of a CPU core for five minutes"
+          description: >-
+            A node or a proxy serves all clients on one core, so latency rises steeply near 100 %. For a node, find the
+            expensive commands with INFO commandstats, send commands in pipelines, or use a faster CPU or more shards.
+            For a proxy, start more proxies and spread the clients over them.
+      # 26 hours suit a daily backup. The rule is silent if no backup was ever taken. It is also silent for a cluster with
+      # an archive, whose irregular snapshots count as backups, and whose failures fire IronKVClusterError.
+      - alert: IronKVBackupOverdue
+        expr: >-
+          time() - max by (job) (ironkv_last_backup_timestamp_seconds > 0) > 26 * 3600
+          unless on (job) ironkv_archive_lag_seconds
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup was taken more than 26 hours ago"
+          description: "Check the timer or the CronJob that runs `ironkv backup`, and read the log of its last run."
       # The next two rules cover what no node can report: that Prometheus does not get the findings.
       - alert: IronKVNodeDown
         expr: up{job="ironkv"} == 0

@@ -37,6 +37,7 @@ from ironkv.features.forwarding.former_leader import OwedByFormerLeader, TriedBy
 from ironkv.features.forwarding.leader import RemoteConnections
 from ironkv.features.health.connection_failures import ConnectionFailures
 from ironkv.features.health.exchange import FactsExchange
+from ironkv.features.health.last_backup import LastBackup
 from ironkv.features.health.proxies import ProxyReports
 from ironkv.features.health.recent import RecentPast
 from ironkv.features.health.warm_up import WarmUp
@@ -158,7 +159,8 @@ class Features:
         self.flush_log = FlushLog(server.group)
         self.latency = LatencyMonitor(server)
         self.debug = Debug(server)
-        self.snapshots = Snapshots(server, self.comparison, self.lineage)
+        self.last_backup = LastBackup(server)
+        self.snapshots = Snapshots(server, self.comparison, self.lineage, self.last_backup)
         self.sync = Sync(server)
         self.shutdown = Shutdown(server, scripts, stop)
         self.roles = Roles(server)

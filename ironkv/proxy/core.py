@@ -18,6 +18,7 @@ from ironkv.proxy.known_shards import KnownShards
 from ironkv.proxy.leader_tracker import KnownLeader
 from ironkv.proxy.link import NodeAddress, ProxyNetwork
 from ironkv.proxy.link_queue import LinkQueues
+from ironkv.system.cpu_meter import CpuMeter
 from ironkv.system.log_output import log_status
 from ironkv.version import full_version
 
@@ -163,6 +164,7 @@ class ProxyCore:
         self._failure_fields = ""
         """End of the report for the nodes, which names the most important of `failures`."""
         self._failure_fields_at = 0.0
+        self._cpu = CpuMeter()
         self.is_draining = False
         self._is_stopped = False
 
@@ -214,6 +216,7 @@ class ProxyCore:
             f"uptime={int(self.now)},leaderless={int(silent_s)},stopping={int(self.is_draining)},"
             f"abandoning={self.statistics.abandoning_clients},"
             f"abandoned_ago={int(self.now - self._abandoned_at)},log_failing={int(bool(log_status().error))}"
+            f",cpu={self._cpu.current_percent},cpu_sustained={self._cpu.sustained_percent}"
             f"{self._failure_fields}"
         ).encode()
 
@@ -271,6 +274,7 @@ class ProxyCore:
         self.now += min(self._ticked_at - before, STEP_MAX_S)
         if self.now - self._failure_fields_at >= FAILURES_EVERY_S:
             self._update_failure_fields()
+        self._cpu.sample(self._ticked_at)
         self.shards.tick(self.now, self._describe)
         self.charge_buffer(0)
         if self.now - self._queued_checked_at >= QUEUED_TICK_S:

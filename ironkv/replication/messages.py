@@ -51,6 +51,8 @@ docs/internals/forwarding.md shows the messages of one request.
     between any two nodes (`features.health.exchange`)
         ASK_FACTS  number
         FACTS    number, facts        Reply: the sender's INFO fields, settings and members, as JSON.
+    between any two nodes (`features.health.last_backup`)
+        LAST_BACKUP  time             Unix time of the newest backup that the sender knows.
     between any two nodes (`presence`, `features.cluster.topology`)
         PRESENT  ready, applied, tls_port   The sender runs. `tls_port` is 0 if it has none.
         TOPOLOGY bytes                The sender's view of all shards, for a node that is loading.
@@ -116,6 +118,7 @@ ORIGINS: Final = 66
 ARCHIVE_EVIDENCE: Final = 67
 ASK_FACTS: Final = 112
 FACTS: Final = 113
+LAST_BACKUP: Final = 114
 PRESENT: Final = 96
 TOPOLOGY: Final = 97
 DISK_FULL: Final = 104

@@ -12,7 +12,7 @@ DIR/archives   JSON: how far each archive is uploaded (`storage.archive_marks`);
 DIR/archive-evidence  JSON: the proof that each archive holds this log (`storage.archive_evidence`); optional
 DIR/origins    JSON: the points from which the cluster was restored (`storage.origins`); optional
 DIR/skips      the entries and items that `ironkv skip` has removed (`storage.skips`); optional
-DIR/last-backup  empty; its time is that of the last backup from this node; optional
+DIR/last-backup  empty; its time is that of the last backup of the cluster; optional
 DIR/default-maxmemory  the default that the data has fitted (`features.memory.default_limit`); optional
 DIR/undo-point  JSON: the flush that can still be undone (`replication.undo_point`); optional
 DIR/recent     JSON: starts and leaders of the last ten minutes (`features.health.recent`); optional

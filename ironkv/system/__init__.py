@@ -5,6 +5,7 @@ The modules know nothing of Raft or Redis, and can be read in any order:
 - `clock`: the node's steady clock and the cluster's clock. Other code gets its time from here, so that the
   simulation can replace it.
 - `pacing`: the share of the event loop that background work gets beside the clients.
+- `cpu_meter`: the share of one core that the process uses.
 - `open_files`: the shares of the file descriptors, so that clients cannot take those of Raft and the disk.
 - `resolver`: looks up host names and connects to them, also while DNS is slow or down.
 - `failures`: keeps the reasons of failed lookups and connections, for the log and the health checks.

@@ -88,6 +88,8 @@ class Clock(NamedTuple):
     """Seconds of processor time that the calling thread has used."""
     other_cpu_s: Callable[[], float]
     """Seconds of processor time that all other threads of the process have used."""
+    process_cpu_s: Callable[[], float]
+    """Seconds of CPU time that the whole process has used."""
     sleep: Callable[[float], None]
     """Blocks the calling thread for the given seconds."""
     thread_times: Callable[[], dict[int, ThreadTime]]
@@ -101,24 +103,29 @@ SYSTEM: Final = Clock(
     stopwatch_s=time.perf_counter,
     cpu_s=time.thread_time,
     other_cpu_s=lambda: time.process_time() - time.thread_time(),
+    process_cpu_s=time.process_time,
     sleep=time.sleep,
     thread_times=_read_thread_times,
 )
 """The clock of the operating system."""
 
-boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep, thread_times = SYSTEM
+boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, process_cpu_s, sleep, thread_times = SYSTEM
 
 
 @contextmanager
 def injected(clock: Clock) -> Iterator[None]:
     """Make `clock` the clock of this process during the block."""
-    global boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep, thread_times
-    before = Clock(boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep, thread_times)
-    boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep, thread_times = clock
+    global boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, process_cpu_s, sleep, thread_times
+    before = Clock(
+        boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, process_cpu_s, sleep, thread_times
+    )
+    boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, process_cpu_s, sleep, thread_times = clock
     try:
         yield
     finally:
-        boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, sleep, thread_times = before
+        boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, other_cpu_s, process_cpu_s, sleep, thread_times = (
+            before
+        )
 
 
 def boot_ms() -> float:

@@ -160,6 +160,7 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"ironkv_replicas_left_out": "node2"}, Level.WARNING, "replicas", "node2 was left out"),
         ({"recent_refused_writes": "3"}, Level.WARNING, "writes", "OOM"),
         ({"recent_stalls": "12"}, Level.WARNING, "event loop", "stood still 12 times"),
+        ({"host_cpu_sustained_percent": "71"}, Level.WARNING, "cpu", "71 % of a CPU core"),
         ({"host_overcommit_memory": "2"}, Level.WARNING, "kernel", "overcommit"),
         ({"host_thp_defrag": "always"}, Level.WARNING, "kernel", "huge pages"),
         ({"host_somaxconn": "128"}, Level.WARNING, "kernel", "somaxconn"),
@@ -371,3 +372,20 @@ def test_cached_pages_of_files_are_no_lack_of_memory() -> None:
     full = {"host_memory_limit": str(4 * GIB), "used_memory_rss": str(4 * GIB)}
     assert wrong(cluster(**full, host_memory_anonymous=str(GIB))) == []
     assert [each.subject for each in wrong(cluster(**full, host_memory_anonymous=str(4 * GIB)))] == ["memory"]
+
+
+def test_cpu_of_each_node_is_shown_unless_its_version_has_none() -> None:
+    (finding,) = (each for each in judged(cluster(host_cpu_percent="95")) if each.subject == "cpu")
+    assert (finding.level, finding.text) == (Level.FINE, "node2 95 % of one core")
+
+
+def test_a_certificate_for_servers_only_comes_before_its_consequences() -> None:
+    facts = {"raft_leader": "", "host_tls_rejection": "use clientAuth", "host_tls_rejection_is_certain": "1"}
+    nodes = [
+        replace(node, info={**INFO, **facts}, members=[{"id": id_, "online": id_ == node.id} for id_ in IDS])
+        for node in cluster()
+    ]
+    found = judged(nodes)
+    assert found[0].text == "node1: use clientAuth"
+    assert [each.subject for each in found if each.is_problem] == [*["certificates"] * 3, "leader"]
+    assert "links" not in [each.subject for each in found], "they are not called fine"

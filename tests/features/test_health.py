@@ -6,9 +6,11 @@ from typing import Any
 
 import pytest
 
-from ironkv.features.health import exchange, proxies, recent
+from ironkv.features.health import exchange, last_backup, proxies, recent
 from ironkv.features.health.exchange import GatheredFacts
 from ironkv.node.http.findings import HealthVerdict, verdict_of
+from ironkv.node.http.node_stats import collect_stats
+from ironkv.system import cpu_meter
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
 REPORT = (
@@ -118,3 +120,92 @@ def test_strangers_cannot_fill_the_list_of_proxies(
     listed = [text for name, text in fields(node).items() if name.startswith("proxy")]
     assert len(listed) == 3
     assert "\n" not in "".join(listed)
+
+
+def texts(cluster: Cluster, node: VirtualNode, subject: str) -> list[str]:
+    return [each.text for each in verdict(cluster, node).findings if each.subject == subject]
+
+
+@pytest.mark.parametrize(("cores", "warns"), [(0.7, False), (0.85, True)])
+def test_a_node_that_stays_busy_gets_a_warning(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, cores: float, warns: bool
+) -> None:
+    monkeypatch.setattr(cpu_meter, "SUSTAINED_S", 8)
+    cluster = make_cluster(1)
+    cluster.clock.process_cores = cores
+    node = cluster.boot().elect()
+    cluster.advance(2_500)
+    assert collect_stats(node)["cpu_percent"] == round(100 * cores)
+    assert texts(cluster, node, "cpu") == [], "a short burst"
+    cluster.advance(8_000)
+    found = [text.partition(" of a CPU core")[0] for text in texts(cluster, node, "cpu")]
+    assert found == ["node1 has used 85 %"] * warns
+
+
+def test_cpu_of_proxies_is_reported_beside_version_0_6(make_cluster: Maker) -> None:
+    cluster = make_cluster(3).boot()
+    leader = cluster.elect()
+
+    def poll(node: VirtualNode, number: int, name: str, more: str = "") -> None:
+        node.client().call(b"IRONKV", b"LEADER", b"", (REPORT.format(number, name, 0) + more).encode())
+
+    poll(leader, 1, "dead:1", ",log_failing=0,cpu=99,cpu_sustained=99")
+    cluster.advance(3_000)
+    poll(leader, 2, "busy:1", ",log_failing=0,cpu=93,cpu_sustained=88")
+    poll(leader, 3, "old:1")
+    cluster.advance(200)
+    poll(cluster.followers()[0], 2, "busy:1")  # this is all that a node of 0.6.0 keeps of the report
+    assert verdict(cluster, leader).for_metrics()["proxy_cpu_percent"] == {"busy:1": 93}
+    (text,) = texts(cluster, leader, "cpu")
+    assert text.startswith("the proxy busy:1 has used 88 % of a CPU core")
+
+
+def take_backup(node: VirtualNode) -> None:
+    node.do(node.features.last_backup.note)
+
+
+def test_a_backup_stays_known_without_the_node_that_served_it(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(last_backup, "TELL_EVERY_S", 1.0)
+    cluster = make_cluster(3).boot()
+    cluster.elect("node1")
+    assert texts(cluster, cluster.nodes["node1"], "backup")
+    cluster.crash("node3")
+    take_backup(cluster.nodes["node2"])
+    cluster.advance(100)
+    for name in ("node1", "node2"):
+        cluster.crash(name)
+    cluster.boot("node1", "node3")
+    cluster.advance(2_000)
+    assert texts(cluster, cluster.nodes["node3"], "backup") == []
+    assert collect_stats(cluster.nodes["node3"])["last_backup_s"] > 0, "it was down during the backup"
+
+
+def test_a_backup_from_a_wrong_clock_hides_no_later_one(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = make_cluster(3).boot()
+    leader = cluster.elect()
+    wrong = cluster.followers()[0]
+    now_s = int(leader.group.scheduler.wall_ms() / 1000)
+    with monkeypatch.context() as patch:
+        patch.setattr(wrong.features.last_backup, "_now_s", lambda: now_s + 365 * 86_400)
+        take_backup(wrong)
+        cluster.settle()
+    assert {node.features.last_backup.time_s for node in cluster.nodes.values()} == {0}
+    take_backup(leader)
+    cluster.settle()
+    assert {node.features.last_backup.time_s for node in cluster.nodes.values()} == {now_s}
+
+
+def test_internal_commands_are_not_counted_as_those_of_applications(make_cluster: Maker) -> None:
+    node = make_cluster(1).boot().elect()
+    client = node.client()
+    (session,) = client.ask("IRONKV SESSION-OPEN")
+    before = collect_stats(node)["commands"]["processed"]
+    head = f"IRONKV SESSION-RUN {session.decode()} {node.core.term} 0 1 1"
+    assert client.ask(head, "SET a 1") == [b"OK", b"OK"]
+    stats = collect_stats(node)
+    assert stats["commands"]["processed"] == before + 1
+    assert [name for name in stats["calls"] if "ironkv" in name] == []

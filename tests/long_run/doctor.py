@@ -16,6 +16,7 @@ PATIENCE_S: Final = 60.0
 TRUE_OF_THE_RUN: Final = {
     "elections", "restarts",  # a month's changes of leader happen within minutes
     "commits", "disk speed", "event loop",  # the nodes share one machine with all clients, and are throttled
+    "cpu",  # the clients send as fast as they can
     "disk", "kernel", "leases", "limits",  # that machine may not be set up for production
 }  # fmt: skip
 """Subjects of the problems that a healthy cluster of this run may have."""

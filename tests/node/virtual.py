@@ -702,6 +702,8 @@ class VirtualClock:
         """Seconds that Lua has computed whenever it polls. So a long script leaves the event loop."""
         self.thread_cores = 1.0
         """Share of the steady time in which the thread of a script has a processor."""
+        self.process_cores = 0.0
+        """Share of one core that each process seems to use. Set it before the nodes start."""
         self.thread_shares: tuple[float, float] | None = None
         """Shares of the steady time in which the kernel says that a node runs, and that it waits for a CPU.
 
@@ -738,6 +740,7 @@ class VirtualClock:
             stopwatch_s=self._read_s,
             cpu_s=self._read_s,
             other_cpu_s=lambda: self.thread_cores * self._now_ms() / 1000.0,
+            process_cpu_s=lambda: self.process_cores * self._now_ms() / 1000.0,
             sleep=self._sleep,
             thread_times=self._thread_times,
         )

@@ -14,5 +14,6 @@ all show its findings. This package collects nothing itself.
     credential_checks  certificates and secrets
     connection_checks  failed lookups, and failed connections between shards
     proxy_checks       proxies
+    cpu_checks         the CPU use of nodes and proxies
     host_checks        the nodes' machines
 """

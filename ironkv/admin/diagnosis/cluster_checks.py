@@ -257,7 +257,10 @@ def _links(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     here = {node.id: node for node in there}
     cut = [(node.id, str(each["id"])) for node in there for each in node.members if not each["online"]]
     among = [(one, other) for one, other in cut if other in here]
+    rejected = {node.id for node in there if node.info.get("host_tls_rejection_is_certain") == "1"}
     for one, other in among:
+        if one in rejected or other in rejected:  # `credential_checks` reports the cause and the remedy
+            continue
         reasons = ""
         if failure := here[one].failures.get(other):
             reasons += f"{one} {failure.text}. "

@@ -8,6 +8,8 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 SINCE: Final = "{since}"
+CPU: Final = "cpu"
+"""Subject of the findings about CPU use. The alert rule IronKVHighCPU selects it."""
 WARM_UP: Final = "warm-up"
 """Subject of the error that follows each start of a node for a while (`features.health.warm_up`)."""
 

@@ -9,13 +9,14 @@ from typing import Final, NamedTuple, TypeVar
 from ironkv.admin.diagnosis import (
     cluster_checks,
     connection_checks,
+    cpu_checks,
     credential_checks,
     host_checks,
     node_checks,
     proxy_checks,
     setting_checks,
 )
-from ironkv.admin.diagnosis.findings import Finding, Level, fine, trouble
+from ironkv.admin.diagnosis.findings import CPU, Finding, Level, fine, trouble
 from ironkv.admin.diagnosis.health_checks import AllShards, HealthChecks
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
 from ironkv.modules.registry import provided
@@ -34,8 +35,9 @@ CHECKS: Final[list[HealthChecks]] = [
             connection_checks.judge,
             host_checks.judge,
         ],
+        of_loaded_nodes=[cpu_checks.judge],
         across_shards=[setting_checks.judge_shards, connection_checks.judge_shards],
-        of_whole_cluster=[proxy_checks.judge],
+        of_whole_cluster=[proxy_checks.judge, cpu_checks.judge_proxies],
     ),
     *provided(lambda module: module.checks),
 ]
@@ -57,7 +59,11 @@ class ClusterFacts(NamedTuple):
 
 
 def judge(cluster: ClusterFacts) -> list[Finding]:
-    """Run all checks, and return their findings, including those of the level FINE."""
+    """Run all checks, and return their findings, including those of the level FINE.
+
+    Errors about certificates and secrets come first. They keep the nodes from connecting, so the errors about
+    the leader and the links are usually only their consequences.
+    """
     found: list[Finding] = []
     for name, nodes in cluster.by_shard.items():
         if not nodes:  # a check across the shards reports what other shards know of this one
@@ -70,7 +76,11 @@ def judge(cluster: ClusterFacts) -> list[Finding]:
     loaded = [node for nodes in cluster.by_shard.values() for node in nodes if node.is_loaded]
     for each in CHECKS:
         found += _run(each.of_whole_cluster, loaded)
-    return found
+    return sorted(found, key=lambda each: not _is_root_cause(each))
+
+
+def _is_root_cause(finding: Finding) -> bool:
+    return finding.level is Level.TROUBLE and finding.subject in ("certificates", "secrets")
 
 
 def judge_alone(node: NodeStatus) -> list[Finding]:
@@ -91,8 +101,10 @@ def _of_shard(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 
 def _in_brief(shard: str, nodes: Sequence[NodeStatus], found: Sequence[Finding]) -> list[Finding]:
-    """Return the findings of a shard with its name. One line stands for all checks that it has passed."""
-    brief = [each._replace(shard=shard) for each in found if each.level is not Level.FINE]
+    """Return the findings of a shard with its name. One line stands for all passed checks but the CPU."""
+    brief = [
+        each._replace(shard=shard) for each in found if each.level is not Level.FINE or each.subject == CPU
+    ]
     leader = leader_of(nodes)
     if leader is not None and not any(each.is_problem for each in found):
         brief.insert(0, fine(shard, f"{leader.id} leads, and its {len(nodes)} nodes pass all checks"))

@@ -77,6 +77,12 @@ class NodeStatus:
         return anonymous if anonymous >= 0 else self.number("used_memory_rss")
 
     @property
+    def cpu_percent(self) -> int | None:
+        """Share of one core that the node has used in the last seconds; None if it does not report that."""
+        percent = self.number("host_cpu_percent")
+        return percent if percent >= 0 else None
+
+    @property
     def is_recovering(self) -> bool:
         """Whether the node has started with an empty directory, and counts for no majority yet."""
         return self.info.get("raft_fresh") == "1"

@@ -41,6 +41,10 @@ class ProxyStatus(NamedTuple):
     """Whether the proxy cannot write its log."""
     failure: str
     """Why the proxy's lookups or connections fail; empty if none do, or if the node in question is down."""
+    cpu_percent: int | None
+    """Share of one core in the last seconds; None if the proxy is silent, or too old to report it."""
+    cpu_sustained_percent: int
+    """Average share of one core in the last five minutes; 0 if it is not known."""
 
     @property
     def state(self) -> str:
@@ -61,8 +65,14 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
     # A node that was cut off when a proxy stopped has only its earlier reports.
     stopped = {each["id"] for each in reports if each["stopping"] == "1"}
     running = {node.id for node in nodes if node.is_loaded}
+    reports.sort(key=lambda each: -float(each["silent_seconds"]))
+    # The newest report may have gone to a node of version 0.6.0, which drops the fields about the CPU.
+    with_cpu = {
+        each["id"]: each for each in reports if "cpu" in each and float(each["silent_seconds"]) < SILENT_S
+    }
     newest: dict[str, ProxyStatus] = {}
-    for each in sorted(reports, key=lambda each: -float(each["silent_seconds"])):
+    for each in reports:
+        cpu = with_cpu.get(each["id"])
         failed_node = each.get("failed_node", "")
         is_explained = failed_node and failed_node not in running
         newest[each["id"]] = ProxyStatus(
@@ -78,6 +88,8 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
             int(each["abandoned_ago"]),
             each.get("log_failing") == "1",
             "" if is_explained else each.get("failure", ""),
+            int(cpu["cpu"]) if cpu else None,
+            int(cpu["cpu_sustained"]) if cpu else 0,
         )
 
     def has_successor(proxy: ProxyStatus) -> bool:

@@ -25,12 +25,12 @@ from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.online.shard_queries import read_cluster
 
 COLUMNS: Final = (
-    "node", "address", "role", ">term", ">applied", ">lag", ">ops/s", ">clients", ">keys", ">memory",
-    ">journal", ">uptime",
+    "node", "address", "role", ">term", ">applied", ">lag", ">ops/s", ">cpu", ">clients", ">keys",
+    ">memory", ">journal", ">uptime",
 )  # fmt: skip
-DISPENSABLE: Final = frozenset({">term", ">clients", ">journal"})
+DISPENSABLE: Final = frozenset({">term", ">applied", ">clients", ">journal"})
 """Columns to omit on a narrow terminal."""
-WIDE: Final = 110
+WIDE: Final = 116
 STYLES: Final = {LEADER: "bold green", "follower": "", "unreachable": "bold red"}
 
 
@@ -205,7 +205,7 @@ def _document(nodes: Sequence[NodeStatus], problems: Sequence[Finding]) -> dict[
                 "id": node.id, "host": node.host, "port": node.port, "role": node.role,
                 "term": node.number("raft_term"), "commit": node.number("raft_commit_index"),
                 "applied": node.number("raft_applied_index"), "lag": lag(node, leader),
-                "ops_per_second": node.number("instantaneous_ops_per_sec"),
+                "ops_per_second": node.number("instantaneous_ops_per_sec"), "cpu_percent": node.cpu_percent,
                 "clients": node.number("connected_clients"), "keys": node.keys,
                 "memory": node.number("used_memory"), "journal": node.number("aof_current_size"),
                 "uptime": node.number("uptime_in_seconds"), "version": node.info.get("ironkv_version"),
@@ -228,11 +228,10 @@ def lag(node: NodeStatus, leader: NodeStatus | None) -> int | None:
 
 
 def _proxy_table(proxies: Sequence[ProxyStatus]) -> Table:
-    table = output.table("", "proxy", "from", "state", "version", ">clients", ">uptime")
+    table = output.table("", "proxy", "from", "state", "version", ">cpu", ">clients", ">uptime")
     for each in proxies:
-        output.row(
-            table, each.name, each.ip, each.state, each.version, f"{each.clients:,}", age(each.uptime_s)
-        )
+        figures = _percent(each.cpu_percent), f"{each.clients:,}", age(each.uptime_s)
+        output.row(table, each.name, each.ip, each.state, each.version, *figures)
     return table
 
 
@@ -263,6 +262,7 @@ def _cells(node: NodeStatus, leader: NodeStatus | None) -> dict[str, str | Text]
         "applied": _count(node.number("raft_applied_index")),
         "lag": "" if behind is None else f"{behind:,}",
         "ops/s": _count(node.number("instantaneous_ops_per_sec")),
+        "cpu": _percent(node.cpu_percent),
         "clients": _count(node.number("connected_clients")),
         "keys": f"{node.keys:,}",
         "memory": output.size(max(node.number("used_memory"), 0)),
@@ -273,6 +273,10 @@ def _cells(node: NodeStatus, leader: NodeStatus | None) -> dict[str, str | Text]
 
 def _count(number: int) -> str:
     return f"{number:,}" if number >= 0 else ""
+
+
+def _percent(percent: int | None) -> str:
+    return "" if percent is None else f"{percent}%"
 
 
 def age(seconds: int) -> str:

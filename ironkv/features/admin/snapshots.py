@@ -6,10 +6,8 @@ trimmed.
 
 from __future__ import annotations
 
-import contextlib
-import os
-
 from ironkv.errors import OUT_OF_MEMORY, CommandError, CommandSyntaxError
+from ironkv.features.health.last_backup import LastBackup
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.lineage import Lineage
 from ironkv.resp.replies import Reply, Status
@@ -24,15 +22,13 @@ from ironkv.state.commands.table import Args
 class Snapshots(Feature):
     """Commands that take and read snapshots, and INFO's section `persistence`."""
 
-    def __init__(self, server: Server, comparison: ReplicaComparison, lineage: Lineage) -> None:
+    def __init__(
+        self, server: Server, comparison: ReplicaComparison, lineage: Lineage, last_backup: LastBackup
+    ) -> None:
         super().__init__(server)
         self._comparison = comparison
         self._lineage = lineage
-        self._backup_file = self.group.persistence.directory.path / "last-backup"
-        self._last_backup_s = 0
-        """Unix time at which a client last read a backup of this node to its end; 0 if none did."""
-        with contextlib.suppress(OSError):
-            self._last_backup_s = int(self._backup_file.stat().st_mtime)
+        self._last_backup = last_backup
 
     @serves("SAVE")
     def save(self, client: Client, args: Args) -> Reply:
@@ -107,20 +103,10 @@ class Snapshots(Feature):
         def read(reply: Reply) -> None:
             future.resolve(reply)
             if reply == []:
-                self._note_backup()
+                self._last_backup.note()
 
         self.group.persistence.backup_records(integer(args[2]), args[3]).then(read)
         return future
-
-    def _note_backup(self) -> None:
-        """Remember a backup, also across a restart. Only a line of advice depends on it."""
-        now_s = self._last_backup_s = int(self.group.scheduler.wall_ms() / 1000)
-
-        def write() -> None:
-            self._backup_file.touch()
-            os.utime(self._backup_file, (now_s, now_s))
-
-        self.group.persistence.in_thread(write, lambda error: None)
 
     @reports("persistence")
     def _persistence(self) -> Fields:
@@ -168,7 +154,6 @@ class Snapshots(Feature):
         yield "ironkv_damage_found", snapshot.damage_count
         yield "ironkv_damage_seconds_ago", persistence.scrubber.damage_age_s
         yield "ironkv_damage_unrepaired", int(snapshot.is_damaged)
-        yield "ironkv_last_backup_time", self._last_backup_s
         yield "ironkv_replica_difference", self._comparison.remark or "no"
         yield "ironkv_failed_effects", self.group.machine.failed_effects
         yield "ironkv_replicas_equal_index", self._comparison.equal_index

@@ -17,6 +17,7 @@ REPORT: Final = re.compile(
     rb"id=(?P<id>[0-9a-f]{16}),name=[\w.:/-]{1,200},version=[\w.+-]{1,64},clients=\d{1,9},maxclients=\d{1,9},"
     rb"uptime=\d{1,12},leaderless=\d{1,12},stopping=[01],abandoning=\d{1,12},abandoned_ago=\d{1,12}"
     rb"(,log_failing=[01])?"
+    rb"(,cpu=\d{1,5},cpu_sustained=\d{1,5})?"
     rb"(,failed_node=[\w.:-]{0,100},failure=[\w .:;'()/\[\]-]{1,300})?"
 )
 """Beginning of a report. A later version may append fields, which this one ignores."""

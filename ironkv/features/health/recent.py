@@ -22,6 +22,7 @@ from ironkv.histogram import Histogram
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.server.statistics import REFUSAL_CODES
+from ironkv.system.cpu_meter import CpuMeter
 
 if TYPE_CHECKING:
     from ironkv.replication.comparison import ReplicaComparison
@@ -72,7 +73,9 @@ class RecentPast(Feature):
         self._samples = deque([self._sample()], maxlen=RECENT_S // SAMPLE_EVERY_S)
         self._last_indexes: deque[tuple[float, int]] = deque(maxlen=RECENT_S)
         """(Steady time in ms, last index of the log), for each second in which the log has grown."""
+        self.cpu = CpuMeter()
         self.group.events.role_changed.subscribe(self._on_role)
+        self.group.cron.every(0.0, lambda: self.cpu.sample(self.group.cron.now_s))
         self.group.cron.every(1.0, self._note_last_index)
         self.group.cron.every(0.0, self._save)
         self.group.cron.every(SAMPLE_EVERY_S, lambda: self._samples.append(self._sample()))
@@ -187,7 +190,9 @@ class RecentPast(Feature):
 
     @reports("host")
     def _host(self) -> Fields:
-        """Yield the recent latencies of journal writes, flushes included, and of the event loop."""
+        """Yield the CPU use, and the recent latencies of the event loop and of journal writes with fsync."""
+        yield "host_cpu_percent", self.cpu.current_percent
+        yield "host_cpu_sustained_percent", self.cpu.sustained_percent
         before = self._samples[0]
         journal_us = self.group.persistence.writer.took.since(before.journal_us)
         yield "host_journal_writes", journal_us.count

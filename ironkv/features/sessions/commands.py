@@ -107,6 +107,8 @@ class SessionCommands(Feature):
     @serves("IRONKV|SESSION-RUN")
     def begin(self, client: Client, args: Args) -> Reply:
         """IRONKV SESSION-RUN session term slot run count: record the replies to the next `count` requests."""
+        # Otherwise a client of the proxy would seem to send up to twice as many commands as it does.
+        self.server.statistics.leave_out(0, 0)
         term, lane, number, count = map(integer, args[3:])
         ticket = Ticket(args[2], lane, number)
         refusal = self._sessions.begin(client, ticket, term, count, partial(_interrupt, client))

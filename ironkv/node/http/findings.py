@@ -51,6 +51,9 @@ class HealthVerdict(NamedTuple):
                 {"level": level, "subject": subject, "shard": shard, "node": node, "count": count}
                 for (level, subject, shard, node), count in counts.items()
             ],
+            "proxy_cpu_percent": {
+                each.name: each.cpu_percent for each in self.proxies if each.cpu_percent is not None
+            },
         }
 
     def errors(self) -> dict[str, str]:

@@ -85,6 +85,13 @@ def _health(stats: Stats) -> Iterator[Metric]:
     for each in stats["findings"]:
         findings.add_metric([each[label] for label in labels], float(each["count"]))
     yield findings
+    yield labelled(
+        GaugeMetricFamily,
+        "proxy_cpu_ratio",
+        "Share of one CPU core that a proxy has used in the last 5 s, as the proxy reports it to the nodes.",
+        "proxy",
+        {name: percent / 100 for name, percent in stats["proxy_cpu_percent"].items()},
+    )
 
 
 def _node(stats: Stats) -> Iterator[Metric]:
@@ -317,6 +324,11 @@ def _snapshots(stats: Stats) -> Iterator[Metric]:
     yield gauge("snapshot_timestamp_seconds", "Unix time of the last snapshot.", snapshot["saved_s"])
     yield gauge(
         "snapshot_changes_since", "Changes of keys since the last snapshot.", snapshot["changes_since"]
+    )
+    yield gauge(
+        "last_backup_timestamp_seconds",
+        "Unix time of the last backup from any node of the cluster; 0 if none is known.",
+        stats["last_backup_s"],
     )
     yield gauge(
         "scrub_timestamp_seconds", "Unix time of the last check of all files.", snapshot["scrubbed_s"]

@@ -46,6 +46,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "limited": _limited(node),
         "relayed": forwarded(node),
         "commands": {"processed": statistics.commands_processed, "per_second": commands_s},
+        "cpu_percent": node.features.recent.cpu.current_percent,
         "recent": _recent(node),
         "calls": _calls(),
         "errors": dict(statistics.errors),
@@ -66,6 +67,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "evicted": node.keyspace.counters.evicted,
         "journal": {**group.persistence.journal.view(), "loading": group.loading},
         "snapshot": _snapshot(node),
+        "last_backup_s": node.features.last_backup.time_s,
         "tls": _tls(node),
         "log": log_status()._asdict(),
         "histograms": _histograms(node),
@@ -128,7 +130,11 @@ def _nodes(node: Node) -> list[dict[str, Any]]:
 
 
 def _calls() -> dict[str, dict[str, Any]]:
-    """Return the calls of each command: counts by outcome, and cumulative buckets in microseconds."""
+    """Return the calls of each command: counts by outcome, and cumulative buckets in microseconds.
+
+    The subcommands of IRONKV are left out, because only proxies and tools send them. Behind a proxy, IRONKV
+    SESSION-RUN would be the most frequent command. INFO commandstats still has them.
+    """
     return {
         command.lower_name: {
             "calls": command.usage.count,
@@ -139,7 +145,8 @@ def _calls() -> dict[str, dict[str, Any]]:
             "buckets": list(command.usage.doublings()),
         }
         for command in every()
-        if command.usage.counts or command.usage.rejected or command.usage.failed
+        if (command.usage.counts or command.usage.rejected or command.usage.failed)
+        and not command.lower_name.startswith("ironkv|")
     }
 
 

@@ -181,8 +181,9 @@ def test_tree_opens_prefixes_and_values_have_pages(page: Page, node: Node, clien
     client.call("MSET", *(word for n in range(120) for word in (f"shop:user:{n}", "x")), "other", "x")
     client.call("RPUSH", "shop:orders", *(f"order {n}" for n in range(250)))
     page.log_in(url(node, "/keys"), TOKEN)
-    page.find("#tree", "This database is empty")
-    page.enter("#db", 3)
+    page.find("#tree", "db0 is empty, but db3 has 122 keys")
+    assert page.texts("#analysis :is(#prefixes, #biggest)").count("No keys") == 0
+    page.click("#tree a", "db3")
     page.click("#tree button", "shop121")
     page.click("#tree button", "user120")
     assert page.texts("#tree .name")[:5] == ["shop", "user", "0", "1", "2"]
@@ -197,6 +198,13 @@ def test_tree_opens_prefixes_and_values_have_pages(page: Page, node: Node, clien
     page.enter("#pattern", "user:11")
     page.click("[aria-label='Scan again']")
     page.find("#scanned", "11 keys")
+
+
+def test_empty_tree_shows_the_first_keys_that_arrive(page: Page, node: Node, client: Client) -> None:
+    page.log_in(url(node, "/keys"), TOKEN)
+    page.find("#tree", "db0 is empty")
+    client.call("SET", "first", "x")
+    page.find("#tree a", "first")
 
 
 def test_data_of_clients_is_never_markup(page: Page, node: Node, client: Client) -> None:
@@ -298,7 +306,7 @@ def test_key_is_created_edited_expired_and_deleted(page: Page, node: Node, clien
 
     page.click("[aria-label='Delete key']")
     confirm(page)
-    page.find("#tree", "This database is empty")
+    page.find("#tree", "db0 is empty")
     assert client.call("DBSIZE") == 0
 
 
@@ -339,6 +347,7 @@ def test_overview_shows_a_failover_on_one_screen(page: Page, cluster: Cluster) -
     follower = cluster.followers(leader)[0]
     page.log_in(url(follower), TOKEN)
     page.find(f"[data-node={leader.id}][data-role=leader]")
+    assert re.search(r"CPU\d+%", page.texts(f"[data-node={leader.id}]")[0])
     page.find("#memory figcaption", " MB")
     assert not [text for text in page.texts("figcaption") if "–" in text], (
         "idle charts name their last values"

@@ -38,7 +38,8 @@ def test_every_metric_of_dashboard_and_alerts_exists(watched: Cluster) -> None:
     expressions = " ".join(target["expr"] for panel in dashboard["panels"] for target in panel["targets"])
     assert named(expressions)
     assert named(expressions) <= told
-    assert named(" ".join(re.findall(r"expr: (.*)", RULES.read_text()))) <= told | named(METRICS.read_text())
+    assert "process_cpu_seconds_total" in get(leader, "/metrics").text
+    assert named(RULES.read_text()) <= told | named(METRICS.read_text())
 
 
 def test_every_alert_is_documented() -> None:

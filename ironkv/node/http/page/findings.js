@@ -3,7 +3,7 @@
 import { ask } from "/console/api.js";
 import { sentence } from "/console/dialog.js";
 import { byId, fill, icon, make, update } from "/console/dom.js";
-import { count, counted, duration, moment } from "/console/format.js";
+import { count, counted, cpu, duration, moment } from "/console/format.js";
 
 const EVERY_MS = 2000;
 const TIMEOUT_MS = 10000;
@@ -34,9 +34,9 @@ export function drawFindings() {
 export function drawProxies() {
   const proxies = verdict?.proxies ?? [];
   byId("proxies").hidden = !proxies.length;
-  fill(byId("proxy-list"), [["Proxy"], ["State"], ["From"], ["Version"], ["Clients", "number"], ["Uptime", "number"], ["", "rest"]],
-    proxies.map(({ name, state, ip, version, clients, uptime_s: uptime }) => [
-      make("b", {}, name), make("span", { class: `pill ${PROXY_KINDS[state]}` }, sentence(state)), ip, version, count(clients), duration(uptime), ""]));
+  fill(byId("proxy-list"), [["Proxy"], ["State"], ["From"], ["Version"], ["CPU", "number"], ["Clients", "number"], ["Uptime", "number"], ["", "rest"]],
+    proxies.map(({ name, state, ip, version, cpu_percent: share, clients, uptime_s: uptime }) => [
+      make("b", {}, name), make("span", { class: `pill ${PROXY_KINDS[state]}` }, sentence(state)), ip, version, cpu(share), count(clients), duration(uptime), ""]));
 }
 
 export async function watchFindings(redraw) {

@@ -10,6 +10,9 @@ export const short = (value) => compact.format(value);
 export const counted = (number, one, many = `${one}s`) => `${count(number)} ${number === 1 ? one : many}`;
 export const percent = (part) => `${rounded(100 * part)}%`;
 
+// Format a share of one CPU core. Nodes and proxies of version 0.6.0 report none.
+export const cpu = (share) => (share === null || share === undefined ? NONE : `${share}%`);
+
 // Format the number of log entries that a node lacks.
 export const behind = (lag) => (lag === null ? NONE : counted(lag, "entry", "entries"));
 

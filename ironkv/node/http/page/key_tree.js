@@ -53,7 +53,7 @@ class Folder {
 export class KeyTree {
   // `opened`: the number of rows shown of each open folder, by prefix. 0 stands for a folder that the user has closed.
   constructor(view, opened) {
-    Object.assign(this, { view, opened, cursor: "0", visited: 0, unlisted: 0, total: 0, error: null, selected: null });
+    Object.assign(this, { view, opened, cursor: "0", visited: 0, unlisted: 0, total: 0, others: [], error: null, selected: null });
     this.keys = new Set();
     this.facts = new Map(); // {type, deadline} by key, fetched for the rows that are shown
     this.root = new Folder("", [], 0);
@@ -118,9 +118,12 @@ export class KeyTree {
     byId("tree").querySelector("[aria-current]")?.scrollIntoView({ block: "nearest" });
   }
 
-  tick(total) {
-    this.total = total;
-    this.draw();
+  // `total` is the number of keys in this database, and `others` are the other databases with keys: {db, keys}.
+  tick(total, others) {
+    const hasFirstKeys = this.total === 0 && total > 0 && !this.keys.size;
+    Object.assign(this, { total, others });
+    if (hasFirstKeys && !this.scanning && this.cursor === "0") this.scan();
+    else this.draw();
   }
 
   async fetchFacts(keys) {
@@ -180,7 +183,10 @@ export class KeyTree {
     if (this.scanning) return "Scanning …";
     if (this.error) return "The keys could not be read";
     if (this.cursor !== "0") return "No match so far";
-    return this.view.filter || this.view.type ? "No key matches" : "This database is empty";
+    const text = this.view.filter || this.view.type ? `No key in db${this.view.db} matches` : `db${this.view.db} is empty`;
+    const links = this.others.map(({ db, keys }, index) =>
+      [index > 0 && ", ", make("a", { href: keysAddress({ ...this.view, db, key: null }) }, `db${db} has ${counted(keys, "key")}`)]);
+    return links.length ? make("span", {}, `${text}, but `, links) : text;
   }
 
   draw() {

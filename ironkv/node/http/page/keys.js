@@ -63,10 +63,12 @@ function drawAnalysis({ nodes, mine }) {
     make("a", { href: keysAddress({ ...(db === view.db && view), db, key: atob(key) }) }, shown(atob(key), { limit: 80 }))];
   const filter = (prefix) => (prefix ? make("a", { href: keysAddress({ db: view.db, filter: prefixFilter(prefix) }) }, shown(prefix, { limit: 80 }))
     : make("span", { class: "soft" }, "(no prefix)"));
+  // The survey is slow. Keys with one hash tag share a slot, so it may find none of them for a while.
+  const empty = mine.keys.some((each) => each.keys > 0) ? "Scanning the keys …" : "No keys";
   update(byId("surveyed"), surveyed < 1 ? `all databases, projected from ${percent(surveyed)} of the keys` : "all databases");
   fill(byId("prefixes"), [["Prefix", "code"], ["Keys", "number"], ["Mean size", "number"], ["Memory", "number"], ["", "rest"]],
-    prefixes.map((each) => [filter(atob(each.prefix)), count(each.keys), size(each.bytes / each.keys), size(each.bytes), bar(each.bytes / prefixes[0].bytes, "long")]), "No keys");
-  fill(byId("biggest"), [["Memory", "number"], ["Key", "code rest wrap"]], biggest.map((each) => [size(each.bytes), link(each)]), "No keys");
+    prefixes.map((each) => [filter(atob(each.prefix)), count(each.keys), size(each.bytes / each.keys), size(each.bytes), bar(each.bytes / prefixes[0].bytes, "long")]), empty);
+  fill(byId("biggest"), [["Memory", "number"], ["Key", "code rest wrap"]], biggest.map((each) => [size(each.bytes), link(each)]), empty);
   fill(byId("hottest"), [["Accesses", "number"], ["Key", "code rest wrap"]], hottest.map((each) => [percent(each.share), link(each)]), "No recent requests");
 }
 
@@ -76,7 +78,7 @@ export function draw(state) {
   const { shards } = state.mine;
   byId("own-keys").hidden = !shards;
   update(byId("own-keys"), shards && make("span", {}, `Only the keys of ${shards.shard}. `, make("a", { href: "/cluster" }, "All shards")));
-  tree.tick(keysIn(state.mine, view.db));
+  tree.tick(keysIn(state.mine, view.db), state.mine.keys.filter((each) => each.db !== view.db && each.keys > 0));
   if (pane) pane.drawFacts();
   else drawAnalysis(state);
 }

@@ -7,7 +7,7 @@ import { drawCharts, periodOf, reigns } from "/console/charts.js";
 import { sentence } from "/console/dialog.js";
 import { byId, dot, figures, make, update } from "/console/dom.js";
 import { drawFindings, drawProxies } from "/console/findings.js";
-import { count, duration, moment, short, size } from "/console/format.js";
+import { count, cpu, duration, moment, short, size } from "/console/format.js";
 import { drawMigration } from "/console/migration.js";
 
 const ROLE_KINDS = { leader: "good", follower: "", unreachable: "bad" };
@@ -25,6 +25,7 @@ function card(node, me) {
       make("small", {}, endpoint(node.host, node.port)), rolePill(node)),
     told && figures([
       ["Ops/s", brief(told.commands.per_second)],
+      ["CPU", make("span", { title: "Share of one core. A node runs all commands on one core, so the limit is about 100%" }, cpu(told.cpu_percent))],
       ["Keys", brief(told.keys.reduce((sum, each) => sum + each.keys, 0))],
       ["Memory", size(told.memory.used)],
       ["Clients", brief(told.clients.connected)],

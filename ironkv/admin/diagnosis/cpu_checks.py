@@ -1,0 +1,54 @@
+"""Checks of CPU use. A node and a proxy each serve their clients on one core, which limits the throughput.
+
+Nodes and proxies of version 0.6.0 do not report their CPU use, and are left out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from ironkv.admin.diagnosis.findings import CPU, Finding, fine, warning
+from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus
+from ironkv.admin.diagnosis.proxy_checks import proxies_of
+
+BUSY_PERCENT: Final = 70
+"""Sustained share of one core above which little headroom is left for a burst, a snapshot or a failover."""
+
+
+def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Warn about each busy node of one shard. If none is busy, show the current use of all of them."""
+    busy = [node for node in nodes if node.number("host_cpu_sustained_percent") > BUSY_PERCENT]
+    for node in busy:
+        remedy = "Send it fewer reads, or use a faster CPU or more shards"
+        if node.role == LEADER:
+            remedy = "Send fewer commands, send them in pipelines, or use a faster CPU or more shards"
+        yield warning(
+            CPU,
+            f"{node.id} {_has_used(node.number('host_cpu_sustained_percent'))}. A node runs all commands on "
+            "one core, so latency rises steeply near 100 %. `INFO commandstats` shows which commands take "
+            f"the time. {remedy}",
+        ).about(node.id)
+    shares = [f"{node.id} {node.cpu_percent} %" for node in nodes if node.cpu_percent is not None]
+    if shares and not busy:
+        yield fine(CPU, f"{', '.join(shares)} of one core")
+
+
+def judge_proxies(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Warn about each busy proxy. If none is busy, show the current use of all of them."""
+    proxies = [proxy for proxy in proxies_of(nodes) if proxy.cpu_percent is not None]
+    busy = [proxy for proxy in proxies if proxy.cpu_sustained_percent > BUSY_PERCENT]
+    for proxy in busy:
+        yield warning(
+            CPU,
+            f"the proxy {proxy.name} {_has_used(proxy.cpu_sustained_percent)}. A proxy serves all clients on "
+            "one core, so latency rises steeply near 100 %. Start more proxies, and spread the clients over "
+            "them",
+        ).about(proxy.name)
+    shares = [f"proxy {proxy.name} {proxy.cpu_percent} %" for proxy in proxies]
+    if shares and not busy:
+        yield fine(CPU, f"{', '.join(shares)} of one core")
+
+
+def _has_used(percent: int) -> str:
+    return f"has used {percent} % of a CPU core on average in the last five minutes"
