@@ -17,8 +17,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ironkv, subject: nodes, shard: s2, node: n3}
             exp_annotations:
-              summary: "error: nodes in s2 (n3)"
-              description: "`ironkv doctor` and the console say what is wrong, and what to do."
+              summary: "Health check reports an error: nodes in s2 (n3)"
+              description: "Run `ironkv doctor` or open the console to see the problem and its remedy."
 
   - name: a warning fires after five minutes, and advice never does
     interval: 10s
@@ -33,8 +33,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ironkv, subject: versions}
             exp_annotations:
-              summary: "warning: versions"
-              description: "`ironkv doctor` and the console say what is wrong, and what to do."
+              summary: "Health check reports a warning: versions"
+              description: "Run `ironkv doctor` or open the console to see the problem and its remedy."
 
   - name: a busy node and a busy proxy each fire one alert with a remedy, and not also the general warning
     interval: 10s
@@ -93,12 +93,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ironkv, instance: a}
             exp_annotations:
-              summary: a does not answer Prometheus
-              description: The node is down or hangs, or Prometheus lacks the address or the token of its HTTP port.
+              summary: Prometheus cannot scrape a
+              description: The node is down or hangs, or Prometheus has the wrong address, token or TLS settings for its HTTP port.
       - eval_time: 3m
         alertname: IronKVClusterUnreachable
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: no node reports the health of the cluster
+              summary: Prometheus gets no metrics from any node
               description: All nodes are down, or Prometheus cannot reach them.

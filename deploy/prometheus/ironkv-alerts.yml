@@ -11,15 +11,15 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "error: {{ $labels.subject }}{{ with $labels.shard }} in {{ . }}{{ end }}{{ with $labels.node }} ({{ . }}){{ end }}"
-          description: "`ironkv doctor` and the console say what is wrong, and what to do."
+          summary: "Health check reports an error: {{ $labels.subject }}{{ with $labels.shard }} in {{ . }}{{ end }}{{ with $labels.node }} ({{ . }}){{ end }}"
+          description: "Run `ironkv doctor` or open the console to see the problem and its remedy."
       - alert: IronKVClusterWarning
         expr: max by (job, subject, shard, node) (ironkv_findings{level="warning", subject!="cpu"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "warning: {{ $labels.subject }}{{ with $labels.shard }} in {{ . }}{{ end }}{{ with $labels.node }} ({{ . }}){{ end }}"
-          description: "`ironkv doctor` and the console say what is wrong, and what to do."
+          summary: "Health check reports a warning: {{ $labels.subject }}{{ with $labels.shard }} in {{ . }}{{ end }}{{ with $labels.node }} ({{ . }}){{ end }}"
+          description: "Run `ironkv doctor` or open the console to see the problem and its remedy."
       # The doctor warns about a node or a proxy that has averaged more than 70 % of one core for five minutes.
       - alert: IronKVHighCPU
         expr: max by (job, subject, shard, node) (ironkv_findings{level="warning", subject="cpu"}) > 0
@@ -48,12 +48,12 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer Prometheus"
-          description: "The node is down or hangs, or Prometheus lacks the address or the token of its HTTP port."
+          summary: "Prometheus cannot scrape {{ $labels.instance }}"
+          description: "The node is down or hangs, or Prometheus has the wrong address, token or TLS settings for its HTTP port."
       - alert: IronKVClusterUnreachable
         expr: absent(ironkv_health)
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "no node reports the health of the cluster"
+          summary: "Prometheus gets no metrics from any node"
           description: "All nodes are down, or Prometheus cannot reach them."

@@ -346,7 +346,7 @@ class Backend(LinkOwner):
             return
         if wire.startswith(b"-NOSESSION"):
             self.shard.session.expired(group.session)
-        self._proxy.statistics.resumed_runs += 1
+        self._proxy.statistics.outcome_queries += 1
         if wire[0] == ERROR:
             self.abandon_group()
         else:

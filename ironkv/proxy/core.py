@@ -79,7 +79,7 @@ class ProxyStatistics:
     evicted_clients: int = 0
     requests: int = 0
     leader_changes: int = 0
-    resumed_runs: int = 0
+    outcome_queries: int = 0
     unknown_replies: int = 0
     refused_requests: int = 0
     unrestored_connections: int = 0

@@ -26,7 +26,7 @@ COUNTERS: Final = {
     "abandoning_clients": "Clients that disconnected with a write in flight, usually after a short timeout.",
     "requests": "Requests received.",
     "leader_changes": "Times that the proxy has found a new leader.",
-    "resumed_runs": "Times that the proxy lost a node connection and asked for the outcome of its writes.",
+    "outcome_queries": "Times that the proxy lost a node connection and asked for the outcome of its writes.",
     "unknown_replies": "Requests answered with UNKNOWN by the proxy.",
     "refused_requests": "Requests answered with CLUSTERDOWN by the proxy.",
 }

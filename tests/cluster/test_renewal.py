@@ -60,7 +60,9 @@ def test_node_serves_a_renewed_certificate_and_reports_its_expiry(tmp_path: Path
             for values in (OLD, NEW):
                 client.authenticate(values["SERVER_REQUIREPASS"])
                 page = get(node, "/metrics", values["HTTP_TOKEN"], None)
-                (line,) = (each for each in page.splitlines() if 'timestamp_seconds{of="certificate"' in each)
+                (line,) = (
+                    each for each in page.splitlines() if 'timestamp_seconds{type="certificate"' in each
+                )
                 assert float(line.split()[1]) == expiry
             with pytest.raises(ErrorReply, match="WRONGPASS"):
                 client.authenticate("another")

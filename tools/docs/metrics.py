@@ -11,9 +11,13 @@ from tools.docs.markdown import escaped, table
 HEAD = """\
 # Metrics
 
-Each node serves these metrics at `/metrics` of its HTTP port, in the formats of Prometheus and OpenMetrics.
-On Linux, it adds the standard `process_*` metrics. [Monitor](../guides/monitoring.md) shows how to scrape
-them, and explains the alerts. Only the nodes of a cluster with shards have the metrics `ironkv_shard_*`."""
+Each node serves these metrics at `/metrics` on its HTTP port, in the Prometheus and OpenMetrics formats.
+[Monitor](../guides/monitoring.md) shows how to scrape them, and explains the alerts.
+[How it works](../get-started/how-it-works.md) explains log entries, the journal and snapshots.
+
+On Linux, a node also exports the standard `process_*` metrics, so `rate(process_cpu_seconds_total[1m])` is
+the share of one CPU core that the node uses. The metrics `ironkv_shard_*` exist only in a cluster with
+shards. [A proxy](../guides/proxy.md) exports further metrics on its own HTTP port."""
 
 
 class EveryFigure(Mapping[str, "EveryFigure"]):

@@ -50,7 +50,7 @@ class LastBackup(Feature):
         return int(self.group.scheduler.wall_ms() / 1000)
 
     def _is_in_future(self, time_s: int) -> bool:
-        """Recognize a time from a wrong clock. One that is a year ahead would silence the alert for a year."""
+        """Recognize a time from a wrong clock. A time a year ahead would silence the alert for a year."""
         return time_s > self._now_s() + CLOCK_SLACK_S
 
     def _tell_peers(self) -> None:

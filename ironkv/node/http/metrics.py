@@ -74,12 +74,14 @@ def _health(stats: Stats) -> Iterator[Metric]:
     if "health" not in stats:  # the verdict is no part of the node's own stats (`node.http.findings`)
         return
     yield gauge(
-        "health", "State of the whole cluster: 0 if healthy, 1 with warnings, 2 with errors.", stats["health"]
+        "health",
+        "Health of the whole cluster: 0 if healthy, 1 with warnings, 2 with errors.",
+        stats["health"],
     )
     labels = ["level", "subject", "shard", "node"]
     findings = GaugeMetricFamily(
         "ironkv_findings",
-        "Findings of `ironkv doctor` for the whole cluster, as this node sees it.",
+        "Number of errors, warnings and advice that `ironkv doctor` would print, as seen from this node.",
         labels=labels,
     )
     for each in stats["findings"]:
@@ -101,20 +103,20 @@ def _node(stats: Stats) -> Iterator[Metric]:
     info.add_metric([stats["id"], stats["version"], stats["cluster"] or ""], 1)
     yield info
     yield gauge("uptime_seconds", "Time since the node started.", stats["uptime"])
-    yield gauge("loading", "1 while the node loads its state from disk.", stats["loading"])
+    yield gauge("loading", "1 while the node loads its data from disk.", stats["loading"])
     yield gauge(
-        "recovery_seconds", "Time to load the state from disk at the start.", stats["recovery_seconds"]
+        "loading_duration_seconds", "Time that loading the data took at startup.", stats["recovery_seconds"]
     )
     memory = stats["memory"]
     yield gauge(
         "memory_resident_bytes",
-        "Memory of the process, including mapped files.",
+        "Resident set size (RSS) of the process, including memory-mapped files.",
         memory["resident"],
     )
-    yield gauge("memory_used_bytes", "Private memory, which maxmemory limits.", memory["used"])
-    yield gauge("memory_limit_bytes", "maxmemory; 0 means no limit.", memory["limit"])
-    yield gauge("memory_peak_bytes", "Peak of the private memory.", memory["peak"])
-    yield gauge("log_failing", "1 while the log cannot be written.", bool(stats["log"]["error"]))
+    yield gauge("memory_used_bytes", "used_memory of INFO, which maxmemory limits.", memory["used"])
+    yield gauge("memory_limit_bytes", "Value of maxmemory; 0 means no limit.", memory["limit"])
+    yield gauge("memory_peak_bytes", "Highest value of used_memory so far.", memory["peak"])
+    yield gauge("log_failing", "1 while the node cannot write its log file.", bool(stats["log"]["error"]))
     yield counter("log_lost_lines_total", "Log lines that could not be written.", stats["log"]["lost_lines"])
     if stats["tls"]:
         yield from _tls(stats["tls"])
@@ -125,44 +127,72 @@ def _tls(tls: Stats) -> Iterator[Metric]:
     yield labelled(
         GaugeMetricFamily,
         "tls_expiry_timestamp_seconds",
-        "Unix time at which the certificate in use, or its authority, expires.",
-        "of",
+        "Unix time at which the node's certificate, client certificate or CA certificate expires.",
+        "type",
         {name: each["not_after"] for name, each in validity},
     )
     yield labelled(
         GaugeMetricFamily,
         "tls_lifetime_seconds",
-        "Length of the period in which the certificate in use, or its authority, is valid.",
-        "of",
+        "Total validity period of the node's certificate, client certificate or CA certificate.",
+        "type",
         {name: each["not_after"] - each["not_before"] for name, each in validity},
     )
-    yield gauge("tls_reload_failed", "1 while changed TLS files are invalid and unused.", bool(tls["error"]))
+    yield gauge(
+        "tls_reload_failed",
+        "1 while the TLS files on disk are invalid, so that the node keeps the old certificates.",
+        bool(tls["error"]),
+    )
 
 
 def _raft(stats: Stats) -> Iterator[Metric]:
     raft = stats["raft"]
     roles = {role: role == raft["role"] for role in ROLES}
     yield labelled(GaugeMetricFamily, "raft_role", "1 for the current role of this node.", "role", roles)
-    yield gauge("raft_term", "The current term.", raft["term"])
-    yield gauge("raft_has_leader", "1 if a leader is known.", bool(raft["leader"]))
-    yield gauge("raft_lease", "1 if reads are served locally under a lease.", raft["lease"])
-    yield gauge("raft_fresh", "1 while a node with a new or lost disk is recovering.", raft["fresh"])
-    yield gauge("raft_last_index", "Index of the newest log entry.", raft["last_index"])
-    yield gauge("raft_durable_index", "Index of the newest entry on this disk.", raft["durable"])
+    yield gauge("raft_term", "Current Raft term. It increases with each election.", raft["term"])
+    yield gauge("raft_has_leader", "1 if this node knows which node is the leader.", bool(raft["leader"]))
+    yield gauge(
+        "raft_has_lease",
+        "1 while the leader has a lease, and can serve reads without asking the followers.",
+        raft["lease"],
+    )
+    yield gauge(
+        "raft_recovering",
+        "1 from a start with an empty data directory until the node has caught up.",
+        raft["fresh"],
+    )
+    yield gauge("raft_last_index", "Index of the newest entry in this node's Raft log.", raft["last_index"])
+    yield gauge(
+        "raft_durable_index", "Index of the newest entry that this node has flushed to disk.", raft["durable"]
+    )
     yield gauge("raft_commit_index", "Index of the newest entry known to be committed.", raft["commit"])
-    yield gauge("raft_applied_index", "Index of the newest applied entry.", raft["applied"])
+    yield gauge(
+        "raft_applied_index",
+        "Index of the newest entry that this node has applied to its keys.",
+        raft["applied"],
+    )
     yield counter("raft_elections_total", "Elections started by this node.", raft["elections"])
     yield counter("raft_elections_won_total", "Elections won by this node.", raft["elections_won"])
     yield counter(
         "raft_leader_changes_total", "Changes of the leader seen by this node.", raft["leader_changes"]
     )
-    yield counter("raft_proposals_total", "Write batches appended to the log.", raft["proposals"])
     yield counter(
-        "raft_proposals_refused_total", "Write batches that were refused.", raft["proposals_refused"]
+        "raft_proposals_total",
+        "Batches of writes that this node has appended to the Raft log.",
+        raft["proposals"],
     )
-    yield gauge("raft_proposals_bytes", "Bytes of writes queued or in flight.", raft["in_flight_bytes"])
+    yield counter(
+        "raft_proposals_refused_total",
+        "Batches of writes that the Raft log did not accept.",
+        raft["proposals_refused"],
+    )
+    yield gauge(
+        "raft_proposals_pending_bytes",
+        "Size of the writes that wait to be committed.",
+        raft["in_flight_bytes"],
+    )
     if raft["standby_lag_ms"] is not None:
-        what = "Age of the oldest acknowledged write that this node may lack (standby only)."
+        what = "Age of the oldest acknowledged write that may be missing on this node (standby only)."
         yield gauge("standby_lag_seconds", what, raft["standby_lag_ms"] / 1000)
     others = [each for each in stats["nodes"] if each["id"] != stats["id"]]
     online = {each["id"]: each["online"] for each in others}
@@ -173,14 +203,14 @@ def _raft(stats: Stats) -> Iterator[Metric]:
     yield labelled(
         GaugeMetricFamily,
         "follower_lag_entries",
-        "Entries that a follower does not have on disk (leader only).",
+        "Log entries that a follower has not written to disk yet (leader only).",
         "peer",
         lag,
     )
     silent = {each["id"]: each["lag_ms"] / 1000 for each in others if each["lag_ms"] is not None}
     yield labelled(
         GaugeMetricFamily,
-        "follower_silent_seconds",
+        "follower_last_contact_seconds",
         "Time since the last message from a follower (leader only).",
         "peer",
         silent,
@@ -200,24 +230,25 @@ def _commands(stats: Stats) -> Iterator[Metric]:
         stats["errors"],
     )
     network = stats["network"]
-    yield counter("network_received_bytes_total", "Bytes of requests.", network["in"])
-    yield counter("network_sent_bytes_total", "Bytes of replies.", network["out"])
+    yield counter("network_received_bytes_total", "Bytes received from clients.", network["in"])
+    yield counter("network_sent_bytes_total", "Bytes sent to clients.", network["out"])
 
 
 def _by_command(calls: Stats) -> Iterator[Metric]:
     outcomes = CounterMetricFamily(
         "ironkv_commands_total",
-        "Calls by command and outcome: ok, failed (error reply) or rejected (not run).",
+        "Calls by command and outcome: ok, failed (error reply) or rejected (not run). The internal "
+        "IRONKV commands are left out.",
         labels=["command", "outcome"],
     )
     seconds = HistogramMetricFamily(
-        "ironkv_command_seconds",
-        "Run time of a call, without waiting. Light calls of a batch get equal shares of its time.",
+        "ironkv_command_duration_seconds",
+        "Execution time of a command, without the wait for the disk or for other nodes.",
         labels=["command"],
     )
     shared = CounterMetricFamily(
-        "ironkv_commands_shared_total",
-        "Calls that were not timed one by one, but got a share of the time of their batch.",
+        "ironkv_commands_timed_in_batch_total",
+        "Fast calls that were timed together with others, so that their execution time is an average.",
         labels=["command"],
     )
     for name, each in calls.items():
@@ -234,18 +265,20 @@ def _by_command(calls: Stats) -> Iterator[Metric]:
 def _clients(stats: Stats) -> Iterator[Metric]:
     clients = stats["clients"]
     yield gauge("clients_connected", "Clients connected now.", clients["connected"])
-    yield gauge("clients_limit", "maxclients.", clients["most"])
+    yield gauge("clients_limit", "Value of maxclients.", clients["most"])
     yield gauge(
-        "clients_blocked", "Clients that wait for a key, or for the end of a pause.", clients["blocked"]
+        "clients_blocked",
+        "Clients in a blocking command such as BLPOP, or held by CLIENT PAUSE.",
+        clients["blocked"],
     )
-    yield gauge("clients_subscribed", "Clients with a subscription.", clients["subscribed"])
+    yield gauge("clients_subscribed", "Clients with a Pub/Sub subscription.", clients["subscribed"])
     yield counter("connections_received_total", "Connections accepted.", clients["received"])
     yield counter(
         "connections_rejected_total", "Connections refused because of maxclients.", clients["rejected"]
     )
     yield counter(
-        "obstacles_total",
-        "Requests and background work that failed for lack of memory or by an internal error.",
+        "internal_errors_total",
+        "Requests and background tasks that failed because memory ran out, or because of a bug.",
         stats["obstacles"],
     )
     yield from _limits(stats["limited"])
@@ -254,11 +287,17 @@ def _clients(stats: Stats) -> Iterator[Metric]:
 
 def _limits(limited: Stats) -> Iterator[Metric]:
     refused = "Requests refused by the rate limit of an address or a user."
-    yield labelled(CounterMetricFamily, "limited_total", refused, "by", limited["commands"])
-    yield counter("limited_bytes_total", "Bytes of requests refused by a rate limit.", limited["bytes"])
-    yield gauge("rate_limit_known", "Addresses and users tracked for rate limits.", limited["known"])
+    yield labelled(CounterMetricFamily, "rate_limited_requests_total", refused, "by", limited["commands"])
+    yield counter("rate_limited_bytes_total", "Bytes of requests refused by a rate limit.", limited["bytes"])
+    yield gauge(
+        "rate_limit_tracked_sources",
+        "Client addresses and users that the rate limiter is tracking.",
+        limited["known"],
+    )
     allowed = GaugeMetricFamily(
-        "ironkv_rate_limit", "Allowed per second; 0 means no limit.", labels=["by", "unit"]
+        "ironkv_rate_limit_per_second",
+        "Configured rate limit of an address or a user; 0 means no limit.",
+        labels=["by", "unit"],
     )
     for by in ("address", "user"):
         for unit in ("commands", "bytes"):
@@ -268,62 +307,88 @@ def _limits(limited: Stats) -> Iterator[Metric]:
 
 def _forwarded(forwarded: Stats) -> Iterator[Metric]:
     yield gauge(
-        "relay_sessions", "Clients of this node that have a session on the leader.", forwarded["sessions"]
+        "forwarding_clients",
+        "Clients whose requests this follower forwards to the leader.",
+        forwarded["sessions"],
     )
     yield gauge(
-        "relay_sessions_served", "Sessions here for clients of other nodes.", forwarded["sessions_here"]
+        "forwarding_remote_clients",
+        "Clients of other nodes whose requests are forwarded to this node.",
+        forwarded["sessions_here"],
     )
     yield gauge(
-        "relay_clients_waiting", "Clients with requests that wait for a leader.", forwarded["waiting"]
+        "forwarding_clients_waiting",
+        "Clients whose requests cannot be forwarded until there is a leader.",
+        forwarded["waiting"],
     )
     yield counter(
-        "relay_requests_total", "Requests forwarded to a leader for local clients.", forwarded["requests"]
+        "forwarding_requests_total",
+        "Requests that this node has forwarded to a leader.",
+        forwarded["requests"],
     )
-    yield counter("relay_unknown_total", "Forwarded writes with unknown outcome.", forwarded["unknown"])
+    yield counter(
+        "forwarding_unknown_writes_total",
+        "Forwarded writes that got the error UNKNOWN, and may or may not have been applied.",
+        forwarded["unknown"],
+    )
 
 
 def _keyspace(stats: Stats) -> Iterator[Metric]:
     by_db = {str(each["db"]): each for each in stats["keys"]}
     keys = {db: each["keys"] for db, each in by_db.items()}
     expires = {db: each["expires"] for db, each in by_db.items()}
-    yield labelled(GaugeMetricFamily, "keys", "Keys.", "db", keys)
-    yield labelled(GaugeMetricFamily, "keys_expiring", "Keys with an expiry time.", "db", expires)
+    yield labelled(GaugeMetricFamily, "keys", "Keys in each database.", "db", keys)
+    yield labelled(GaugeMetricFamily, "keys_expiring", "Keys with a TTL.", "db", expires)
     yield gauge(
         "cluster_time_ahead_seconds",
-        "Time by which the cluster's time is ahead of most voters' clocks; 0 on a follower.",
+        "How far the cluster clock, which expires keys, is ahead of most nodes' clocks; 0 on a follower.",
         stats["time_ahead_s"],
     )
-    yield counter("expired_keys_total", "Expired keys.", stats["expired"])
-    yield counter("evicted_keys_total", "Keys evicted to make room.", stats["evicted"])
+    yield counter("expired_keys_total", "Keys deleted because their TTL ran out.", stats["expired"])
+    yield counter("evicted_keys_total", "Keys evicted because of maxmemory.", stats["evicted"])
 
 
 def _journal(stats: Stats) -> Iterator[Metric]:
     journal = stats["journal"]
     snapshot = stats["snapshot"]
-    yield gauge("journal_bytes", "Size of the journal on disk.", journal["bytes_used"])
-    yield gauge("journal_free_bytes", "Free bytes within the journal.", journal["bytes_free"])
+    yield gauge("journal_bytes", "Size of the journal, which is the Raft log on disk.", journal["bytes_used"])
+    yield gauge(
+        "journal_free_bytes", "Space inside the journal's file that can be reused.", journal["bytes_free"]
+    )
     yield gauge(
         "journal_limit_bytes", "Maximum size of the journal (journal.map_size).", journal["bytes_mapped"]
     )
     yield gauge("journal_first_index", "Index of the oldest entry in the journal.", journal["first_index"])
-    yield gauge("journal_waits", "1 while a write waits for disk space.", snapshot["journal_waits"])
+    yield gauge(
+        "journal_disk_full",
+        "1 while a write to the journal waits for free disk space.",
+        snapshot["journal_waits"],
+    )
     refused = bool(snapshot["lacking"] or stats["memory"]["full"])
-    yield gauge("writes_refused", "1 while commands that add data are or would be refused.", refused)
+    yield gauge(
+        "writes_refused",
+        "1 while the node refuses commands that add data, because memory or disk is full.",
+        refused,
+    )
 
 
 def _snapshots(stats: Stats) -> Iterator[Metric]:
     snapshot = stats["snapshot"]
-    yield gauge("snapshot_index", "Index of the newest snapshot's last entry.", snapshot["index"])
+    yield gauge(
+        "snapshot_index", "Index of the last log entry that the newest snapshot includes.", snapshot["index"]
+    )
     yield gauge("snapshot_bytes", "Size of the snapshots on disk.", snapshot["bytes_used"])
     yield gauge("snapshot_in_progress", "1 while the node takes a snapshot.", snapshot["in_progress"])
     yield gauge("snapshot_failed", "1 if the last snapshot failed.", bool(snapshot["error"]))
-    yield gauge("snapshot_last_seconds", "Duration of the last snapshot.", snapshot["last_took_ms"] / 1000)
+    yield gauge(
+        "snapshot_last_duration_seconds", "Duration of the last snapshot.", snapshot["last_took_ms"] / 1000
+    )
     yield gauge(
         "snapshot_last_written_bytes", "Bytes written by the last snapshot.", snapshot["last_bytes_written"]
     )
     yield gauge("snapshot_timestamp_seconds", "Unix time of the last snapshot.", snapshot["saved_s"])
     yield gauge(
-        "snapshot_changes_since", "Changes of keys since the last snapshot.", snapshot["changes_since"]
+        "changes_since_last_snapshot", "Changes of keys since the last snapshot.", snapshot["changes_since"]
     )
     yield gauge(
         "last_backup_timestamp_seconds",
@@ -331,30 +396,74 @@ def _snapshots(stats: Stats) -> Iterator[Metric]:
         stats["last_backup_s"],
     )
     yield gauge(
-        "scrub_timestamp_seconds", "Unix time of the last check of all files.", snapshot["scrubbed_s"]
+        "scrub_timestamp_seconds",
+        "Unix time at which the node last checked all its files for corruption.",
+        snapshot["scrubbed_s"],
     )
     yield counter(
-        "damage_found_total", "Damage found in the journal or a snapshot.", snapshot["damage_count"]
+        "corruptions_found_total",
+        "Times that corruption was found in the journal or a snapshot.",
+        snapshot["damage_count"],
     )
-    yield gauge("damage_unrepaired", "1 while a file has known damage.", snapshot["is_damaged"])
-    yield gauge("replicas_differing", "Replicas whose state differs (leader only).", snapshot["differing"])
-    yield counter("replica_differences_total", "Differences found between replicas.", snapshot["differences"])
+    yield gauge(
+        "corruption_unrepaired", "1 while a corrupt file has not been repaired yet.", snapshot["is_damaged"]
+    )
+    yield gauge(
+        "replicas_differing",
+        "Nodes whose data was found to differ from that of the other nodes (leader only).",
+        snapshot["differing"],
+    )
+    yield counter(
+        "replica_differences_total",
+        "Times that a comparison found different data on the nodes.",
+        snapshot["differences"],
+    )
     yield gauge(
         "replicas_equal_index",
-        "Index of the newest entry at which all voters were equal.",
+        "Index of the newest entry at which a comparison found the same data on all voting nodes.",
         snapshot["equal_index"],
     )
-    yield counter("failed_effects_total", "Effects of scripts that failed here.", snapshot["failed_effects"])
-    yield gauge("state_suspect", "1 while the state may differ and is not served.", snapshot["suspect"])
-    yield gauge("refetching", "1 while the node replaces a state that differed.", snapshot["refetching"])
+    yield counter(
+        "script_replay_failures_total",
+        "Writes of scripts that were committed, but failed when this node applied them.",
+        snapshot["failed_effects"],
+    )
+    yield gauge(
+        "replica_suspect",
+        "1 while this node serves no keys, because its data may differ from that of the others.",
+        snapshot["suspect"],
+    )
+    yield gauge(
+        "resync_in_progress",
+        "1 while the node replaces its differing data with a copy from another node.",
+        snapshot["refetching"],
+    )
 
 
 def _times(stats: Stats) -> Iterator[Metric]:
     seen = stats["histograms"]
     yield _histogram(
-        "commit_seconds", "Time from a batch's proposal to its commit (leader).", seen["commit_us"]
+        "commit_duration_seconds",
+        "Time to replicate and commit a batch of writes (leader only).",
+        seen["commit_us"],
     )
-    yield _histogram("apply_seconds", "Time to apply the committed entries of one turn.", seen["apply_us"])
-    yield _histogram("journal_write_seconds", "Time of a journal write, including fsync.", seen["journal_us"])
-    yield _histogram("loop_late_seconds", "Delay of the event loop's timer.", seen["loop_late_us"])
-    yield _histogram("batch_commands", "Commands in a batch.", seen["batch_commands"], 1, COUNT_DOUBLINGS)
+    yield _histogram(
+        "apply_duration_seconds",
+        "Time that one event loop iteration spends applying committed entries.",
+        seen["apply_us"],
+    )
+    yield _histogram(
+        "journal_write_duration_seconds", "Time of a journal write, including fsync.", seen["journal_us"]
+    )
+    yield _histogram(
+        "event_loop_lag_seconds",
+        "Time by which a timer fires late, because the event loop is busy or blocked.",
+        seen["loop_late_us"],
+    )
+    yield _histogram(
+        "batch_commands",
+        "Number of write commands that share one log entry.",
+        seen["batch_commands"],
+        1,
+        COUNT_DOUBLINGS,
+    )

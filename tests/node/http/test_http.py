@@ -39,9 +39,14 @@ def test_metrics_count_commands_commits_and_journal_writes(watched: Cluster) -> 
     after = stats(leader)
     assert after["ironkv_commands_processed_total",] >= before["ironkv_commands_processed_total",] + 50
     assert after["ironkv_raft_commit_index",] >= before["ironkv_raft_commit_index",] + 50
-    assert after["ironkv_commit_seconds_count",] >= before["ironkv_commit_seconds_count",] + 50
-    assert after["ironkv_journal_write_seconds_count",] >= before["ironkv_journal_write_seconds_count",] + 50
-    assert after["ironkv_commit_seconds_sum",] > before["ironkv_commit_seconds_sum",]
+    assert (
+        after["ironkv_commit_duration_seconds_count",] >= before["ironkv_commit_duration_seconds_count",] + 50
+    )
+    assert (
+        after["ironkv_journal_write_duration_seconds_count",]
+        >= before["ironkv_journal_write_duration_seconds_count",] + 50
+    )
+    assert after["ironkv_commit_duration_seconds_sum",] > before["ironkv_commit_duration_seconds_sum",]
     assert after["ironkv_keys", "0"] >= after["ironkv_keys_expiring", "0"] >= 50
     assert after["ironkv_raft_role", "leader"] == 1
     followers = watched.followers(leader)
@@ -59,11 +64,11 @@ def test_histogram_buckets_are_constant_and_end_with_inf(watched: Cluster) -> No
     bounds: list[set[str]] = []
     for node in watched.nodes:
         seen = stats(node)
-        mine = {name[1] for name in seen if name[0] == "ironkv_commit_seconds_bucket"}
+        mine = {name[1] for name in seen if name[0] == "ironkv_commit_duration_seconds_bucket"}
         bounds.append(mine)
-        counts = [seen["ironkv_commit_seconds_bucket", bound] for bound in sorted(mine, key=float)]
+        counts = [seen["ironkv_commit_duration_seconds_bucket", bound] for bound in sorted(mine, key=float)]
         assert counts == sorted(counts)
-        assert counts[-1] == seen["ironkv_commit_seconds_count",]
+        assert counts[-1] == seen["ironkv_commit_duration_seconds_count",]
     assert bounds[0] == bounds[1] == bounds[2]
     assert "+Inf" in bounds[0]
     assert leader.process() is not None
@@ -80,10 +85,18 @@ def test_metrics_count_requests_refused_by_a_rate_limit(watched: Cluster) -> Non
                 break
             refused += 1
     after = stats(node)
-    assert after["ironkv_limited_total", "user"] - before["ironkv_limited_total", "user"] == refused >= 45
-    assert after["ironkv_limited_total", "address"] == before["ironkv_limited_total", "address"]
-    assert after["ironkv_limited_bytes_total",] > before["ironkv_limited_bytes_total",]
-    assert after["ironkv_rate_limit", "user", "commands"] == 0
+    assert (
+        after["ironkv_rate_limited_requests_total", "user"]
+        - before["ironkv_rate_limited_requests_total", "user"]
+        == refused
+        >= 45
+    )
+    assert (
+        after["ironkv_rate_limited_requests_total", "address"]
+        == before["ironkv_rate_limited_requests_total", "address"]
+    )
+    assert after["ironkv_rate_limited_bytes_total",] > before["ironkv_rate_limited_bytes_total",]
+    assert after["ironkv_rate_limit_per_second", "user", "commands"] == 0
 
 
 def test_node_at_maxmemory_is_not_healthy(watched: Cluster) -> None:

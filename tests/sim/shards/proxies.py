@@ -146,7 +146,7 @@ class Proxies:
             yield from application.read_all()
         if self.subscriber is not None:
             yield from self.subscriber.wait_for_all()
-        self.cluster.counts["groups resumed"] += self.proxy.statistics.resumed_runs
+        self.cluster.counts["groups resumed"] += self.proxy.statistics.outcome_queries
         self.cluster.counts["requests refused by the proxy"] += self.proxy.statistics.refused_requests
         self.is_stopped = True
         self.proxy.stop()

@@ -25,7 +25,7 @@ def metrics(stats: Stats) -> Iterator[Metric]:
         )
         without_s = migration["without_source_s"]
         yield gauge(
-            "migration_without_source_seconds",
+            "migration_source_down_seconds",
             "Time since contact with the source was lost; 0 while connected.",
             without_s,
         )
@@ -47,6 +47,6 @@ def metrics(stats: Stats) -> Iterator[Metric]:
         )
         yield gauge("migration_keys", "Keys copied from the source by the full sync.", migration["keys"])
         yield gauge(
-            "migration_offset", "Replication offset that the cluster has reached.", migration["offset"]
+            "migration_offset_bytes", "Replication offset that the cluster has reached.", migration["offset"]
         )
         yield gauge("migration_lag_seconds", "Replication lag behind the source.", migration["lag_s"])

@@ -21,7 +21,7 @@ def metrics(stats: Stats) -> Iterator[Metric]:
         ("slots", "slots", "Slots that the node's shard owns."),
         ("slots_moving", "slots_moving", "Slots that move to or from the node's shard now."),
         (
-            "held_seconds",
+            "slots_frozen_seconds",
             "held_seconds",
             "How long a move has blocked requests for its slots; 0 if none does.",
         ),
