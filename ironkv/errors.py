@@ -1,11 +1,11 @@
-"""Errors, classified by what the caller may conclude.
+"""Errors, classified by what the caller may conclude from them.
 
-    CommandError     the client's mistake; the same reply on every replica
-    NotAvailable     nothing was done; the client can safely send the request again
-    OutcomeUnknown   a write was in flight when the leader changed; it may or may not have happened
-    FatalError       this node can no longer trust its disk or state; it exits, and the quorum continues
+    CommandError     The request is wrong, for example WRONGTYPE. Every replica gives the same reply.
+    NotAvailable     Nothing was done, for example because there is no leader. A retry is safe.
+    OutcomeUnknown   The leader changed while a write was in flight. The write may or may not have happened.
+    FatalError       This node can no longer trust its disk or state. It exits, and the other nodes continue.
 
-The first three are Redis error replies: `str(error)` is the line without the leading `-`.
+The first three are Redis error replies. `str(error)` is the reply line without the leading `-`.
 """
 
 from __future__ import annotations
@@ -25,14 +25,15 @@ class ReplyError(IronKVError):
 
     @property
     def wire(self) -> bytes:
-        """The RESP error line. As in Redis, line breaks at its end are left out, and others become spaces."""
+        """The RESP error line. As in Redis, outer line breaks are dropped, and inner ones become spaces."""
         text = str(self).strip("\r\n").replace("\r", " ").replace("\n", " ")
         return b"-%b\r\n" % text.encode("utf-8", "surrogateescape")
 
     def as_reply(self) -> Self:
-        """Drop the traceback and the causes of this caught error, and return it.
+        """Drop the traceback and the causes of this caught error, and return the error.
 
-        They refer to the frames that hold the reply, and that cycle would keep the request in memory.
+        The traceback refers to the stack frames that hold the reply. That reference cycle would keep the
+        request in memory, because a node never runs a full garbage collection.
         """
         self.__cause__ = None
         self.__context__ = None
@@ -65,7 +66,7 @@ class NotInteger(CommandError):
 
 
 class LimitExceeded(CommandError):
-    """A write exceeds one of the leader's `WriteLimits`. It is not logged. The text names the limit."""
+    """A write exceeds one of the leader's `WriteLimits`, and is not logged. The message names the limit."""
 
 
 class NotAvailable(ReplyError):
@@ -73,7 +74,7 @@ class NotAvailable(ReplyError):
 
 
 class OutOfSpace(NotAvailable):
-    """Disk or memory lack room for the request. Nothing was done, and another node must not be asked."""
+    """There is not enough disk space or memory. Nothing was done, and a retry on another node won't help."""
 
 
 class OutcomeUnknown(ReplyError):
@@ -81,11 +82,11 @@ class OutcomeUnknown(ReplyError):
 
 
 class FatalError(IronKVError):
-    """Durability or state is in doubt, so the node must stop. The message says what to do."""
+    """The node cannot trust its disk or state, and must exit. The message tells the operator what to do."""
 
 
 class DamagedEntry(FatalError):
-    """An entry of the journal fails verification. A reader that can do without the entry may continue."""
+    """A journal entry is corrupt or missing. A caller that can do without the entry may continue."""
 
     def __init__(self, index: int, message: str) -> None:
         super().__init__(message)
@@ -93,21 +94,21 @@ class DamagedEntry(FatalError):
 
 
 LOCAL_FAILURES: Final = (MemoryError, RecursionError, ImportError)
-"""Exceptions that depend on the node. Other replicas may succeed, so a node that meets one in apply stops."""
+"""Exceptions that other replicas may not get. They are fatal if they occur while an entry is applied."""
 
 SLOT_IS_MOVING: Final = NotAvailable("TRYAGAIN the slot is moving to another shard")
 LOADING: Final = NotAvailable("LOADING Redis is loading the dataset in memory")
-"""Reply while the state is not loaded yet, or may differ from that of the other replicas."""
+"""Reply while the state is still loading, or may differ from the state of the other replicas."""
 WAITING: Final = "LOADING Redis is waiting for an operator: "
-"""Beginning of the reply that replaces `LOADING` if no time will end it. Proxies match its first words."""
+"""Start of the reply that replaces `LOADING` when only an operator can help. Proxies match these words."""
 OUT_OF_MEMORY: Final = OutOfSpace("OOM command not allowed when used memory > 'maxmemory'.")
 """Reply to commands that add data while the leader's memory is full."""
 MACHINE_IS_FULL: Final = OutOfSpace("OOM command not allowed: a node has too little free memory")
-"""Reply to a write that the leader could not hold, whatever `maxmemory` is."""
+"""Reply to a write that does not fit into a machine's free memory, regardless of `maxmemory`."""
 NO_MEMORY_FOR_QUERY: Final = (
     "OOM the node has too little free memory for this query: ask for fewer or smaller values"
 )
-"""Reply to a search query for which this node's machine lacks the memory."""
+"""Reply to a search query that does not fit into the free memory of this node's machine."""
 
 
 def internal_error(command: str, error: BaseException) -> CommandError:
@@ -117,7 +118,7 @@ def internal_error(command: str, error: BaseException) -> CommandError:
 
 
 def reply_for(error: BaseException) -> CommandError:
-    """Return the reply to a request that has raised an unexpected exception, and has changed nothing."""
+    """Return the reply for a request that has raised an unexpected exception without changing anything."""
     if isinstance(error, MemoryError):
         return CommandError("OOM the node has too little free memory for this request")
     return CommandError("ERR internal error, see the node's log")

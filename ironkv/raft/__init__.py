@@ -8,11 +8,11 @@ Guarantees
     5. Writes continue while a majority of nodes can reach each other and their disks answer. After the loss
        of a leader, they resume within about two election timeouts.
 
-    Guarantees 1 to 4 hold whatever the network, the disks and the schedulers do. The exception is a disk that
-    forgets what it reported as durable. A disk may be lost as a whole if the node then starts with an empty
-    directory and says so (`HardState.recovering`). Only one disk may be lost at a time: the next only after
-    the node of the last one has recovered. Guarantee 4 also needs clocks whose *rates* agree within 11 %
-    (reads.py). The time they show does not matter. Only guarantee 5 depends on good conditions.
+    Guarantees 1 to 4 hold however the network, the disks and the schedulers behave, as long as no disk loses
+    data that it has reported as durable. A whole disk may be lost, provided that the node then starts with an
+    empty directory and says so (`HardState.recovering`). Only one disk may be lost at a time: that node must
+    have recovered before the next disk fails. Guarantee 4 also needs clocks whose *rates* agree within 11 %
+    (reads.py), but the clocks need not show the same time. Only guarantee 5 depends on good conditions.
 
 Design
     The core is a plain object without I/O. Messages, the time and disk reports go in. `ready()` returns what
@@ -41,7 +41,7 @@ Example
     ...     for name, journal in journals.items()
     ... }
 
-    The caller, called the driver, gives each core its messages and the time, and does what `ready` asks for:
+    The *driver* is the code that passes messages and the time to a core, and does what `ready` asks for:
 
     >>> network = []
     >>> def drive(start_ms, end_ms):
@@ -74,30 +74,30 @@ Example
     >>> folder.cleanup()
 
 The path of a write
-    `propose` appends an entry to the leader's log. The next `ready()` sends it to the followers and hands it
-    to the leader's own journal at the same time. So each node waits for its own disk only. A follower replies
-    once the entry is on its disk. The entry is committed when it is on the disks of a majority, which need
-    not include the leader's. The next `ready()` returns it as committed.
+    `propose` appends an entry to the leader's log. The next `ready()` sends the entry to the followers and to
+    the leader's own journal at the same time, so all disks write in parallel. A follower replies once it has
+    the entry on disk. The entry is committed when it is on the disks of a majority, which need not include
+    the leader. The next `ready()` then returns the entry as committed.
 
-    The core holds back each promise (a vote, "I have this entry") until `persisted` has reported the write
-    that makes it true. So the driver may send every message at once, in any order. Only one write is in
-    progress at a time. Whatever arrives meanwhile goes into the next write together, which makes many small
-    writes cheap.
+    Some messages are promises, such as a vote or "I have this entry". The core holds back each promise until
+    `persisted` has reported the write that makes it true. So the driver may send every message immediately,
+    in any order. Only one disk write is in progress at a time. Everything that arrives during that write goes
+    into the next one, so many small entries share one fsync.
 
 Vocabulary
     term            a numbered period with at most one leader (§5.1)
     commit          the highest index whose entry is final
     match           the highest index up to which a follower has the leader's log on disk
-    round           a numbered broadcast of the leader. Replies repeat the number. This proves that the
-                    follower still followed this leader when the round was sent
-    lease           the time for which a majority's replies let the leader read without a further round
-    stickiness      a node that heard from a leader less than an election timeout ago votes for no other node.
-                    Leases rest on this
-    hard state      term and vote. They are durable before any message leaves that depends on them
-    recovering      of a node: it started with an empty directory and may have forgotten promises
-    learner         a member without a vote: it receives the log, and no majority counts it (thesis §4.2.1)
-    joint           of a configuration: it has old and new voters, and needs a majority of each (§6)
-    needs snapshot  of a follower: it needs entries that are compacted away (`needs_snapshot`, §7)
+    round           a numbered heartbeat of the leader. A reply repeats the number, which proves that the
+                    follower still followed this leader after the heartbeat was sent
+    lease           the time after a majority's replies in which the leader may read without another round
+    stickiness      the rule that a node does not vote within an election timeout of hearing from a leader.
+                    Leases depend on this rule
+    hard state      the term and the vote. They are on disk before any message that depends on them is sent
+    recovering      a node that started with an empty directory, and so may have forgotten promises
+    learner         a member that receives the log, but counts toward no majority (thesis §4.2.1)
+    joint           a configuration that has old and new voters, and needs a majority of each (§6)
+    needs snapshot  a follower that needs entries which the leader has already compacted (§7)
 
     "§5.3" in a comment is a section of the paper (Ongaro & Ousterhout, In Search of an Understandable
     Consensus Algorithm, extended version). "thesis §6.4" is a section of Ongaro's dissertation.
@@ -105,25 +105,25 @@ Vocabulary
 Modules, in reading order
     messages          messages between nodes, and between the core and its driver
     config            limits, timeouts, and the errors that the core raises
-    voters            majorities, and how votes count of a node that lost its disk
+    voters            majorities, and when the vote of a node that has lost its disk counts
     configuration     the members of the cluster, and how they change (§6)
-    log               the tail in memory, the journal behind it, and the progress of each stage
+    log               the newest entries in memory, and how far they are written, committed and applied
     persistent_state  term and vote, and the messages that wait until these are durable
     progress          the leader's view of one follower
     reads             rounds, leases, ReadIndex
-    stickiness        the time in which a node votes for no other leader
+    stickiness        the time after a leader's message in which a node refuses to vote
     follower          how a follower accepts and acknowledges its leader's log
     election          the candidate's side of an election
     leader            state that exists only while a node leads
-    term_limit        protection against terms that run out
+    term_limit        limits how fast messages can raise the term, so that terms never run out
     core              the rest: terms, votes, and `ready()`
 
-Missing on purpose
-    InstallSnapshot (§7): the node streams snapshots outside the core. The core names the followers that need
-    one (`needs_snapshot`), keeps them from starting elections with heartbeats, and continues from a snapshot
-    (`install`).
-    Witnesses: two nodes cannot survive the loss of one.
-    Batching: one proposal is one entry. The caller gathers commands before it proposes them.
-    Retries: a proposal that is lost with its leader is not proposed again. The loss shows when another entry
-    is committed at its index.
+Left out on purpose
+    InstallSnapshot (§7): the node streams snapshots outside the core. The core only names the followers that
+    need a snapshot (`needs_snapshot`), sends them heartbeats so that they start no election, and continues
+    from a snapshot once it has arrived (`install`).
+    Witnesses: a cluster of two nodes cannot survive the loss of one.
+    Batching: one proposal is one entry. The caller collects commands before it proposes them.
+    Retries: a proposal that is lost in a change of leader is not proposed again. The caller notices the loss
+    when another entry is committed at the same index.
 """

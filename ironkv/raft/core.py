@@ -1,7 +1,11 @@
-"""Raft core: takes messages, time and disk reports, and returns a `Ready`. It does no I/O and never waits.
+"""Raft core: the consensus algorithm for one node. It does no I/O and never waits.
 
-This module has the rules that hold in every role: terms, and which votes are given. leader.py has the leader,
-follower.py how a follower handles its leader's log, election.py the candidate's side of an election.
+The caller passes in messages (`step`), the time (`tick`), new data (`propose`) and completed disk writes
+(`persisted`). After each of these events, `ready` returns what the caller must send, write and apply. The
+package's `__init__.py` has a running example, and explains the terms.
+
+This module has the rules that hold in every role: how terms change, and which votes are granted. The rest is
+divided by role among leader.py, follower.py and election.py.
 """
 
 from __future__ import annotations
@@ -46,13 +50,13 @@ from ironkv.raft.stickiness import LeaderStickiness
 from ironkv.raft.term_limit import TermLimit
 
 STALL_TIMEOUTS: Final = 10
-"""Maximum duration of a journal write, in election timeouts. After that, the leader hands over."""
+"""Election timeouts that a journal write may take before the leader tries to transfer leadership."""
 WRITTEN_PER_MS: Final = 16 << 10
-"""Bytes per ms that a slow but healthy disk writes. A large write may therefore take longer."""
+"""Bytes per ms that a slow but healthy disk writes. A large write gets extra time at this throughput."""
 CALL_HEARTBEATS: Final = 2
-"""Heartbeat intervals after its start in which a node expects the call of a leader, if there is one."""
+"""Heartbeat intervals for which a node that has just started waits to hear from an existing leader."""
 SILENT_HEARTBEATS: Final = 2
-"""Heartbeat intervals of silence after which this node checks whether a peer still runs."""
+"""Heartbeat intervals without a message after which this node checks whether a peer is still alive."""
 
 
 class RaftCore:
@@ -67,10 +71,14 @@ class RaftCore:
         members: Sequence[tuple[int, Configuration]] = (),
         since: float | None = None,
     ) -> None:
-        """`members` has the configurations in the snapshot and in the log after it, each with its index.
+        """Create the core from what is on disk. All times are monotonic, in ms.
 
-        It is empty if there are none. `since` is a time in ms after which no earlier process of this node
-        ran, for example when this one began to load its state. By default it is `now`.
+        `hard` has the term and the vote, `stored` is the log, and `applied` is the index of the last entry
+        that the state machine already contains. `members` lists the configurations in the snapshot and in the
+        log after it as (index, configuration), and may be empty.
+
+        `since` is a time after which no earlier process of this node was running, for example the time at
+        which this process began to load its state. The default is `now`.
         """
         since = now if since is None else since
         self._config = config
@@ -82,7 +90,7 @@ class RaftCore:
         self._log = Log(stored, hard.commit, applied)
         self._hard = PersistentState(hard.term, hard.voted_for, hard.recovering)
         self.members, self.log, self.hard = self._members, self._log, self._hard
-        """For reading only. The driver looks at them after each event, and properties would cost calls."""
+        """Read-only for the driver, which checks them after each event. Properties would cost calls."""
         self._outbox: list[Message] = []
         self._grants: list[ReadGrant] = []
 
@@ -90,11 +98,12 @@ class RaftCore:
         self.leader: str | None = None
         """Leader of this term, as far as this node knows."""
         self.taken_over_in: int | None = None
-        """Last term that this node has begun because a leader transferred the leadership to it."""
+        """Last term that this node started because a leader transferred leadership to it."""
         self._lead: Leader | None = None
         self.reads_alone = False
-        """Whether this candidate grants reads, which it does after `commit_alone`."""
-        # A node that took long to load its state has waited enough, except for the call of a present leader.
+        """Whether this node grants reads although it is only a candidate (see `commit_alone`)."""
+        # The time spent loading the state counts toward the election timeout. But always leave an existing
+        # leader enough time to contact this node.
         self._deadline = max(since + self._draw_timeout(), now + CALL_HEARTBEATS * config.heartbeat_ms)
         self._stickiness = LeaderStickiness(self._timeout, hard.term, since)
         self._terms = TermLimit(self._timeout, hard.term, now)
@@ -111,8 +120,9 @@ class RaftCore:
         self._founding_at = now + config.founding_wait_ms
         if self._may_found:
             self._deadline += config.founding_wait_ms
-        # Wait until the configuration is known to be committed. Until then another leader may read under a
-        # lease that rests on a promise this node made before its restart.
+        # A sole voter elects itself immediately, but only if the configuration is known to be committed.
+        # Otherwise another leader may still be serving reads under a lease that depends on a promise which
+        # this node made before the restart.
         elif self._is_only_voter and self._members.index <= self._log.commit:
             self._become_candidate(now, None)
 
@@ -128,7 +138,7 @@ class RaftCore:
 
     @property
     def recovering(self) -> bool:
-        """Whether this node is recovering: it started with an empty directory and lags (voters.py)."""
+        """Whether this node started with an empty directory and has not caught up yet (voters.py)."""
         return self._hard.recovering
 
     @property
@@ -141,34 +151,34 @@ class RaftCore:
 
     @property
     def tail_bytes(self) -> int:
-        """Size of the log's newest entries, which stay in memory."""
+        """Size in bytes of the newest entries of the log, which are cached in memory."""
         return self._log.tail_bytes
 
     def drop_tail(self) -> None:
-        """Drop the entries from memory that are durable and were returned as committed."""
+        """Evict from memory the entries that are durable and have been returned as committed."""
         self._log.trim(0)
 
     @property
     def durable_index(self) -> int:
         """Highest index that is durable on this node's disk.
 
-        May lie behind `commit`, which needs a majority only.
+        This may be lower than `commit`, because a commit only needs the disks of some majority.
         """
         return self._log.durable
 
     @property
     def other_voters(self) -> frozenset[str]:
-        """The nodes beside this one that vote in the newest configuration."""
+        """Voters in the newest configuration, except this node."""
         return self.configuration.electors - {self._me}
 
     @property
     def configuration(self) -> Configuration:
-        """Configuration in force. It may not be committed yet."""
+        """Configuration that is in effect. It may not be committed yet."""
         return self._members.current
 
     @property
     def followers(self) -> dict[str, Progress]:
-        """Progress of each follower, for reading only; empty unless this node leads."""
+        """Replication progress of each follower (read-only); empty unless this node leads."""
         return self._lead.followers if self._lead is not None else {}
 
     def needs_snapshot(self) -> tuple[str, ...]:
@@ -176,10 +186,10 @@ class RaftCore:
         return self._lead.needs_snapshot() if self._lead is not None else ()
 
     def lowest_match(self, now: float) -> int:
-        """Return the highest index that every reachable follower has, apart from those that need a snapshot.
+        """Return the highest index that all reachable followers have, ignoring those that need a snapshot.
 
-        Compaction that keeps the entries above it makes only unreachable followers need a snapshot. If this
-        node does not lead, the result is `commit`.
+        If compaction keeps the entries above this index, no reachable follower will newly need a snapshot. On
+        a node that does not lead, the result is `commit`.
         """
         return self._lead.lowest_match(now) if self._lead is not None else self._log.commit
 
@@ -189,11 +199,11 @@ class RaftCore:
         return transfer.target if transfer is not None else None
 
     def lease_holds(self, now: float) -> bool:
-        """Return whether a read at `commit` is linearizable now, without a round."""
+        """Return whether the lease holds, so that a read at `commit` needs no ReadIndex round."""
         return self._lead is not None and self._lead.lease_holds(now)
 
     def lease_until(self) -> float:
-        """Return the time in ms at which the lease ends without new events; -inf if there is no lease."""
+        """Return the time in ms at which the lease expires unless it is extended; -inf without a lease."""
         return self._lead.lease_until() if self._lead is not None else -inf
 
     def next_wakeup(self) -> float:
@@ -206,18 +216,22 @@ class RaftCore:
     # -- for the driver: actions ------------------------------------------------------------------
 
     def propose(self, data: bytes) -> Entry:
-        """Append a batch to the log. The entry's index and term later show whether it was committed."""
+        """Append `data` to the log, and return the new entry.
+
+        The proposal has succeeded once `ready` returns a committed entry with the same index and term. Raises
+        NotLeader, Overloaded or Transferring.
+        """
         if self._lead is None:
             raise NotLeader(self.leader)
         return self._lead.propose(data)
 
     def announce_next_commit(self) -> None:
-        """Tell the followers without the usual delay when the next entry is committed, if this node leads."""
+        """Make the leader notify the followers without the usual delay once the next entry is committed."""
         if self._lead is not None:
             self._lead.awaited = self._log.last_index + 1
 
     def commit_notices(self, peer: str | None = None) -> list[Message]:
-        """Return the messages that tell `commit` to `peer`, or to all followers. Only a leader has any."""
+        """Return messages that announce `commit` to `peer`, or to all followers. Empty unless leading."""
         if self._lead is None:
             return []
         if peer is None:
@@ -229,20 +243,22 @@ class RaftCore:
         return messages
 
     def commit_alone(self) -> None:
-        """Commit the durable log and grant reads, if this node is the only voter and waits for its own vote.
+        """Commit the durable log and grant reads, if this node is the only voter and cannot save its vote.
 
-        This is for a disk that is too full to store a new term. No other node can be elected without this
-        log, or commit anything without this disk. So the durable entries are final, and include every
-        acknowledged write. Nothing is appended or sent in the new term, which a restart may forget.
+        This lets a single node serve reads when the disk is too full to store a new term. It is safe because
+        no other node can be elected without this node's log, or commit anything without this node's disk. The
+        durable entries are therefore final, and they include every acknowledged write. Nothing is appended or
+        sent in the new term, since a restart may forget that term.
 
-        The configuration must be committed. Otherwise the voters of the previous one may elect a leader.
+        The configuration must be committed. Otherwise the voters of the previous configuration could still
+        elect a leader.
         """
         if self.role is CANDIDATE and self._is_only_voter and self._members.index <= self._log.commit:
             self._log.commit = max(self._log.commit, self._log.durable)
             self.reads_alone = not self._hard.recovering
 
     def read(self, read_id: int, now: float) -> None:
-        """Request a linearizable read. A later Ready grants it, or says that it cannot be granted."""
+        """Request a linearizable read. A later `Ready` has a `ReadGrant` that allows or denies the read."""
         if self._lead is not None:
             self._lead.read(read_id, None, now)
         elif self.reads_alone:
@@ -253,9 +269,9 @@ class RaftCore:
             self._forwarded.ask(read_id, self.leader, self._hard.term, now)
 
     def successor(self, target: str | None, now: float) -> str:
-        """Return the node that would take over leadership.
+        """Return the node that would take over in a leadership transfer.
 
-        It is `target`, or the follower with the most complete log if `target` is None. Raises NotLeader,
+        That is `target`, or the follower with the most complete log if `target` is None. Raises NotLeader,
         Transferring or NoSuccessor.
         """
         if self._lead is None:
@@ -263,49 +279,49 @@ class RaftCore:
         return self._lead.successor(target, now)
 
     def successors(self, now: float) -> list[str]:
-        """Return the nodes that `successor` accepts, the best one first. Only a leader has any."""
+        """Return the nodes that `successor` would accept, best first. Empty unless this node leads."""
         return [] if self._lead is None else self._lead.successors(now)
 
     def transfer(self, target: str | None, now: float) -> None:
-        """Hand leadership to `successor`. Raises what `successor` raises."""
+        """Start a leadership transfer to the node that `successor` returns. Raises the same errors."""
         if self._lead is None:
             raise NotLeader(self.leader)
         self._lead.begin_transfer(target, now)
 
     def change(self, wanted: Configuration, now: float) -> None:
-        """Begin the change to the configuration `wanted`. Raises NotLeader, ChangeRefused or Transferring."""
+        """Start a membership change to `wanted`. Raises NotLeader, ChangeRefused or Transferring."""
         if self._lead is None:
             raise NotLeader(self.leader)
         self._lead.change(wanted, now)
 
     def can_install(self, index: int) -> bool:
-        """Return whether a snapshot at `index` is of use: this node does not lead, and has committed less."""
+        """Return whether a snapshot at `index` is useful: this node does not lead, and has committed less."""
         return index > self._log.commit and self._lead is None
 
     def install(self, index: int, term: int, now: float, configuration: Configuration | None = None) -> bool:
-        """Continue from a snapshot on this node's disk: the committed state at entry (`index`, `term`).
+        """Continue from a snapshot on this node's disk, which has the state as of entry (`index`, `term`).
 
-        Returns False, and changes nothing, unless `can_install`.
-        Otherwise entries up to `index` are not returned as committed any more, and `Persist.reset` may tell
-        the journal to start anew.
+        If `can_install` is false, return False and change nothing. Otherwise `ready` no longer returns the
+        entries up to `index` as committed, and the next `Persist.reset` may tell the journal to discard all
+        entries.
         """
         if not self.can_install(index):
             return False
         committed = self._log.commit
         replaced = self._log.install(index, term)
         if replaced:
-            # A change that was never committed is gone with the log that held it.
+            # An uncommitted membership change disappears with the log that held it.
             self._members.cut(committed + 1)
         self._members.installed(index, configuration, replaced=replaced)
         self._follower.installed(index, replaced=replaced)
         if replaced and (self.role is CANDIDATE or self._election.in_pre_vote):
-            self._become_follower(self._hard.term, None, now)  # it asked for votes with the replaced log
+            self._become_follower(self._hard.term, None, now)  # the campaign was based on the old log
         return True
 
     def persisted(self, mark: WriteId, now: float) -> None:
         """Handle the journal's report that the write `mark` is on disk."""
         if mark != self._writing:
-            return  # not the write in progress: it vouches for nothing that is in the log now
+            return  # a stale report, which says nothing about the entries that are in the log now
         self._writing = None
         self._stalled_at = inf
         self._log.end_write()
@@ -317,11 +333,14 @@ class RaftCore:
             self._count_vote(self._me, self._hard.recovering, now)
 
     def store_commit(self) -> None:
-        """Let `ready` ask for a journal write even if only the commit index has changed."""
+        """Make `ready` ask for a journal write even if only the commit index has changed."""
         self._hard.written = False
 
     def silent(self, now: float) -> tuple[str, ...]:
-        """Return silent peers that may soon cause an election: the leader, or this leader's followers."""
+        """Return the peers whose silence may soon cause an election.
+
+        A follower checks the leader, and a leader checks the followers.
+        """
         since = now - SILENT_HEARTBEATS * self._config.heartbeat_ms
         if self._lead is not None:
             return self._lead.silent(since)
@@ -329,12 +348,12 @@ class RaftCore:
         return (self.leader,) if leads and self.leader is not None else ()
 
     def alive(self, peer: str, now: float) -> None:
-        """Handle a busy heartbeat: `peer` runs, though it sends no Raft messages.
+        """Record that `peer` is alive, although it is too busy to send Raft messages.
 
-        A follower keeps it as leader; a leader counts it as present. No lease, vote or acknowledgement rests
-        on this. A follower only extends its promise not to vote for another node. A longer promise cannot
-        break the lease that rests on it. A leader only stays in office. Its lease still ends when no majority
-        answers its rounds.
+        A follower then keeps `peer` as the leader, and a leader counts `peer` as reachable. Neither affects
+        safety, because no lease, vote or acknowledgement depends on this call. The follower only extends its
+        promise not to vote for another node, and a longer promise cannot break a lease. The leader only
+        avoids stepping down. The lease still expires if no majority answers the leader's heartbeats.
         """
         if self._lead is not None:
             if peer in self._lead.followers:
@@ -345,12 +364,15 @@ class RaftCore:
             self._election.withdraw()
 
     def on_busy_heartbeat(self, sender: str, term: int, now: float) -> None:
-        """Handle a busy heartbeat: `sender` runs, and leads `term` (0 if it does not lead)."""
+        """Handle a busy heartbeat, which says that `sender` is alive and leads `term` (0: not a leader)."""
         if self._lead is not None or term == self._hard.term:
             self.alive(sender, now)
 
     def resumed(self, paused_ms: float, now: float) -> None:
-        """Extend timeouts after this node's event loop was blocked. Silence in that time proves nothing."""
+        """Extend the timeouts after this node's event loop was blocked for `paused_ms`.
+
+        The node could not receive anything in that time, so the silence does not mean that a peer is down.
+        """
         self._stalled_at += paused_ms
         if self._lead is not None:
             self._lead.resumed(paused_ms)
@@ -358,22 +380,24 @@ class RaftCore:
             self._deadline += paused_ms
 
     def peer_lost(self, peer: str, now: float) -> None:
-        """Handle a broken connection to `peer`: usually the first sign of a dead process."""
+        """Handle a broken connection to `peer`, which is usually the first sign that the peer has crashed."""
         if self._lead is not None:
             if peer in self._lead.followers:
                 self._lead.peer_lost(peer, now)
         elif peer == self.leader:
-            # Wait until the promise to this leader has ended, because its lease rests on that. The jitter
-            # keeps the followers, which all notice the loss at once, from splitting the vote.
+            # Start an election early, but not before the promise to this leader has expired, because the
+            # leader's lease depends on that promise. All followers notice the loss at the same time, so the
+            # jitter keeps them from splitting the vote.
             soonest = self._stickiness.heard + self._timeout * (1 + self._random.uniform(0.01, 0.15))
             self._deadline = min(self._deadline, soonest)
             self._forwarded.fail()
 
     def peer_met(self, peer: str, incarnation: int, now: float) -> None:
-        """Handle the incarnation of a peer's data directory, which a connection reports before any message.
+        """Handle the incarnation (the ID of the data directory) that a peer reports when it connects.
 
-        If it differs from the known one, the peer restarted with an empty disk. No message of the stale
-        incarnation will arrive any more, and no message for it may reach the new one.
+        A changed incarnation means that the peer has restarted with an empty disk. The caller reports the
+        incarnation before any message of the new connection. No message from the old incarnation arrives
+        after that, and no message that was meant for the old incarnation may reach the new one.
         """
         known = self._members.incarnations.get(peer)
         self._members.incarnations[peer] = incarnation
@@ -385,7 +409,7 @@ class RaftCore:
             self._lead.peer_incarnation_changed(peer, now)
 
     def cluster_exists(self) -> None:
-        """Handle a sign of another node that the cluster was founded already. This node founds none then."""
+        """Record that another node knows of an existing cluster, so that this node bootstraps no new one."""
         self._members.cluster_exists = True
 
     def peer_back(self, peer: str, now: float) -> None:
@@ -394,7 +418,10 @@ class RaftCore:
             self._lead.peer_back(peer, now)
 
     def tick(self, now: float) -> None:
-        """Do what is due. Pass messages that have arrived to `step` first."""
+        """Handle timeouts and heartbeats that are due.
+
+        Pass any messages that have arrived to `step` first.
+        """
         if now >= self._forwarded.next_deadline() and not self._is_member(self._me):
             self._forwarded.fail()  # a removed node gets no reply from the leader
         self._forwarded.ask_again(now)
@@ -407,7 +434,7 @@ class RaftCore:
 
     @property
     def has_more(self) -> bool:
-        """Whether `ready` has more work: it returns committed entries in slices."""
+        """Whether `ready` has more work. One `Ready` holds only a limited size of committed entries."""
         return self._log.applying_index < self._log.commit or bool(self._outbox or self._grants)
 
     def ready(self, now: float) -> Ready | None:
@@ -440,9 +467,9 @@ class RaftCore:
     # -- the disk ---------------------------------------------------------------------------------
 
     def _begin_write(self, now: float) -> Persist:
-        """Return one transaction with everything that the journal lacks.
+        """Return one journal write with everything that is not on disk yet.
 
-        Later changes go into the next one.
+        Later changes go into the next write.
         """
         reset, entries = self._log.begin_write()
         self._hard.begin_write()
@@ -458,10 +485,11 @@ class RaftCore:
     # -- messages ---------------------------------------------------------------------------------
 
     def step(self, message: Message, now: float) -> None:
-        """Handle a message. Late, repeated, reordered or invalid messages do no harm.
+        """Handle a message from a peer. Late, duplicate, reordered or invalid messages do no harm.
 
-        The sender need not be a member according to this node's log, which may be behind (§6). If there is a
-        cluster secret, connections verify that the sender is a node of this cluster.
+        The sender need not be a member according to this node's log, because that log may be out of date
+        (§6). If a cluster secret is set, the connection has already verified that the sender belongs to this
+        cluster.
         """
         if message.to != self._me or message.sender == self._me:
             return
@@ -489,9 +517,9 @@ class RaftCore:
                 self._forwarded.answered(message.read_id, message.index)
 
     def _may_raise_term(self, message: Message, now: float) -> bool:
-        """Return whether to accept a message of a later term.
+        """Return whether to accept a message with a higher term.
 
-        Only members are sent requests, so a reply of any other node does not count.
+        This node sends requests only to members, so a reply from any other node is ignored.
         """
         if isinstance(message, AppendReply | PreVoteReply | VoteReply) and not self._is_member(
             message.sender
@@ -512,7 +540,7 @@ class RaftCore:
         return term == self._hard.term
 
     def _become_follower(self, term: int, leader: str | None, now: float) -> None:
-        """Become a follower in `term`, of `leader` if it is known."""
+        """Become a follower in `term`. `leader` is None if the leader is not known yet."""
         if term > self._hard.term:
             self._hard.set(term, None)
             self._follower.begin()
@@ -531,8 +559,7 @@ class RaftCore:
 
     def _on_append(self, message: Append, now: float) -> None:
         if message.term < self._hard.term:
-            # Reply, because a leader that was disconnected and replaced learns from this that its term is
-            # over.
+            # Reply with the current term, so that a leader that was cut off and replaced steps down.
             recovering = self._hard.recovering
             reply = AppendReply(
                 self._me, message.sender, self._hard.term, message.round, None, recovering=recovering
@@ -549,7 +576,7 @@ class RaftCore:
         if not (continues or self._is_member(message.sender)) and self._log.differs_below_commit(
             message.prev_index, message.prev_term, message.entries
         ):
-            return  # it leads another cluster, which is no reason to doubt this node's log
+            return  # the sender leads another cluster, so this node's log is not at fault
         if message.term > self._hard.term or self.leader != message.sender or self.role is not FOLLOWER:
             self._become_follower(message.term, message.sender, now)
         if self._election.ask_at != inf:
@@ -561,19 +588,21 @@ class RaftCore:
     # -- promises -------------------------------------------------------------------------------------
 
     def _in_lease(self, now: float) -> bool:
-        """Return whether this node must not vote yet, because a leader's lease may rest on that.
+        """Return whether this node must not vote yet, because a leader's lease may depend on that.
 
-        If this node leads, it is its own lease.
+        A node that has heard from a leader promises not to vote for one election timeout. On the leader, the
+        result is about the leader's own lease.
         """
         if self._lead is not None:
             return now < self._lead.rounds.confirmed_sent + self._timeout
         return self._stickiness.blocks_votes(now)
 
     def _released(self, term: int, round_number: int, now: float) -> bool:
-        """Return whether the leader of `term` has released this node from its promise by starting a transfer.
+        """Return whether the leader of `term` has released this node from the promise not to vote.
 
-        The release covers promises made up to `round_number`. If the leader stayed in office and this node
-        has answered a later round, the transfer was aborted and the later promise remains valid.
+        A leader does so by starting a leadership transfer. The release covers the promises made up to the
+        heartbeat round `round_number`. If this node has answered a later round of the same leader, the
+        transfer was aborted, and the later promise still holds.
         """
         if self._stickiness.is_forgotten(term, now):
             return False
@@ -590,22 +619,23 @@ class RaftCore:
 
     @property
     def _is_only_voter(self) -> bool:
-        """Whether this node may decide alone.
+        """Whether this node is a majority by itself.
 
-        A recovering node may not, except to found a cluster: its log may be incomplete (voters.py).
+        A recovering node is not, because its log may be incomplete (voters.py). The exception is a node that
+        is bootstrapping a new cluster.
         """
         return self._members.voters.alone and (self._may_found or not self._hard.recovering)
 
     @property
     def _may_found(self) -> bool:
-        """Whether this node may help to found a cluster: it has no log, and knows of no cluster."""
+        """Whether this node may help to bootstrap a cluster: it has no log, and knows of no cluster."""
         return self._hard.recovering and not self._log.last_index and self._members.may_found
 
     def _campaign(self, now: float) -> None:
-        """Start an election, as no leader is heard. A pre-vote comes first, because it raises no terms."""
+        """Start an election after a timeout. A pre-vote comes first, because a failed one raises no term."""
         self._deadline = now + self._draw_timeout()
         if self.role is CANDIDATE and not self._hard.durable:
-            return  # the disk is slower than elections: another term would only queue behind this one
+            return  # the last vote is still being written, and another term would only queue behind it
         if not self._members.may_stand(self._log.commit):
             self._become_follower(self._hard.term, None, now)  # this node may not lead
             return
@@ -618,7 +648,7 @@ class RaftCore:
     def _become_candidate(self, now: float, handed_over: TimeoutNow | None) -> None:
         """Become a candidate in the next term.
 
-        Requests leave, and its own vote counts, once the term is durable.
+        The vote requests are sent, and the node's own vote counts, only once the new term is on disk.
         """
         if self.leader is not None:
             self._forwarded.fail()
@@ -646,10 +676,11 @@ class RaftCore:
             self._become_candidate(now, None)
 
     def _may_elect(self, message: PreVote | Vote, now: float) -> bool:
-        """Return whether the candidate's log allows a vote for it (§5.4.1).
+        """Return whether the candidate's log is recent enough for this node's vote (§5.4.1).
 
-        A candidate without entries founds a cluster. A node that knows of an existing cluster does not vote
-        for it, nor does one whose settings do not name the candidate: it may be a removed founder.
+        A candidate with an empty log wants to bootstrap a new cluster. This node does not vote for it if this
+        node knows of an existing cluster. Nor does it vote if the settings do not list the candidate, which
+        may be an original member that was removed later.
         """
         members = self._members
         if not message.last_index and (
@@ -662,7 +693,7 @@ class RaftCore:
         if message.term >= self._hard.term and self._in_lease(now):
             released = message.transfer and self._released(message.term - 1, message.round, now)
             if not released:
-                return  # do not adopt its term either: that would depose a healthy leader
+                return  # do not adopt the higher term either, because that would depose a healthy leader
         if message.term > self._hard.term:
             self._become_follower(message.term, None, now)
         granted = (
@@ -717,7 +748,7 @@ class RaftCore:
             return
         if not self._members.may_stand(self._log.commit):
             return
-        # A transfer is void once the same leader has sent later rounds, like a vote that refers to it.
+        # Ignore an old transfer: if the leader has sent later rounds since, it has aborted the transfer.
         if not self._in_lease(now) or self._released(message.term, message.round, now):
             self._become_candidate(now, message)
             self.taken_over_in = self._hard.term
@@ -733,9 +764,9 @@ class RaftCore:
             self._stalled_at = now + STALL_TIMEOUTS * self._timeout
             successor = lead.best_successor(now)
             if lead.transfer is None and successor is not None and lead.has_all(successor):
-                # This disk stalls, but the successor's does not. Heartbeats do not depend on a disk, so
-                # without a transfer this node would stay leader. If the successor lacks the entry too, all
-                # disks are slow or the entry is large.
+                # This node's disk is stalled, but the successor's is not. Heartbeats need no disk, so without
+                # a transfer this node would stay leader. If the successor is missing the entry too, then all
+                # disks are slow or the entry is large, and a transfer would not help.
                 lead.begin_transfer(successor, now)
 
     # -- reads through the leader (thesis §6.4) --------------------------------------------------------------

@@ -1,26 +1,26 @@
-"""Replication: the group, which is this node's replica of the replicated state machine.
+"""Replication: this node's replica of the replicated state machine. `Group` is the entry point.
 
 Guarantees
-    A write is acknowledged only after a majority has it on disk. Its receiver otherwise learns that nothing
-    was done, or that the outcome is unknown. A state that `Group.may_read` or `Group.confirm` allows has
-    every acknowledged write. All replicas apply the same items by the same function.
+    A write is acknowledged only after a majority has it on disk. If a write fails, the client learns either
+    that nothing was done, or that the outcome is unknown. When `Group.may_read` or `Group.confirm` allows a
+    read, the state contains every acknowledged write. All replicas apply the same writes with the same code.
 
 Reading order
-    group                     what the layers above use; `events` is what they observe
-    batch                     the writes that become one entry (`state.machine.items`)
-    proposals, preparation    from a write to an entry
-    driver, environment       the Raft core, with the disk and the peers
+    group                     the interface for the layers above; `events` lists what they can observe
+    batch                     the writes that become one log entry (see also `state.machine.items`)
+    proposals, preparation    how writes are collected and become an entry
+    driver, environment       connect the Raft core to the disk and the peers
     peers/                    the connections between nodes
-    in_flight                 from a committed entry to its replies, through `state.machine`
-    read_index, ticks, barriers   reads that must wait
-    catch_up, confirmations    whether this node may have missed a change of users
-    recovery, persistence     the start of a node, and snapshots
-    undo_point                what a node keeps after a flush, so that it can be undone
-    scrubbing                 damage in the files of a running node, and its repair
-    disk_monitor, full_disks  a lack of space on this node, and on a majority
-    write_pacing              how writes wait for a snapshot instead of being refused
-    priority, stall_meter     the handover to a preferred node, and from a sick leader
-    membership, comparison    changes of the members, and replicas that differ
-    address_book, relocation  where the members are, and how all of them can move
-    skip_check                logs that differ, because `ironkv skip` has left out a node
+    in_flight                 applies a committed entry, and delivers the replies
+    read_index, ticks, barriers   reads that must wait for a majority, an expiry or an entry
+    catch_up, confirmations   whether this node may have missed a change of ACL users
+    recovery, persistence     how a node loads its state at startup, and when it takes snapshots
+    undo_point                keeps the data from before a FLUSHALL or FLUSHDB, so that it can be restored
+    scrubbing                 finds and repairs corruption in the files of a running node
+    disk_monitor, full_disks  what happens when this node, or a majority, runs out of disk space
+    write_pacing              makes writes wait for a snapshot to free disk space, instead of failing
+    priority, stall_meter     transfer leadership to a preferred node, or away from a leader that stalls
+    membership, comparison    add and remove members, and detect replicas whose data differs
+    address_book, relocation  the addresses of the members, and how a whole cluster moves to new addresses
+    skip_check                detects logs that differ because `ironkv skip` was not run on every node
 """

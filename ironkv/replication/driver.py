@@ -1,8 +1,12 @@
-"""Driver: passes events to the Raft core and does what the core asks.
+"""Driver: connects the Raft core to the disk, the network and the state machine.
 
-It has no sockets and no event loop. The node calls it on each event: messages, a finished journal write, a
-timer or client requests. The driver then does the work in a `Ready`, in the order of its fields. So the same
-driver runs under a simulated network, disk and clock.
+The Raft core does no I/O. The node calls the driver on each event: a message from a peer, a completed journal
+write, a timer, or new client requests. The driver passes the event to the core, and asks the core for a
+`Ready`, which lists the resulting work. `Driver._process_ready` then does that work: it sends messages,
+starts a journal write, and applies committed entries.
+
+The driver has no sockets and no event loop of its own, and reaches the outside only through `DriverEnv` and
+`DriverTransport`. So the tests can run the same driver with a simulated network, disk and clock.
 """
 
 from __future__ import annotations
@@ -42,32 +46,32 @@ from ironkv.system.clock import FAR_AHEAD_MS, SLOW_RATE, ClusterClock, seconds_t
 log = logging.getLogger(__name__)
 
 SLICE_MS: Final = 10.0
-"""Maximum time in ms of applying entries, before the event loop handles sockets and timers again."""
+"""Maximum time in ms for applying entries before the event loop gets to handle sockets and timers again."""
 APPLY_AT_ONCE: Final = 256
 """Maximum entries applied between two checks of the clock."""
 SLOW_COMMIT_MS: Final = 10.0
 """Commit latency in ms above which a batch never waits for the previous entry (`_waits_for_commit`)."""
 WRITTEN_LATER_MAX: Final = 64
 WRITTEN_LATER_BYTES: Final = 1 << 20
-"""Number and bytes of entries that may be missing from the leader's own disk when it proposes another.
+"""Maximum entries, and bytes, that may be missing from the leader's own disk when it proposes another entry.
 
-The disk space that the leader knows (`DriverEnv.check_room`) does not account for these entries yet.
+The check for free disk space (`DriverEnv.check_room`) does not account for these entries yet.
 """
 TICK_EVERY_MS: Final = 100.0
-"""Interval in ms at which a leader checks for expired keys."""
+"""Interval in ms at which a leader checks for expired keys, and logs a tick (an empty entry) to free them."""
 TICK_LEEWAY_MS: Final = 5.0
 """Time in ms by which a tick may be early or late, so that it shares a wake-up with a heartbeat."""
 LOG_TIME_EVERY_MS: Final = 1_000
-"""Time between two ticks of an idle leader whose clock is far ahead."""
+"""Interval in ms between the ticks of an idle leader, while the cluster clock is far ahead of real time."""
 TICK_AGAIN_MS: Final = 25.0
-"""Interval in ms while ticks are needed. Each frees only 1,000 keys, and a million may have expired."""
+"""Interval in ms between ticks while expired keys remain. A tick frees only 1,000 of perhaps a million."""
 STORE_COMMIT_MS: Final = 1_000.0
-"""Time in ms for which the commit index must stand still before it gets a journal write of its own."""
+"""Time in ms without a new commit after which the commit index is saved by a separate journal write."""
 _OF_ELECTIONS: Final = frozenset({PreVote, PreVoteReply, Vote, VoteReply, TimeoutNow})
 
 
 class Driver:
-    """Driver of one node's Raft core, its proposals and its state machine."""
+    """Runs the Raft core of one node, proposes the node's batches, and applies committed entries."""
 
     def __init__(
         self,
@@ -95,9 +99,9 @@ class Driver:
         self._proposed = 0
         """Number of items in the last batch."""
         self._expected = 0
-        """Expected number of items in the next batch: the size of the last batch, plus what arrived since.
+        """Expected number of items in the next batch: the last batch's size, plus what has arrived since.
 
-        Most clients send their next request as soon as they get a reply.
+        The estimate assumes that a client sends the next request as soon as it gets a reply, as most do.
         """
         self._gathered = 0
         """Number of items in the open batch at the last call of `on_client_requests`."""
@@ -106,23 +110,23 @@ class Driver:
         self._tick_at = 0.0
         self._commit_seen = core.commit
         self._store_commit_at = inf
-        """Steady time in ms at which `_commit_seen` is written to the journal; inf once that is done."""
+        """Monotonic time in ms at which to write `_commit_seen` to the journal; inf once it is written."""
         self._progress_at = -inf
-        """Steady time in ms up to which this follower knows, or assumes, that its leader was making progress.
+        """Latest monotonic time in ms at which this follower knows or assumes that the leader made progress.
 
-        A leader that is silent but still running keeps this follower's support for `LEADER_LIMIT_S` after
-        that.
+        If the leader process is alive but sends no Raft messages, this follower starts no election for
+        `LEADER_LIMIT_S` after that time.
         """
         self._transfer = RequestedTransfer(core, env.hold_writes)
         self.expires_actively = True
-        """Whether the leader logs a tick for expired keys that no command has touched."""
+        """Whether the leader logs ticks to delete expired keys that no command has accessed."""
         self.readable_until = -inf
-        """Steady time in ms until which reads of this node's state are linearizable without a round.
+        """Monotonic time in ms until which reads are linearizable without a ReadIndex round.
 
-        It is the end of the leader's lease, or -inf while a committed entry is not applied yet.
+        This is when the leader's lease expires. It is -inf while a committed entry is not applied yet.
         """
         self.leading = False
-        """Whether this node accepts writes, because it leads as far as it knows."""
+        """Whether this node believes that it is the leader, and therefore accepts writes."""
         self.applied_term = applied_term
         """Term of the last applied entry."""
         self._committed: list[Entry] = []
@@ -132,7 +136,7 @@ class Driver:
     # -- events
 
     def received(self, messages: Iterable[Message], now: float) -> None:
-        """Handle messages from a peer. `now` is the time of the steady clock in ms."""
+        """Handle messages from a peer. `now` is the monotonic time in ms."""
         for message in messages:
             if type(message) in _OF_ELECTIONS:
                 log.debug("election: received %r", message)
@@ -154,10 +158,11 @@ class Driver:
         self._process_ready(now)
 
     def on_client_requests(self) -> None:
-        """Propose what clients have sent.
+        """Propose the writes that clients have sent.
 
-        An entry costs much more than the commands in it. So while fewer items have arrived than expected,
-        wait for another iteration of the event loop, until one brings nothing new.
+        An entry costs much more CPU time than a command in it, so larger batches raise the throughput. While
+        fewer items have arrived than expected, the driver waits for one more iteration of the event loop. It
+        stops waiting as soon as an iteration brings no new item.
         """
         now = self._env.monotonic_ms()
         waiting = len(self.proposals.open_batch.items)
@@ -179,28 +184,29 @@ class Driver:
         self._process_ready(now)
 
     def peer_met(self, peer: str, incarnation: int) -> None:
-        """Handle the incarnation of a peer's data directory, which a new connection reports."""
+        """Handle the incarnation (the ID of the data directory) that a peer reports when it connects."""
         now = self._env.monotonic_ms()
         self.core.peer_met(peer, incarnation, now)
         self._process_ready(now)
 
     def on_busy_heartbeat(self, peer: str, term: int) -> None:
-        """Handle a busy heartbeat: `peer` runs, and leads `term` (0 if it does not lead)."""
+        """Handle a busy heartbeat, which says that `peer` is alive and leads `term` (0: not a leader)."""
         now = self._env.monotonic_ms()
         self.core.on_busy_heartbeat(peer, term, now)
         if peer == self.core.leader and term == self.core.term:
             self._progress_at = max(self._progress_at, now)
 
     def set_active_expiry(self, is_on: bool) -> None:
-        """Say whether a leader logs entries only to expire keys (DEBUG SET-ACTIVE-EXPIRE)."""
+        """Set whether a leader logs entries just to expire keys (DEBUG SET-ACTIVE-EXPIRE)."""
         self.expires_actively = is_on
 
     def announce_commit(self, peer: str | None = None) -> None:
-        """Send the commit index now: to a `peer` whose clients wait for it, or to all followers.
+        """Send the commit index now, either to a `peer` whose clients wait for it, or to all followers.
 
-        All followers need it before a write that may take long, so that they apply that write at once. During
-        one long call into C, this node cannot send busy heartbeats. Followers that were idle meanwhile would
-        elect another leader. Followers that apply the same write are just as busy, and do not.
+        The leader notifies all followers before it applies a write that may be slow. During one long call
+        into C, the leader cannot even send busy heartbeats, and idle followers would elect another leader.
+        Followers that know of the commit apply the same write at the same time. They are then just as busy,
+        and start no election.
         """
         if messages := self.core.commit_notices(peer):
             self._transport.send(messages, self.clock.now_ms(self._env.monotonic_ms()))
@@ -208,9 +214,10 @@ class Driver:
     def install(
         self, index: int, term: int, configuration: Configuration | None, adopt: Callable[[], None]
     ) -> bool:
-        """Continue from a snapshot at entry `index`, which is on disk and loaded. `adopt` makes it the state.
+        """Continue from a snapshot at entry `index`, which has been stored on disk and loaded.
 
-        Return False, without calling `adopt`, if the log has caught up meanwhile.
+        `adopt` makes the snapshot the current state. If the log has caught up in the meantime, return False
+        without calling `adopt`.
         """
         now = self._env.monotonic_ms()
         if not self.core.install(index, term, now, configuration):
@@ -222,7 +229,7 @@ class Driver:
         return True
 
     def change(self, wanted: Callable[[Configuration], Configuration]) -> None:
-        """Begin the change to the configuration that `wanted` returns for the current one.
+        """Start a membership change. `wanted` maps the current configuration to the new one.
 
         Raises NotAvailable.
         """
@@ -231,18 +238,19 @@ class Driver:
         self._env.guard(self._process_ready, now)
 
     def transfer(self, target: str | None = None, *, drains: bool = True) -> None:
-        """Transfer leadership to `target`, or to the best follower if it is None.
+        """Transfer leadership to `target`, or to the best follower if `target` is None.
 
-        Writes wait until the next leader is known, as with Redis's FAILOVER. Without `drains`, earlier
-        writes get no time to reach the log. Raises NotAvailable if no follower can take over.
+        New writes wait until the next leader is known, as with Redis's FAILOVER. With `drains`, writes that
+        are already waiting first get time to reach the log. Raises NotAvailable if no follower can take over.
         """
         now = self._env.monotonic_ms()
         self._transfer.request(target, now, drains=drains)
-        if self.machine.is_within_entry:  # no script, read or further entry may see this state
+        if self.machine.is_within_entry:  # no script, read or later entry may see a half-applied entry
             self._env.wake()
             return
-        # The caller is a command or a periodic job, whose exceptions do not stop the node. But this work may
-        # apply entries, and a node must not continue with a half-applied entry. Hence the guard.
+        # The caller is a command or a periodic job, whose exceptions are only logged. But the work below may
+        # apply entries, and a node must not keep running with a half-applied entry. The guard makes any
+        # exception fatal.
         self._env.guard(self._propose, now)
         self._env.guard(self._process_ready, now)
 
@@ -253,14 +261,14 @@ class Driver:
 
     @property
     def settled(self) -> bool:
-        """Whether this node leads and has applied its whole log. A node without peers is then ready to serve.
+        """Whether this node leads and has applied the whole log. A single node is then ready to serve.
 
-        `readable_until` does not tell that: it stays -inf if reads do not use leases.
+        `readable_until` cannot answer this question, because it stays -inf if reads do not use leases.
         """
         return self.leading and self.machine.applied == self.core.last_index
 
     def timer(self, paused_ms: float = 0.0) -> float:
-        """Do what is due, and return the maximum time in ms until the next call.
+        """Run the work that is due, such as heartbeats, and return the maximum ms until the next call.
 
         `paused_ms` is how long the event loop was blocked before this call.
         """
@@ -288,10 +296,10 @@ class Driver:
         return max(1.0, min(self.core.next_wakeup() - now, TICK_EVERY_MS / 2, tick_at - now))
 
     def _store_idle_commit(self, now: float) -> None:
-        """Store the commit index when writes pause.
+        """Write the commit index to the journal when writes pause.
 
-        Otherwise it reaches the disk only with later entries. After a crash, the offline tools would then
-        take the last entries for unconfirmed, however old they are.
+        Normally the commit index only reaches the disk along with later entries. Without this write, the
+        offline tools would treat the last entries before a crash as unconfirmed, however old they are.
         """
         if self.core.commit != self._commit_seen:
             self._commit_seen = self.core.commit
@@ -301,7 +309,10 @@ class Driver:
             self.core.store_commit()
 
     def _pace_clock(self, now: float) -> None:
-        """Let a leader's clock follow most voters: forward by a step, and back by running slowly."""
+        """On the leader, adjust the cluster clock to the wall clocks of the majority of voters.
+
+        A cluster clock that is behind jumps forward. One that is ahead runs slowly, and never goes back.
+        """
         if not self.leading:
             return
         clock = self.clock
@@ -321,22 +332,24 @@ class Driver:
             log.info("the cluster's time agrees with the machines again")
 
     def _wall_at(self, now: float) -> float:
-        """Return what the wall clock showed at the steady time `now`, in ms.
+        """Return the time in ms that the wall clock showed at the monotonic time `now`.
 
-        The process may have been paused since. That pause would look like a step of the wall clock, and keys
-        would lose it twice. In this order of the readings, a further pause can only make the result earlier.
+        The process may have been paused since `now`. Without the correction, the pause would look like a jump
+        of the wall clock, and would be subtracted twice from every TTL. The wall clock is read first, so that
+        a pause between the two readings can only make the result earlier.
         """
         wall_ms = self._env.wall_ms()
         return wall_ms - (self._env.monotonic_ms() - now)
 
     def _guard_deadlines(self) -> None:
-        """Have the deadlines in clients' writes checked, but only while the cluster's time is far ahead."""
+        """Enable `_check_deadline` for clients' writes while the cluster clock is far ahead."""
         self.machine.keyspace.check_deadlines_with(self._check_deadline if self.clock.is_far_ahead else None)
 
     def _check_deadline(self, deadline_ms: int) -> None:
-        """Raise CommandError if a Unix time has passed by the cluster's time, but not on most machines.
+        """Raise CommandError if an expiry time has passed by the cluster clock, but not on most machines.
 
-        The write would reply OK and delete its key. The thread of a script may call this, too.
+        Otherwise a write such as EXPIREAT would succeed and delete the key, although the client meant a time
+        in the future. This method may also be called from the thread of a script.
         """
         now_ms = self.clock.now_ms(self._env.monotonic_ms())
         skew_ms = self.clock.skew_ms
@@ -351,7 +364,8 @@ class Driver:
     def _tick(self, now: float) -> None:
         """Propose a tick if keys may have expired and no entry is about to advance the state's time.
 
-        A batch that only waits does not count: its scripts may log nothing, and more may keep coming.
+        A batch that is only waiting does not count as an entry. It may consist of scripts that log nothing,
+        and more of those may keep arriving.
         """
         if not self.leading or self.proposals.in_flight.batches:
             return
@@ -360,10 +374,10 @@ class Driver:
             self._tick_at = now + TICK_AGAIN_MS
 
     def _must_log_time(self, now: float) -> bool:
-        """Return whether a time that is far ahead is due to be logged.
+        """Return whether a tick is due in order to record a cluster time that is far ahead.
 
-        No machine has that time, so a restart or `--reset-time` continues at the last entry. Without these
-        ticks, all keys would get back the time for which the cluster was idle.
+        No machine's clock shows that time, so after a restart or `--reset-time` the cluster clock resumes
+        from the last entry. Without these ticks, every TTL would grow by the time that the cluster was idle.
         """
         keyspace = self.machine.keyspace
         return (
@@ -379,7 +393,7 @@ class Driver:
 
     # -- proposals
     def _propose(self, now: float) -> None:
-        """Propose what clients have sent. While the journal is busy, batches keep growing instead."""
+        """Propose the waiting batches. While the journal is busy, let the open batch grow instead."""
         proposals = self.proposals
         if not proposals.waiting or (self._writing and self._needs_disk()):
             if self._transfer.drains_until is not None:
@@ -403,10 +417,10 @@ class Driver:
         self._transfer.begin_if_due(self._env.monotonic_ms(), is_drained=not self.proposals.waiting)
 
     def _needs_disk(self) -> bool:
-        """Return whether the open batch waits for this node's own journal write.
+        """Return whether the open batch must wait for this node's own journal write.
 
-        The batch need not wait if the followers have committed the last entry without the leader's disk. So a
-        slow disk on the leader does not slow down its clients (Raft thesis, section 10.2.1).
+        The batch need not wait if the last entry is already committed on the followers' disks alone. So a
+        slow disk on the leader does not slow down the clients (Raft thesis, section 10.2.1).
         """
         log = self.core.log
         return (
@@ -416,11 +430,11 @@ class Driver:
         )
 
     def _waits_for_commit(self) -> bool:
-        """Return whether the open batch waits for the commit of the last entry, because it is smaller.
+        """Return whether the open batch is smaller than expected, and should wait for the last commit.
 
-        The clients of the last entry then get their replies, and add their next requests to the open batch.
-        Otherwise the clients would split into two halves that take turns, and twice as many entries would be
-        needed.
+        After that commit, the clients of the last entry get their replies and add their next requests to the
+        open batch. Without the wait, 100 clients would split into two sets of 50 that take turns, and the
+        same writes would need twice as many entries.
         """
         core = self.core
         proposals = self.proposals
@@ -441,7 +455,7 @@ class Driver:
         return last + 1 if self.machine.applied == last else None
 
     def must_wait(self) -> bool:
-        """Return whether the next batch must wait for disk space. Before a leadership transfer, none does."""
+        """Return whether the next batch must wait for disk space. No batch waits ahead of a transfer."""
         return self._transfer.drains_until is None and self._env.must_wait_for_disk(self._env.monotonic_ms())
 
     def append(self, data: bytes) -> Entry:
@@ -454,7 +468,10 @@ class Driver:
             raise self._not_leader() from None
 
     def confirm(self, confirmed: Callable[[NotAvailable | None], None]) -> None:
-        """Call `confirmed` once the state is known to be current: under a lease now, else after a round."""
+        """Call `confirmed` once the state is known to be current.
+
+        That is immediately if the lease holds, and otherwise after a ReadIndex round.
+        """
         if self._env.monotonic_ms() < self.readable_until:
             confirmed(None)
         else:
@@ -468,11 +485,11 @@ class Driver:
     # -- requests of the core
 
     def _process_ready(self, now: float) -> None:
-        """Do what the core asks until it asks for nothing more."""
+        """Send, write and apply what the Raft core asks for, until the core has no more work."""
         core = self.core
         env = self._env
         reads = self.reads
-        if self._is_applying:  # an event amid an entry: nothing may see or change the half-applied state
+        if self._is_applying:  # called while applying an entry: keep the half-applied state hidden
             env.wake()
             return
         hard = core.hard
@@ -481,13 +498,14 @@ class Driver:
         while True:
             ready = core.ready(now)
             if ready is not None:
-                # This comes first: a new leader's messages must have the cluster's time, not its own clock's.
+                # Handle this first: a new leader's messages must carry the cluster time, not the time of the
+                # leader's own machine.
                 if (core.role, hard.term, core.leader) != self._seen:
                     self._role_changed(now)
                 if ready.committed:  # before any callback that may enter this function again
                     self._committed += ready.committed
                 leads = core.role is LEADER
-                # Start the write before sending: a follower on the same machine may take this processor.
+                # Start the write before sending, because a follower on this machine may take over the CPU.
                 if leads and ready.persist is not None:
                     self._persist(ready.persist, now)
                 if ready.messages:
@@ -497,7 +515,7 @@ class Driver:
                 if ready.reads:
                     reads.end(ready.reads)
                 if not leads and ready.persist is not None and self._persist(ready.persist, now):
-                    continue  # the leader waits for the acknowledgement, which `ready` returns next
+                    continue  # the leader is waiting for the acknowledgement, which `ready` returns next
             if self._committed and not self._apply_committed(now):
                 env.wake()  # heartbeats must not wait until a long backlog is applied
                 break
@@ -519,9 +537,9 @@ class Driver:
         env.flush()
 
     def _persist(self, persist: Persist, now: float) -> bool:
-        """Start a journal write. Return True if it is durable already.
+        """Start a journal write. Return True if the write is already durable.
 
-        Only a follower waits for that: a leader has other work meanwhile.
+        Only a follower waits here for the disk. A leader has other work to do in that time.
         """
         self._writing = True
         self._env.persist(persist)
@@ -532,7 +550,7 @@ class Driver:
         return True
 
     def _apply_committed(self, now: float) -> bool:
-        """Apply committed entries while the state may change. Return False if `SLICE_MS` ran out."""
+        """Apply committed entries as long as the state may change. Return False if `SLICE_MS` ran out."""
         committed = self._committed
         while committed:
             count = min(len(committed), APPLY_AT_ONCE)
@@ -547,7 +565,7 @@ class Driver:
         return True
 
     def _apply(self, entries: Sequence[Entry]) -> float:
-        """Apply entries, and return the steady time in ms at the end."""
+        """Apply entries, and return the monotonic time in ms afterwards."""
         size = 0
         meter = self.proposals.stats
         meter.now_ms = began = self._env.monotonic_ms()
@@ -565,23 +583,24 @@ class Driver:
         ended = self._env.monotonic_ms()
         self._env.applied(entries[-1].index, size, ended - began)
         meter.applies.add(int(1000 * (ended - began)))
-        # The leader applies the same entries, and is silent meanwhile. Allow it twice the time that this node
-        # has needed, because its machine may be slower.
+        # The leader applies the same entries, and sends nothing while it does. Allow the leader twice the
+        # time that this node needed, because the leader's machine may be slower.
         self._progress_at = max(self._progress_at, ended + (ended - began))
         if self.leading:
-            # The clients of this entry get their replies now, and most send the next request at once.
+            # The clients of this entry get their replies now, and most immediately send another request.
             self._expected = self._proposed + len(self.proposals.open_batch.items)
             if self.proposals.waiting:
                 self._env.wake()
         return ended
 
     def _advance_clock(self, now: float) -> None:
-        """Advance the cluster clock to the newest applied timestamp.
+        """Advance the cluster clock to the timestamp of the last applied entry.
 
-        Otherwise no key would expire until a slow clock has caught up with the time of an earlier leader.
+        Otherwise, if this machine's clock is behind that of the previous leader, no key would expire until
+        the clock has caught up.
         """
         self.clock.heard_leader(self.machine.keyspace.stamp_ms, now)
-        if self.clock.skew_ms > FAR_AHEAD_MS:  # after a crash, only the last entries may show that
+        if self.clock.skew_ms > FAR_AHEAD_MS:  # after a crash, only the last entries may reveal the skew
             self._guard_deadlines()
 
     def _role_changed(self, now: float) -> None:
@@ -591,7 +610,7 @@ class Driver:
         led = before[0] is LEADER
         leads = core.role is LEADER
         if led and (not leads or before[1] != core.term):
-            self.clock.note_shown(before[1], self.clock.now_ms(now))  # its own reads have seen this time
+            self.clock.note_shown(before[1], self.clock.now_ms(now))  # reads on this node have seen this time
             self.clock.step_down(now)
             self.proposals.in_flight.orphan(now + self._unknown_after_ms)
         if leads and (not led or before[1] != core.term):

@@ -1,14 +1,19 @@
-"""Batches in flight: applies committed entries, and delivers the replies of this node's batches.
+"""Batches in flight: applies committed entries, and delivers the replies for batches that this node proposed.
 
-The log alone decides the outcome of a batch:
-    committed at its index with its term         it was applied, and the replies are valid under any leader
-    a later term committed at or before it       it certainly did not happen
-    neither seen in time after stepping down     this node cannot know the outcome: OutcomeUnknown
-    a snapshot has replaced its entry            the same
-An entry missing from this node's own log proves nothing: another node may still have it and commit it.
+Normally a batch is committed as proposed. After a change of leader, only the committed log can tell what
+became of the batch. Suppose that this node proposed a batch as entry 10 in term 3:
 
-Replies are delivered batch by batch, in the order of the proposals. So each receiver gets its replies in the
-order of its requests, even if some batches fail.
+    entry 10 commits with term 3                 The batch is applied. The replies are valid under any leader.
+    entry 10 or an earlier one commits with      The batch will never be applied, so a retry is safe.
+    term 4 or later
+    neither happens soon after stepping down     This node cannot know the outcome: OutcomeUnknown.
+    a snapshot replaces entry 10                 OutcomeUnknown as well.
+
+If entry 10 merely disappears from this node's log, that proves nothing. Another node may still have the
+entry, become leader, and commit it.
+
+Replies are delivered batch by batch, in the order of the proposals. So each receiver (usually a client) gets
+replies in the order of its requests, even if some batches fail.
 """
 
 from __future__ import annotations
@@ -45,8 +50,8 @@ class InFlight:
     ) -> None:
         """Create an empty queue.
 
-        `no_quorum` returns the error for a read behind writes that have failed. `report` is
-        `Scheduler.report`.
+        `no_quorum` returns the error for a deferred read whose preceding writes have failed. `report` logs an
+        unexpected exception (`Scheduler.report`).
         """
         self._report = report
         self._machine = machine
@@ -54,15 +59,15 @@ class InFlight:
         self._stats = stats
         self._no_quorum = no_quorum
         self.batches: deque[Batch] = deque()
-        """Oldest first."""
+        """The batches, oldest first."""
         self.bytes = 0
-        """Request bytes in all batches without delivered replies, including those not yet proposed."""
+        """Request bytes in all batches that are not answered yet, including those not yet proposed."""
         self._orphaned = False
-        """Whether there may be *orphans*: batches that this node proposed in a term that is over."""
+        """Whether there may be *orphans*: batches that this node proposed before it lost leadership."""
         self._running: Batch | None = None
         """Batch that is being applied, or None."""
         self._delivering = Batch(), 0
-        """Batch whose replies are being delivered, and the number of replies that were delivered before."""
+        """Batch whose replies are being delivered, and how many of those went to earlier receivers."""
 
     # -- batches without an entry
 
@@ -85,7 +90,7 @@ class InFlight:
         self._deliver_replies()
 
     def reply_after_failure(self, item: Deferred) -> Reply:
-        """Return a deferred reply whose batch was not applied."""
+        """Return the reply for a deferred item whose batch was not applied."""
         return self._no_quorum() if item.reads else item.reply(None)
 
     def _fail(self, batch: Batch, error: ReplyError) -> None:
@@ -94,7 +99,10 @@ class InFlight:
         batch.replies = []
 
     def _replies_after_failure(self, batch: Batch, error: ReplyError) -> list[Reply]:
-        """Return the replies of the oldest batch, which has failed. Observers may take its requests first."""
+        """Return the replies for the oldest batch, which has failed.
+
+        Observers get a chance to take over the requests first, for example to send them to the new leader.
+        """
         if isinstance(error, NotAvailable) and not isinstance(error, OutOfSpace):
             failed = takewhile(lambda each: type(each.error) is NotAvailable, self.batches)
             self._events.refused([batch, *failed])
@@ -108,9 +116,9 @@ class InFlight:
     # -- committed entries
 
     def apply(self, entry: Entry, not_done: Callable[[], NotAvailable]) -> None:
-        """Apply a committed entry and deliver the replies to its receivers.
+        """Apply a committed entry. If this node proposed the entry, deliver the replies.
 
-        `not_done` returns the error for writes whose entry was overwritten.
+        `not_done` returns the error for writes whose entry was overwritten by another leader.
         """
         batches = self.batches
         if self._orphaned:
@@ -151,7 +159,10 @@ class InFlight:
 
     @property
     def author(self) -> ReplyReceiver | None:
-        """Receiver of the command that is being applied; None if it is on another node, or if keys expire."""
+        """Receiver of the command that is being applied.
+
+        None if the command came through another node, or if the entry is expiring keys at the moment.
+        """
         if self._running is None or self._machine.replies is None:
             return None
         before = len(self._machine.replies)
@@ -164,7 +175,7 @@ class InFlight:
     # -- replies
 
     def _deliver_replies(self) -> None:
-        """Deliver the replies of the oldest batches, up to the first without an outcome."""
+        """Deliver the replies of the oldest batches, up to the first batch whose outcome is still open."""
         batches = self.batches
         while batches and (replies := batches[0].replies) is not None:
             batch = batches.popleft()
@@ -176,7 +187,7 @@ class InFlight:
                 self._delivering = batch, at
                 try:
                     owner.deliver(replies[at : at + count])
-                except Exception as error:  # the entry is applied completely, so only this receiver suffers
+                except Exception as error:  # the entry is fully applied, so only this receiver is affected
                     self._report(owner.deliver, error)
                     owner.abandon()
                 at += count
@@ -185,7 +196,7 @@ class InFlight:
             self._orphaned = False
 
     def delivered_request(self, position: int) -> Args:
-        """Return the request of one of the replies that a receiver is taking now."""
+        """Return the request that belongs to reply `position` of the `deliver` call in progress."""
         batch, before = self._delivering
         item = next(islice(batch.answered(), before + position, None))
         return item.request if isinstance(item, Item) else item
@@ -193,13 +204,13 @@ class InFlight:
     # -- losing leadership
 
     def orphan(self, deadline: float) -> None:
-        """Handle the end of a term: the log resolves each batch, or `expire` does at `deadline`."""
+        """Handle the loss of leadership. Batches that the log has not resolved by `deadline` time out."""
         for batch in self.batches:
             batch.deadline = min(batch.deadline, deadline)
         self._orphaned = bool(self.batches)
 
     def expire(self, now: float) -> None:
-        """Resolve as OutcomeUnknown the batches whose deadline has passed, or that a snapshot has skipped."""
+        """Fail with OutcomeUnknown the batches that have timed out, or that a snapshot has skipped over."""
         if self._orphaned:
             for batch in self.batches:
                 if batch.replies is None and (batch.deadline <= now or batch.index <= self._machine.applied):
@@ -208,7 +219,7 @@ class InFlight:
 
 
 def _withheld(item: Args | Item, reply: Reply) -> Reply:
-    """Return what replaces a reply that was computed from a suspect state."""
+    """Return the reply to use instead of one from a state that may differ from the other replicas."""
     if not isinstance(item, Deferred):
         return OutcomeUnknown(_SUSPECT)
     return LOADING if item.reads else reply

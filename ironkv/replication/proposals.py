@@ -1,23 +1,29 @@
-"""Proposals: collects items in batches, and proposes each batch as one log entry.
+"""Proposals: collects writes in batches, and proposes each batch as one entry of the Raft log.
 
-Writes that arrive while the journal is busy join the open batch. A batch also has *deferred replies*, to
-requests that follow unacknowledged writes of the same receiver. They are not logged. They are computed in
-order when the batch is applied (`replication.in_flight`).
+Writes that arrive while the journal is busy join the *open batch*. For example, if 50 clients send a SET
+during one fsync, the next entry holds all 50 writes, and they share the next fsync. An element of a batch is
+called an *item* (`state.machine.items`).
 
-A read deferred to the open batch is linearizable without a round. Suppose another leader had been elected
-before the read arrived. The majority that elected it would not store the entry. So the read takes effect
-after every write that was acknowledged before it. A batch in flight gives no such guarantee: a majority may
-already store it, and the next leader may have committed it and further entries. Reads are deferred to that
-batch only while the lease holds. Otherwise they wait until it is resolved, and then run like any other read.
+A batch can also hold *deferred replies*. In the pipeline SET k v, GET k, the GET must see the SET, which is
+not applied yet. So the GET joins the batch of the SET. The GET is not logged, and its reply is computed at
+the right position while the batch is applied (`replication.in_flight`).
 
-Some batches need the state: those with `NeedsState` items or with a write that needs a trial, and those that
-begin with a `Decision`. Such a batch waits until the whole log is applied. Then it is sealed and prepared
-(`replication.preparation`), and no other entry with commands comes in between. A batch with nothing to log
-also waits for the whole log, because its reads must see the entries before it.
+A read that is deferred to the open batch is linearizable without a ReadIndex round. If another leader had
+been elected before the read arrived, the majority that elected that leader would not store the entry, and the
+read would fail. So a read that succeeds has seen every write that was acknowledged before it arrived. This
+argument does not hold for a batch that is already proposed: a majority may store it already, and a new leader
+may have committed it along with later entries. A read therefore joins a proposed batch only while the lease
+holds. Otherwise the read waits for the outcome of the batch, and then runs like any other read.
 
-Nothing joins a batch without being *charged*. The submitter must name the cost of applying the item, and the
-item's bytes are counted here. Bytes close the batch and hold back clients (`server.backpressure`); work and
-memory count against what further writes may take (`server.admission`).
+Some batches cannot be encoded without looking at the state: those with a `NeedsState` item such as a script,
+those with a write that needs a dry run, and those that begin with a `Decision`, such as an EXEC that depends
+on WATCH. The leader waits until the whole log is applied, and then seals and prepares the batch
+(`replication.preparation`). No other entry with commands can come in between. A batch with nothing to log
+also waits for the whole log, because its reads must see all earlier entries.
+
+Every item is *charged* to its batch. The submitter passes the estimated CPU time and memory of applying the
+item, which limit what further writes are admitted (`server.admission`). This module counts the item's bytes,
+which decide when a batch is full and when clients are paused (`server.backpressure`).
 """
 
 from __future__ import annotations
@@ -56,16 +62,16 @@ ENTRY_COMMANDS: Final = 4_096
 ENTRY_BYTES: Final = 1 << 20
 """Size in bytes at which a batch is closed. A larger entry would block the event loops that apply it."""
 LARGE_ENTRY: Final = 8 << 20
-"""Bytes of an entry from which its copies may exceed the memory that a node keeps free."""
+"""Size in bytes from which the copies of an entry may exceed the memory that a node keeps free."""
 ENTRY_COPIES: Final = 4
-"""Further copies of an entry that may exist at once: in frames, for the journal, and while it is applied.
+"""Extra copies of an entry that may exist at the same time: for the network, the journal and the apply.
 
-The leader already holds two, and a follower needs up to six. TLS adds one for each follower.
+The leader already holds two copies, and a follower needs up to six. TLS adds one copy for each follower.
 """
 
 
 class ProposalLog(Protocol):
-    """What proposals need of the log."""
+    """Interface through which `Proposals` uses the Raft log. The `Driver` implements it."""
 
     @property
     def next_index(self) -> int | None:
@@ -78,7 +84,10 @@ class ProposalLog(Protocol):
         """Append an entry to the log. Raises NotAvailable, such as Overloaded or Transferring."""
 
     def confirm(self, confirmed: Callable[[NotAvailable | None], None]) -> None:
-        """Call `confirmed` once the state is known to be current, perhaps at once, or with an error."""
+        """Call `confirmed` with None once the state is known to be current, or with an error.
+
+        The call may happen before this method returns.
+        """
 
 
 class Proposals:
@@ -92,9 +101,9 @@ class Proposals:
         report: Callable[[object, Exception], None],
         tls_peers: Callable[[], int] = lambda: 0,
     ) -> None:
-        """Create the proposals of a node. `report` is `Scheduler.report`.
+        """Start with an empty open batch. `report` logs an unexpected exception (`Scheduler.report`).
 
-        `tls_peers` returns the number of peers for which each entry is encrypted.
+        `tls_peers` returns the number of peers for which each entry must be encrypted.
         """
         self._report = report
         self._tls_peers = tls_peers
@@ -103,27 +112,31 @@ class Proposals:
         self.stats = ReplicationStats()
         self.in_flight = InFlight(machine, events, self.stats, no_quorum, report)
         self.open_batch = Batch()
-        """The only batch that takes writes."""
+        """Batch that new writes join. No other batch accepts writes."""
         self.closed: list[Batch] = []
-        """Sealed batches before `open_batch`, oldest first. They are not proposed yet."""
+        """Sealed batches that precede `open_batch` and are not proposed yet, oldest first."""
         self._ahead: Batch | None = None
-        """Batch of `add_ahead`, until the rest of the batch in preparation is postponed."""
+        """Batch that `add_ahead` has created, until `_postpone` puts it into `closed`."""
         self._spare = Batch()
-        """Empty batch that `_piggybacked` reuses, because observers rarely add anything to it."""
+        """Empty batch for `_piggybacked`. It is reused, because observers rarely add anything."""
         self.credit = 0
         """Bytes of memory that items may add before `server.admission` must measure the memory again."""
         self._has_recorders = False
-        """Whether a request group was recorded in this term. Until then no batch is searched for one."""
+        """Whether a session has recorded a request group in this term. If not, no batch needs receipts."""
         self._dry_runs: WriteDryRuns
 
     def use_dry_runs(self, dry_runs: WriteDryRuns) -> None:
-        """Name what runs the writes of a batch on a draft. Call this before the first batch is proposed."""
+        """Set the object that does dry runs. Call this before the first batch is proposed."""
         self._dry_runs = dry_runs
 
     # -- adding to batches
 
     def write(self, owner: ReplyReceiver, requests: list[Args], cost: Cost, database: int) -> None:
-        """Add writes of one command. The first argument of each must be its upper-case name."""
+        """Add writes, all of the same command, to the open batch.
+
+        The first argument of each request must be the command's name in upper case. `owner` gets one reply
+        for each request, and `cost` is the charge for all of them together.
+        """
         batch = self.open_batch
         name = requests[0][0]
         owners = self.open_batch.owners
@@ -136,7 +149,7 @@ class Proposals:
             batch.name = None
         count = len(requests)
         batch.items += requests
-        if owners and owners[-1] is owner:  # from here on as `expect_replies`, without a call
+        if owners and owners[-1] is owner:  # `expect_replies`, inlined to save a call
             batch.counts[-1] += count
         else:
             try:
@@ -146,7 +159,7 @@ class Proposals:
                 raise FatalError(TORN) from error
         owner.batch = batch
         owner.pending += count
-        batch.work += cost.work  # as `charge`, without a call
+        batch.work += cost.work  # `charge`, inlined to save a call
         batch.memory += cost.memory
         batch.unpack_count += cost.unpack_count
         batch.needs_dry_run |= cost.needs_dry_run
@@ -157,15 +170,18 @@ class Proposals:
     def add(
         self, owner: ReplyReceiver, item: Item, cost: Cost, database: int, decision: Decision | None = None
     ) -> None:
-        """Add an item. With a decision, it begins a new batch, which waits until the whole log is applied."""
+        """Add an item, such as a transaction or a script, to the open batch.
+
+        An item with a `decision` starts a new batch, which is not proposed until the whole log is applied.
+        """
         if decision is not None:
             self.close_batch()
         batch = self._open(database)
         batch.name = None
         batch.append(owner, item)
-        if decision is not None:  # without one, keep the decision that the batch may already have
+        if decision is not None:  # otherwise keep the decision that the batch may already have
             batch.decision = decision
-        batch.work += cost.work  # as `charge`, without a call
+        batch.work += cost.work  # `charge`, inlined to save a call
         batch.memory += cost.memory
         batch.unpack_count += cost.unpack_count
         batch.needs_dry_run |= cost.needs_dry_run
@@ -174,7 +190,7 @@ class Proposals:
             self._count_item(owner, item)
 
     def _count_item(self, owner: ReplyReceiver, item: list[Args] | Item) -> None:
-        """Count the bytes of an item that `owner` has just added, and those of its receipt."""
+        """Count the bytes of an item that `owner` has just added, and the bytes of the item's receipt."""
         size = 0
         if not owner.counts_bytes:
             size = item.size if isinstance(item, Item) else size_of(cast("Reply", item))
@@ -184,9 +200,10 @@ class Proposals:
             self.count_bytes(owner, size)
 
     def add_ahead(self, owner: ReplyReceiver, effects: Effects, cost: Cost) -> None:
-        """Add effects in a batch of their own, ahead of an item that is about to return `Later.NEXT_ENTRY`.
+        """Add effects in a separate batch, ahead of an item that is about to return `Later.NEXT_ENTRY`.
 
-        No decision of the overtaken batches is made yet, because they arrived behind that item.
+        For example, an eviction goes ahead of the script that needs the memory. This cannot invalidate a
+        `Decision`: the overtaken batches arrived after that item, so their decisions are not made yet.
         """
         batch = self._ahead = Batch()
         batch.append(owner, effects)
@@ -195,17 +212,17 @@ class Proposals:
         batch.state = SEALED
 
     def defer(self, owner: ReplyReceiver, item: Deferred) -> None:
-        """Defer a reply until the unacknowledged writes of its owner are applied."""
+        """Defer a reply until the owner's unacknowledged writes have been applied."""
         batch = owner.batch
         assert batch is not None
         if batch.replies is None or batch.error is not None:
             batch.append_deferred(owner, item)
-        else:  # its replies are being delivered
+        else:  # the replies of the batch are being delivered right now
             batch.expect_replies(owner, 1)
             batch.replies.append(self.in_flight.reply_after_failure(item))
 
     def cancel(self, owner: ReplyReceiver, item: Args | Item) -> None:
-        """Cancel an item, unless its batch is rejected, or something was computed from it."""
+        """Cancel an item, unless its batch has been rejected, prepared or proposed."""
         batch = owner.batch
         if batch is None or batch.state > SEALED or batch.replies is not None:
             return
@@ -241,7 +258,8 @@ class Proposals:
         """Return the batch for the next item, with `database` selected."""
         batch = self.open_batch
         is_full = len(batch.items) >= ENTRY_COMMANDS or batch.bytes >= ENTRY_BYTES
-        # The items of `_piggybacked` must stay together. A closed part would be logged after the later ones.
+        # The items of `_piggybacked` must stay in one batch. If the first of them were closed off, they would
+        # be logged after the later ones.
         if is_full and batch is not self._spare:
             self.close_batch()
             batch = self.open_batch
@@ -251,11 +269,11 @@ class Proposals:
         return batch
 
     def expect_receipts(self) -> None:
-        """Look for recorded request groups in each batch from now on."""
+        """Check each batch for request groups that need a receipt, from now on."""
         self._has_recorders = True
 
     def expect_no_more_receipts(self) -> None:
-        """Stop looking for them at the end of a term, unless a batch that may have one still waits."""
+        """Stop checking for request groups at the end of a term, unless batches are still waiting."""
         self._has_recorders = self.waiting
 
     # -- what waits
@@ -278,16 +296,16 @@ class Proposals:
 
     @property
     def outpaces_expiry(self) -> bool:
-        """Whether the open batch may set more expiry times than one entry can free expired keys."""
+        """Whether the open batch may set more TTLs than the number of expired keys that one entry frees."""
         return len(self.open_batch.items) > PURGE_MAX and not self.closed
 
     # -- proposing
 
     def append_expiry_entries(self) -> None:
-        """Add entries behind the open batch that only free expired keys.
+        """Add entries after the open batch whose only purpose is to free expired keys.
 
-        They free twice as many keys as the batch can add. So expired keys do not pile up, even if each entry
-        has many writes.
+        These entries free twice as many keys as the batch can add. So expired keys do not pile up, even if
+        every entry has many writes with a TTL.
         """
         count = 2 * len(self.open_batch.items) // PURGE_MAX
         self._seal()
@@ -296,7 +314,11 @@ class Proposals:
             self._seal()
 
     def propose(self, stamp_ms: int, log: ProposalLog) -> None:
-        """Propose batches until one must wait. If the log rejects one, its receivers get the error."""
+        """Propose the waiting batches in order, until one of them has to wait.
+
+        `stamp_ms` is the Unix time in ms for the new entries. If the log rejects a batch, the receivers of
+        that batch get the error.
+        """
         while self.waiting:
             batch = self.closed[0] if self.closed else self.open_batch
             refusal = None
@@ -320,7 +342,7 @@ class Proposals:
             batch.stamp_ms = batch.stamp_ms or stamp_ms
             recorded = batch.recorded() if self._has_recorders else None
             try:
-                if batch.bytes >= LARGE_ENTRY:  # without memory for its buffer, the encoder crashes
+                if batch.bytes >= LARGE_ENTRY:  # the encoder crashes if it cannot allocate its buffer
                     self._events.copying_entry(batch.bytes * 3 // 2)
                 try:
                     items = batch.logged() if batch.typed else batch.items
@@ -333,7 +355,7 @@ class Proposals:
                     self._events.copying_entry((ENTRY_COPIES + self._tls_peers()) * len(data))
                 entry = log.append(data)
             except (Overloaded, Transferring):
-                self.closed.insert(0, batch)  # this is not an error for clients: propose it later
+                self.closed.insert(0, batch)  # temporary, so retry later and send clients no error
                 return
             except NotAvailable as error:
                 _settle(recorded or {}, is_logged=False)
@@ -341,7 +363,7 @@ class Proposals:
             else:
                 if recorded:
                     _settle(recorded, is_logged=True)
-                if (uncounted := len(entry.data) - batch.bytes) > 0:  # such as the effects of scripts
+                if (uncounted := len(entry.data) - batch.bytes) > 0:  # for example the effects of scripts
                     batch.bytes += uncounted
                     self.in_flight.bytes += uncounted
                 self.in_flight.batches.append(batch)
@@ -355,16 +377,16 @@ class Proposals:
                     return
 
     def _refusal_after(self, work: object, error: Exception) -> OutOfSpace:
-        """Report an exception on a batch's way to the log, and return the error for its receivers.
+        """Report an exception that kept a batch from being logged, and return the error for the clients.
 
-        Only a draft can have changed so far, so the node can continue. The error is a OutOfSpace, because
-        forwarding does not repeat such requests at another node, where they would fail in the same way.
+        At most a draft has changed so far, so the node can keep running. The error is an OutOfSpace because
+        forwarding does not retry those on another node, where the request would fail in the same way.
         """
         self._report(work, error)
         return OutOfSpace(str(reply_for(error)))
 
     def _prepare(self, batch: Batch, stamp_ms: int, log: ProposalLog) -> bool:
-        """Advance the oldest waiting batch as far as possible. Return False if it has to wait."""
+        """Prepare the oldest waiting batch as far as possible. Return False if the batch has to wait."""
         if batch.state <= SEALED:
             needs_draft = batch.needs_dry_run or batch.unprepared
             if not needs_draft and batch.decision is None and batch.changes_something:
@@ -392,7 +414,7 @@ class Proposals:
         return batch.state in (PREPARED, CONFIRMED)
 
     def _may_run(self, batch: Batch) -> bool:
-        """Return whether the trial of a batch and its first `NeedsState` item may run now."""
+        """Return whether the batch's dry run and the batch's first `NeedsState` item may start now."""
         if batch.needs_dry_run and not self._dry_runs.is_free:
             return False
         return (
@@ -401,7 +423,10 @@ class Proposals:
         )
 
     def _piggybacked(self, commands: Callable[[], Sequence[Args | int]], database: int) -> Batch | None:
-        """Return what observers submit directly behind these commands, such as attempts of blocked pops."""
+        """Return a batch with the items that observers add directly after these commands, or None.
+
+        For example, if a script runs LPUSH, the pop of a client that is blocked in BLPOP follows it.
+        """
         if not self._events.submitted.callbacks:
             return None
         outer = self.open_batch
@@ -414,16 +439,16 @@ class Proposals:
         return followers if followers.items else None
 
     def _postpone(self, rest: Batch) -> None:
-        """Put the rest of the oldest waiting batch behind it, and behind the batch of `add_ahead`."""
+        """Queue the rest of the oldest waiting batch after that batch, and after any from `add_ahead`."""
         self.closed[1:1] = [rest] if self._ahead is None else [self._ahead, rest]
         self._ahead = None
 
     def _confirm(self, batch: Batch, log: ProposalLog) -> None:
-        """Confirm that the state is current, for a batch that has nothing to log."""
+        """Confirm that the state is current, so that a batch with nothing to log can be answered."""
 
         def confirmed(error: NotAvailable | None) -> None:
             batch.state = CONFIRMED
-            if error is not None and batch.replies is None:  # nothing was changed, so it is safe to say so
+            if error is not None and batch.replies is None:  # nothing has changed, so a retry is safe
                 self.closed.remove(batch)
                 self.in_flight.refuse([batch], error)
 
@@ -431,7 +456,7 @@ class Proposals:
         log.confirm(confirmed)
 
     def refuse(self, error: NotAvailable) -> None:
-        """Reject all batches that are not proposed yet, because this node must not serve them."""
+        """Reject all batches that are not proposed yet, for example because this node is not the leader."""
         if self.waiting:
             batches = [batch for batch in (*self.closed, self.open_batch) if batch.ticks or batch.items]
             self.open_batch = Batch()

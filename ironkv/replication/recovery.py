@@ -1,7 +1,12 @@
-"""Recovery: loads the state from disk in slices, so that the client port answers meanwhile.
+"""Recovery: rebuilds the state from disk when a node starts.
 
-The node loads the newest snapshot, checks that the journal fits it, and replays the journal's entries after
-it. The invariants D1 and D3 are those of `replication.persistence`.
+The node loads the newest snapshot, checks that the journal continues from that snapshot, and replays the
+entries that are known to be committed. For example, with snapshot 8, entries up to 12 and a stored commit
+index of 10, the node applies entries 9 and 10. Entries 11 and 12 wait until a leader commits or replaces
+them.
+
+The work is done in short slices, so that clients can get LOADING in between. D1 and D3 refer to the
+invariants in `replication.persistence`.
 """
 
 from __future__ import annotations
@@ -37,9 +42,10 @@ KEY_BYTES: Final = 40
 async def recover(
     group: Group, is_stopping: Callable[[], bool], report: Callable[[str], object] = lambda status: None
 ) -> bool:
-    """Load the newest snapshot and the log. Return False if the node was stopped before the end.
+    """Load the newest snapshot and replay the journal. Return False if a shutdown interrupted the work.
 
-    `report` gets a line about the progress every few seconds. Raises FatalError.
+    `report` is called with a line of progress every few seconds. Raises FatalError if the files are corrupt
+    or do not match the settings.
     """
     loaded = group.persistence.progress
     started = reported = clock.boot_s()
@@ -82,7 +88,7 @@ def _log_result(group: Group) -> None:
 
 
 def _find_too_old(entries: Iterable[Entry]) -> tuple[Entry, TooOld] | None:
-    """Return the first batch of a log and the reason, if that batch is too old for this version.
+    """If the log's first batch is too old for this version, return that entry and the reason.
 
     Raises FatalError if the batch is unreadable, or needs a newer version.
     """
@@ -97,7 +103,7 @@ def _find_too_old(entries: Iterable[Entry]) -> tuple[Entry, TooOld] | None:
 
 
 class Recovery:
-    """Loading of a group's state, and the checks that its files fit each other and the settings."""
+    """Loads a node's state, and checks that the files match each other and the settings."""
 
     def __init__(self, group: Group) -> None:
         self._settings = group.settings
@@ -111,7 +117,8 @@ class Recovery:
     def steps(self) -> Iterator[tuple[str, float]]:
         """Load the state from disk into the state machine. Raises FatalError.
 
-        Often yields (name of the task, completed share from 0 to 1), so that the caller may pause.
+        Frequently yields (name of the current task, progress from 0 to 1), so that the caller can let other
+        work run.
         """
         persistence = self._persistence
         journal = self._journal
@@ -143,9 +150,9 @@ class Recovery:
                 persistence.compaction.advanced(
                     entry.index, len(entry.data), persistence.monotonic_ms() - began
                 )
-            if entry.kind is EntryKind.CONFIG:  # it is in force even if it is not committed
+            if entry.kind is EntryKind.CONFIG:  # a configuration takes effect before it is committed
                 persistence.members.append((entry.index, Configuration.decode(entry.data)))
-            # Uncommitted entries are read, too: a damaged one must be found before it is sent to other nodes.
+            # Uncommitted entries are read too, so that corruption is found before it is sent to a peer.
             yield "replaying the journal", loaded + (1 - loaded) * (entry.index + 1 - first) / count
         self._check_members()
         self._check_uncommitted()
@@ -155,8 +162,9 @@ class Recovery:
     def _check_uncommitted(self) -> None:
         """Raise FatalError if an entry that is not applied yet is too old for this version.
 
-        After a crash, even committed entries may be among them. A node that refused one only when it is
-        applied would have voted and logged a level by then, and the old version could no longer start.
+        After a crash, even committed entries may not be applied yet. The check must happen now. By the time
+        the entry is applied, the node would have voted and logged a new feature level, and the operator could
+        no longer go back to the old version.
         """
         if self._machine.keyspace.feature_level >= OLDEST:
             return
@@ -164,23 +172,22 @@ class Recovery:
             raise self._persistence.cannot_apply(*refused)
 
     def _trim_too_old(self, newest: Manifest) -> None:
-        """Trim the journal if its beginning, which the snapshot covers, is too old for this version.
+        """Trim the start of the journal if it is too old for this version and the snapshot covers it.
 
-        As the leader, this node would send these entries to a member that starts empty, and that member would
-        stop. Once the journal lacks its beginning, such a member gets the snapshot instead.
+        As leader, this node would send those entries to a new, empty member, which would exit with an error.
+        Once the entries are trimmed, the new member gets the snapshot instead.
         """
         if self._journal.first_index > 1:
             return
-        with suppress(
-            FatalError
-        ):  # the state does not need these entries, so their damage is no reason to stop
+        with suppress(FatalError):  # the state does not need these entries, so ignore corruption in them
             if refused := _find_too_old(islice(self._journal.replay(), newest.index)):
                 self._persistence.writer.trim_to(refused[0].index)
 
     def _snapshot_share(self, newest: Manifest | None) -> float:
-        """Return the expected share of the snapshot in the time to load the state.
+        """Return the expected fraction of the recovery time that loading the snapshot takes.
 
-        The rest is for the entries after it. Their size is estimated from the mean size of all entries.
+        The rest is for replaying the later entries, whose size is estimated from the mean size of all
+        entries.
         """
         if newest is None:
             return 0.0
@@ -193,14 +200,15 @@ class Recovery:
         return float(loaded / max(loaded + replayed, 1))
 
     def _check_members(self) -> None:
-        """Raise FatalError if the log was written by other voters than the settings name.
+        """Raise FatalError if the members in the log differ from the members in the settings.
 
-        A node that ran alone and then joined would bring entries that no majority has seen. Only the log
-        changes the members (RAFT ADD).
+        For example, a node that ran alone and was then listed in a cluster's settings would bring entries
+        that no majority has seen. Members can only be changed through the log (RAFT ADD).
         """
         configured = self._persistence.configured
         index, active = self._persistence.members[-1]
-        # Entry 1 names the founders, as the settings do. So does a restored directory that has not run yet.
+        # Entry 1 lists the original members, which must match the settings. The same holds for a restored
+        # directory that has not run yet. After a membership change, the two may differ.
         is_as_restored = index == self._journal.last_index and not active.addresses
         changed = index > 1 and not is_as_restored
         if configured.voters == active.voters or (changed and configured.voters):
@@ -210,7 +218,7 @@ class Recovery:
         if self._relocation.is_active and active.voters and configured.voters:
             return  # the settings may name members that were added while this node was down
         if index > 1 and active.voters == {self._settings.node.id} and configured.voters:
-            # `ironkv recover` has made the directory, and the settings are still those of the old cluster.
+            # `ironkv recover` has created the directory, and the settings are still those of the old cluster.
             log.warning(
                 "this node is the only member, although cluster.nodes names others. They must join with "
                 "cluster.join (docs/guides/members.md#add-a-node)"
@@ -233,9 +241,10 @@ class Recovery:
         )
 
     def _chosen(self) -> Manifest | None:
-        """Return the newest snapshot, or the one that the operator chose.
+        """Return the newest snapshot, or the one that the operator chose with `--recover-snapshot`.
 
-        In the latter case, delete later ones. Raises FatalError if the choice is not possible.
+        If the operator chose one, delete all later snapshots. Raises FatalError if the chosen snapshot does
+        not exist, or if the journal does not reach back to it.
         """
         wanted = self._settings.snapshot.load_index
         if not wanted:
@@ -263,7 +272,7 @@ class Recovery:
         self._persistence.continue_from(manifest)
 
     def _repair_hint(self, damaged: Manifest) -> str:
-        """Return advice for the operator about a damaged snapshot."""
+        """Return advice for the operator about a corrupt snapshot."""
         older = [
             each.index
             for each in self._snapshots.manifests
@@ -279,7 +288,10 @@ class Recovery:
         return advice
 
     def _reconcile(self, newest: Manifest | None) -> None:
-        """Make the journal fit the snapshot (D1, D3). Raises FatalError if entries are missing."""
+        """Make the journal consistent with the snapshot (D1, D3).
+
+        Raises FatalError if entries are missing.
+        """
         journal = self._journal
         persistence = self._persistence
         mismatch = persistence.mismatch
@@ -303,7 +315,8 @@ class Recovery:
                 f"the journal {journal.path} is missing, and may have been the only copy of the data. Put it "
                 "back or restore a backup, or move the data directory away to start empty"
             )
-        # The lost entries of a cluster's only voter may have added members, so it must not simply continue.
+        # If a cluster's only voter has lost entries, those may have added members. So it must not simply
+        # continue.
         may_continue = newest is not None and bool(others or not self._settings.cluster.enabled)
         if mismatch and not (chosen_index and may_continue):
             advice = after_damage(self._directory.path)

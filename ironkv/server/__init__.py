@@ -1,17 +1,19 @@
-"""Server: takes requests from sockets, and returns each client's replies in the order of its requests.
+"""Server: reads requests from sockets, and sends each client the replies in the order of the requests.
 
-It guarantees that every request passes the same checks in the same order, that a read runs only on a state
-that is known to be current, and that a client's memory is bounded. Nothing here awaits.
+Guarantees
+    Every request passes the same checks in the same order. A read only runs on a state that is known to be
+    current. The memory that one client can use is bounded. No code in this package uses `await`.
 
-Read in this order:
-    loop          the request loop: gates, then the command's step
-    states        what a state of a client is, and a gate
+Reading order
+    connection      a client with a socket: parses requests and writes replies
+    loop            the request loop: looks up the command, asks the gates, and calls the executor
+    states          client states, such as an open transaction, and gates, which check requests
     executor_table  the executor of each command, and the wrappers around it
-    client        the queue of requests, and the replies
-    reads         the step of a read
-    writes        the step of a write, and `admission`, which decides whether it may be logged
-    dry_runs      the run of a write on a draft, before it is logged
-    connection    a client with a socket
-    shortcut      GETs and pipelines of one write, in bulk
-    server        holds all of these; `feature` is how `ironkv.features` extends it
+    client          a client's queue of requests, and the order of the replies
+    reads           the executor of reads
+    writes          the executor of writes
+    admission       the leader's decision whether a write may be logged
+    dry_runs        measures a costly write on a draft before it is logged
+    shortcut        the fast path for GETs, and for pipelines of one write command
+    server          holds all of these parts; `feature` is how `ironkv.features` extends them
 """

@@ -1,32 +1,35 @@
-"""Admission: decides whether a write may join a batch, and so the log (docs/decisions/0062-dry-runs.md).
+"""Admission: the leader's decision whether a write may enter the log (docs/decisions/0062-dry-runs.md).
 
-Every replica must apply a committed write, whatever the write costs. A write that takes a minute, or more
-memory than there is, would stop all nodes, and would stop them again after a restart. So every refusal for
-work or memory happens here or in a trial, before the log. Applying an entry depends on no such limit.
+Every replica must apply a committed write, whatever the write costs. A write that runs for a minute, or needs
+more memory than there is, would hang or crash all nodes, and would do so again after each restart. So a write
+can only be rejected for CPU time or memory before it is logged: here, or in a dry run. Applying an entry
+never depends on these limits.
 
-Four terms recur:
+This module uses five terms:
 
-    draft    A view of the state on which the leader can run writes without changing the real state.
-    trial    A run of writes on a draft, which measures their cost before they are logged (`server.dry_runs`).
-    charge   The work and memory that a request adds to the account of its batch (`Cost`).
-    credit   The bytes that writes may add before the memory must be measured again (`Proposals.credit`).
+    draft     A private copy-on-write view of the state. The leader can run writes there and discard them.
+    dry run   A run of writes on a draft, which measures their cost before they are logged (`dry_runs`).
+    work      CPU time in nanoseconds, estimated or measured.
+    charge    The work and the memory that a request adds to the totals of its batch (`Cost`).
+    credit    The bytes that writes may add before the memory must be measured again (`Proposals.credit`).
 
-Admission estimates the cost of a write from the request, and never predicts what the write does. For example:
+Admission estimates the cost from the request, and never tries to predict what the write will do. For example:
 
     SET k v            is `+plain`: the cost follows from the arguments. The write is charged and logged.
-    SUNIONSTORE d a b  is short, but the sets may be huge. The write is charged, and its batch gets a trial.
-    SETBIT k 7 1       may pad the string. It gets a trial if it adds much, or if a new string may not fit.
-    SET k <100 MB>     may not fit into the memory. If so, the write is tried alone, and is then logged,
-                       refused, or made to wait for an eviction.
-    HSET h f v         is plain, but may unpack the hash for good. So the number in flight is limited.
-    SADD s m           is plain, too, but gets a trial if a node has no room for the next hash table of `s`.
-    MULTI ... EXEC     gets a trial if one of its writes needs one.
+    SUNIONSTORE d a b  is short, but the sets may be huge. The write is charged, and its batch gets a dry run.
+    SETBIT k 7 1       may pad the string. It gets a dry run if it adds much, or if a new string may not fit.
+    SET k <100 MB>     may not fit into memory. If so, the write gets a dry run of its own, and is then
+                       logged, rejected, or made to wait for an eviction.
+    HSET h f v         is plain, but may convert a packed hash to the larger unpacked form. So the number of
+                       these writes in flight is limited.
+    SADD s m           is plain too, but gets a dry run if a node has too little free memory to rehash `s`.
+    MULTI ... EXEC     gets a dry run if one of the queued writes needs one.
     EXPIRE k 60        is charged like SET. It works above `maxmemory`, but only within the margin.
-    EVAL ...           runs on a draft, and the log gets only the effects of the script.
+    EVAL ...           runs on a draft, and only the script's effects are logged.
 
-The request loop, the loop's shortcut and EXEC all ask `Admission`. A script's `redis.call` runs on a draft
-already, and uses the same rules there: `Command.is_refused_for`, `Command.verify` and a meter from
-`new_meter`. What the leader logs by itself, such as a step of a move or a new session, goes through
+The request loop, the shortcut and EXEC all ask `Admission`. A script already runs on a draft, so `redis.call`
+applies the same rules there: `Command.is_refused_for`, `Command.verify` and a meter from `new_meter`.
+Whatever the leader logs on its own initiative, such as a new session or a stage of a slot move, goes through
 `Admission.submit`.
 """
 
@@ -73,134 +76,137 @@ from ironkv.state.machine.items import Effects, cost_of_size
 from ironkv.state.slots import slot_of
 
 ENTRY_WORK_NS: Final = 100_000_000
-"""Work of one entry. A batch with this charge is closed, and a client with this much in flight must wait."""
+"""Work for one entry. A batch with this much is closed, and a client with this much in flight must wait."""
 DRY_RUNS_MAX: Final = 256
-"""Number of writes that one client may have waiting for a trial. Further costly requests wait for these."""
+"""Maximum writes of one client that may be waiting for a dry run. Further costly requests wait for those."""
 ALONE_MAX: Final = 16
-"""The same limit for writes that run on a draft by themselves, each of which may need a whole entry."""
+"""The same limit for writes that each need a draft of their own, and so may each need a whole entry."""
 REPLY_BYTE_NS: Final = 8
-"""Work that is charged for each byte of a deferred reply. So the replies of a batch take about 12 MB."""
+"""Work charged for each byte of a deferred reply. This limits the replies of one batch to about 12 MB."""
 GROWTH_MAX: Final = 2 << 20
-"""Bytes of writes in flight up to which a value that is small now counts as small (`Command.small_form`)."""
+"""Bytes of writes in flight up to which a small value is assumed to stay small (`Command.small_form`)."""
 CREDIT_MAX: Final = 32 << 20
 """Maximum bytes that are admitted between two measurements of the memory."""
 RESERVED_MIN: Final = 8 << 20
-"""Minimum bytes that are evicted for a script or a transaction beyond what the run has needed so far.
+"""Minimum extra bytes to evict for a script or transaction, beyond what it has needed so far.
 
-A run that lacks memory begins again after the eviction. Without a reserve, a script that writes a thousand
-keys could begin again for each key.
+A script that runs out of memory on the draft is restarted after an eviction. Without this reserve, a script
+that writes a thousand keys could be restarted for each key.
 """
 EFFECTS_MAX: Final = 16 << 20
-"""Default limit for the bytes of effects that the leader logs by itself (`Admission.submit`)."""
+"""Default size limit in bytes for effects that the leader logs on its own initiative (`Admission.submit`)."""
 
 Commands = Sequence[tuple[Command, Args, int]]
-"""Commands of one request, each with the index of its database."""
+"""Commands of one request, each as (command, arguments, database index)."""
 
 
 class Headroom(NamedTuple):
-    """Bytes that writes may add to the memory of the leader."""
+    """How many bytes writes may still add before they reach each of the memory limits."""
 
     below_maxmemory: int
-    """Up to `maxmemory` and the margin above it."""
+    """Bytes until `maxmemory`, plus the margin above it, is reached."""
     below_host_limit: int
-    """Up to what the machine or the container can hold, on the voter that has the least."""
+    """Bytes until the machine or container is full, on the voter with the least free memory."""
     for_rehash: int
     """Bytes that one new hash table may take on every voter, or `UNKNOWN` if any table would fit."""
     until_recheck: int
-    """Up to the point at which `Admission.space_error` must be checked again."""
+    """Bytes until `Admission.space_error` must be checked again."""
     evictable: int
-    """Further bytes of `below_maxmemory` if all keys were evicted; 0 without an eviction policy."""
+    """Bytes by which `below_maxmemory` would grow if all keys were evicted; 0 without an eviction policy."""
     is_ample: bool = False
-    """Whether `maxmemory` and the machine's limit are both so far away that a rough measure is enough."""
+    """Whether `maxmemory` and the machine's limit are both so far away that a rough measurement is enough."""
 
 
 class MemoryGauge(Protocol):
-    """What admission needs to know of the memory (`features.memory`)."""
+    """Interface through which admission measures and frees memory. `features.memory` implements it."""
 
     def refusal(self) -> NotAvailable | None:
         """Return the error for commands that add data if the disk or the memory is full, else None."""
 
     def recheck(self) -> None:
-        """Renew `space_error` because a write is about to be refused. Some memory may have been freed."""
+        """Update `space_error` before a write is rejected, because some memory may have been freed."""
 
     def headroom(self, admitted: int) -> Headroom:
-        """Measure the memory, and renew `space_error`.
+        """Measure the memory, update `space_error`, and return the headroom.
 
-        Writes of `admitted` bytes came since the last call.
+        `admitted` is the number of bytes that writes have been charged since the last call.
         """
 
     def process_bytes(self) -> int:
-        """Return the present size of the process, in some microseconds."""
+        """Return the current size of the process in bytes. This takes a few microseconds."""
 
     def headroom_for_import(self, *, is_frozen: bool) -> int:
-        """Return the bytes that the keys of a move may add (`WriteHeadroom.headroom_for_import`)."""
+        """Return the bytes that the keys of a slot move may add (`WriteHeadroom.headroom_for_import`)."""
 
     def free_at_once(self) -> bool:
-        """Free deleted data now if `headroom` has held back bytes for that data. Return whether it has."""
+        """Free deleted data now, if that data still reduces the headroom. Return whether any was freed."""
 
     def make_room(self, size: int, spared: set[bytes]) -> int:
-        """Evict about `size` bytes, but none of these keys, ahead of a run. Return the bytes, 0 if none."""
+        """Evict about `size` bytes ahead of a waiting request, but no key in `spared`.
+
+        Return the bytes that the eviction frees, or 0 if nothing can be evicted.
+        """
 
 
 class Surcharge(Protocol):
-    """Cost that a feature adds to the writes of other commands, and that no trial would show.
+    """Extra cost that a feature adds to ordinary writes, and that a dry run would not show.
 
     For example, a change feed copies the value of each SET into a stream, but only when the entry is applied.
     Without a surcharge, a pipeline of small writes could take every replica far beyond `maxmemory`. A module
-    calls `Admission.add_surcharge` only while it has such a cost, so that other clusters pay nothing.
+    registers a surcharge only while the extra cost exists, so that other clusters are not slowed down.
     """
 
     def bound(self, command: Command, requests: Sequence[Args], database: int) -> Cost:
-        """Return an upper bound for requests of one write, from their arguments and their database alone."""
+        """Return an upper bound for the extra cost of these requests, without looking at the data."""
 
     def on_draft(self, draft: Keyspace, effects: Sequence[Any]) -> Iterable[Cost]:
-        """Yield the cost of writes that have run on a draft, in small steps. Any thread may call this.
+        """Yield the extra cost of writes that have run on a draft, piece by piece. Any thread may call this.
 
-        `effects` has the writes, and before them the indexes of their databases.
+        `effects` lists the writes. An integer in the list selects the database for the writes after it.
         """
 
 
 class Undecided(Enum):
-    """Verdict on a write that can be neither logged nor refused yet."""
+    """Verdict on a write that can be neither logged nor rejected yet."""
 
     WAIT = "wait"
-    """Ask again for this request alone, once the client's earlier writes are answered."""
+    """Ask again, one request at a time, once the client's earlier writes have been answered."""
     AS_SCRIPT = "as a script"
     """The leader must run the write on a draft, and log the effects in place of the request."""
     LACKS_ROOM = "lacks room"
-    """The write may not fit into the memory, and must be tried alone (`server.dry_runs.AwaitingHeadroom`)."""
+    """The write may not fit into memory, and needs a dry run of its own (`dry_runs.AwaitingHeadroom`)."""
 
 
 class Need(Enum):
-    """What effects of the leader itself need before they are logged."""
+    """Resources that must be available before the leader logs effects of its own (`Admission.submit`)."""
 
     ROOM = "room"
-    """Room for data, as a write that adds some: on the disk, below `maxmemory` and in the machine."""
+    """Free disk space, memory below `maxmemory`, and free memory on the machines, like a client's write."""
     MACHINE = "machine"
-    """Memory of the machine, whatever `maxmemory` says. This is for state that a full node must take, too."""
+    """Only free memory on the machines. This is for state that must be accepted even at `maxmemory`."""
     NOTHING = "nothing"
-    """For effects that free something, or end a wait. They are never refused, so they must be small."""
+    """For effects that free something or unblock a client. They are never rejected, so they must be small."""
 
 
 class Invalid(NamedTuple):
-    """Verdict on a write with wrong arguments."""
+    """Verdict on a write with invalid arguments."""
 
     error: CommandError
 
 
 class Shortage:
-    """Memory that a run on a draft has needed and not found. The run begins again (`before_rerun`)."""
+    """Memory that a request needed on a draft, but did not get. `before_rerun` decides how to go on."""
 
     __slots__ = ("cost", "promised")
 
     def __init__(self, cost: Cost, promised: int) -> None:
         self.cost = cost
         self.promised = promised
-        """Bytes that the next run may add in any case, because the leader has made room for them."""
+        """Bytes that the next run may add in any case, because the leader has freed them for this request."""
 
 
 class Admission:
-    """Limits of work and memory for the requests of this node's clients."""
+    """Enforces the limits of CPU time and memory on the writes that this node logs."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -211,69 +217,69 @@ class Admission:
         self.memory = ExtensionPoint[MemoryGauge]("Admission.memory")
         self.limits = Limits()
         self.is_checking = False
-        """Whether the arguments of a write are being checked, which can take as long as the write.
+        """Whether the arguments of a write are being checked, which can take as long as the write itself.
 
-        `node.busy_signal` then keeps sending heartbeats, so that a long check causes no election.
+        `node.busy_signal` keeps sending heartbeats in that time, so that a long check causes no election.
         """
         self._dry_run_ns = ENTRY_WORK_NS // DRY_RUNS_MAX
-        """Work that each write is charged for its coming trial. `note_dry_run` adapts the value."""
+        """Work that each write is charged for its upcoming dry run. `note_dry_run` adjusts the value."""
         self._granted = 0
-        """Credit at the last measurement. The difference to `Proposals.credit` was spent since then."""
+        """Credit granted at the last measurement. `Proposals.credit` is the part that is not spent yet."""
         self._is_fresh = False
-        """Whether there was a measurement since the last call of `forget`."""
+        """Whether the memory has been measured since the last call of `forget`."""
         self._headroom = Headroom(0, 0, 0, 0, 0)
-        """Room at the last measurement, minus the charges of the writes that were not yet applied then."""
+        """Headroom at the last measurement, minus the charges of the writes that were in flight then."""
         self._unpack_count = 0
-        """Sum of `Cost.unpack_count` for the writes that the last measurement has not seen."""
+        """Sum of `Cost.unpack_count` for the writes that the last measurement did not include."""
         self.surcharges: tuple[Surcharge, ...] = ()
         self.entry_ended: Event[[Batch, Command, Args]] = Event()
         """Fires when a command with the trait `ends_entry`, such as CHANGEFEED CREATE, has joined a batch.
 
-        The command is not applied yet, but every write that is admitted from now on will run under the new
-        rules. So this is the moment at which a module must add its surcharge.
+        The command is not applied yet, but every write that is admitted from now on will be applied after it.
+        So this is when a module must add its surcharge.
         """
 
     def add_surcharge(self, surcharge: Surcharge) -> None:
-        """Begin to ask a surcharge about every write, unless it is asked already."""
+        """Include a surcharge in the cost of every write from now on. Adding it twice has no effect."""
         if surcharge not in self.surcharges:
             self.surcharges += (surcharge,)
 
     def remove_surcharge(self, surcharge: Surcharge) -> None:
-        """Stop asking a surcharge. A surcharge may remove itself while it is being asked."""
+        """Remove a surcharge. A surcharge may remove itself from within one of its own methods."""
         self.surcharges = tuple(each for each in self.surcharges if each is not surcharge)
 
     def forget(self) -> None:
         """Withdraw the credit, so that the next write measures the memory.
 
-        The bytes spent since the last measurement stay the same. So `fits` still gives the same answers to a
-        script that is running in a thread.
+        The count of bytes spent since the last measurement does not change. So `fits` keeps giving the same
+        answers to a script that is running in a thread.
         """
         self._granted -= self._proposals.credit
         self._proposals.credit = 0
         self._is_fresh = False
 
     def refresh_space_error(self) -> None:
-        """Refuse commands that add data while the disk or the memory is full, or accept them again."""
+        """Update `space_error`, which rejects commands that add data while the disk or memory is full."""
         self.space_error = self.memory.current.refusal()
 
     def limit_replies(self, size: int) -> None:
-        """Refuse reads whose reply would exceed `size` bytes."""
+        """Reject reads whose reply would exceed `size` bytes."""
         self.limits.reply_bytes = size
 
     def count_as_used(self, size: int) -> None:
-        """Take `size` bytes from the credit for memory that no batch is charged with."""
+        """Subtract `size` bytes from the credit, for memory that is not charged to any batch."""
         self._proposals.credit -= size
 
     def _measure(self) -> None:
         """Measure the memory, and grant a new credit.
 
-        A measurement is too slow to make for each SET. With a credit of 32 MB, for example, the next 32 MB of
+        Measuring is too slow to do for each SET. With a credit of 32 MB, for example, the next 32 MB of
         writes only subtract their sizes from a counter.
         """
         headroom = self.memory.current.headroom(self._granted - self._proposals.credit)
         self._is_fresh = True
-        # Writes in flight are not in the memory yet, but they will be. Without this subtraction, two writes
-        # of 60 MB could both be admitted into 100 MB of room.
+        # Writes in flight do not show in the measurement yet. Without this subtraction, two writes of 60 MB
+        # could both be admitted when only 100 MB are free.
         in_flight = self._proposals.unresolved()
         charged = sum(batch.memory for batch in in_flight)
         self._unpack_count = sum(batch.unpack_count for batch in in_flight)
@@ -283,8 +289,8 @@ class Admission:
             below_host_limit=headroom.below_host_limit - charged,
             for_rehash=table,
         )
-        # A write within the credit skips the exact checks, so the credit must be safe for a single write of
-        # that size. Such a write needs three further copies of the request, and takes about 10 ns a byte.
+        # A write within the credit skips the exact checks, so the credit must be safe even if a single write
+        # uses all of it. That write would need three more copies of the request, and about 10 ns per byte.
         free = min(
             self._headroom.below_maxmemory, self._headroom.below_host_limit // 4, self.limits.write_ns // 10
         )
@@ -292,7 +298,7 @@ class Admission:
 
     @property
     def limits_data(self) -> bool:
-        """Whether a meter must add up the values that a write stores. If not, the process size is enough."""
+        """Whether a meter must add up the sizes of stored values. If not, the process size is enough."""
         return self._group.settings.limits.maxmemory > 0 and not self._headroom.is_ample
 
     @property
@@ -302,14 +308,14 @@ class Admission:
         return table if table == UNKNOWN else table - (self._granted - self._proposals.credit)
 
     def process_bytes(self) -> int:
-        """Return the present size of the process."""
+        """Return the current size of the process in bytes."""
         return self.memory.current.process_bytes()
 
     def fits(self, cost: Cost, promised: int = 0) -> bool:
-        """Return whether the last measurement leaves room for a cost.
+        """Return whether a cost fits into the headroom that is left since the last measurement.
 
-        Up to `promised` bytes fit below `maxmemory` in any case (`Shortage`). The machine must always hold
-        the cost.
+        Up to `promised` bytes always count as fitting below `maxmemory` (see `Shortage`). The limit of the
+        machine has no such exception.
         """
         spent = self._granted - self._proposals.credit
         return (
@@ -318,7 +324,7 @@ class Admission:
         )
 
     def machine_holds(self, cost: Cost) -> bool:
-        """Return whether the machine has the memory for a cost, whatever `limits.maxmemory` says."""
+        """Return whether the machines have enough free memory for a cost, ignoring `limits.maxmemory`."""
         needed = cost.memory + cost.scratch
         if needed <= max(self._proposals.credit, 0):
             return True
@@ -330,17 +336,17 @@ class Admission:
     def admit(
         self, owner: ReplyReceiver, command: Command, requests: list[Args], index: int
     ) -> Cost | Undecided | Invalid | ReplyError:
-        """Decide about consecutive requests of one write command, such as 100 SETs of a pipeline.
+        """Decide about consecutive requests of one write command, such as 100 SETs in a pipeline.
 
-        `index` is their database. The result is one of these:
+        `owner` is the client, and `index` is the database. The result is one of these:
 
             Cost        The requests may join the open batch now, with this charge.
             Undecided   The caller must wait, or use a draft.
-            Invalid     A request has wrong arguments.
-            ReplyError  The requests are refused, for example with OOM.
+            Invalid     A request has invalid arguments.
+            ReplyError  The requests are rejected, for example with OOM.
         """
         if self.space_error is not None and command.adds_data:
-            # After DEL big, SET k v in one pipeline, the DEL may free the memory that the SET needs.
+            # In the pipeline DEL big, SET k v, the DEL may free the memory that the SET needs.
             if owner.pending:
                 return Undecided.WAIT
             if (error := self.space_error_for(command)) is not None:
@@ -357,21 +363,21 @@ class Admission:
                 if self._headroom.for_rehash != UNKNOWN and self._lacks_table(command, requests, index):
                     cost += Cost(self._dry_run_ns, needs_dry_run=True)
                 cost = self._with_unpack_growth(cost, len(requests))
-                # A pipeline waits instead. That is cheaper than a trial, and if the memory does fill up, its
-                # other writes are refused here, and not one by one with a draft each.
+                # Make a pipeline wait for its earlier writes instead. That is cheaper than a dry run. And if
+                # the memory does fill up, the remaining writes are rejected here, without a draft for each.
                 if cost.needs_dry_run and (owner.pending or len(requests) > 1):
                     return Undecided.WAIT
             elif cost.unpack_count:
                 cost = self._with_unpack_growth(cost, cost.unpack_count)
             return cost
-        # The requests are too large together. One by one, each gets its own verdict.
+        # The requests are too large to admit together, so decide about them one at a time.
         if len(requests) > 1:
             return Undecided.WAIT
         verdict = self.estimate([(command, requests[0], index)])
         return Undecided.LACKS_ROOM if verdict is None else verdict
 
     def _refusal_of_arguments(self, command: Command, requests: list[Args]) -> Invalid | None:
-        """Return the verdict if an argument is wrong. Otherwise return None."""
+        """Return the verdict for the first request with an invalid argument, or None if all are valid."""
         if command.is_checked:
             unchecked_size = command.unchecked_size
             for args in requests:
@@ -382,8 +388,8 @@ class Admission:
     def _cost_of(self, command: Command, requests: list[Args], index: int) -> Cost:
         """Return the charge for requests of one write command.
 
-        A short plain write, such as SET k v, is charged no work. So `must_wait` never holds up a pipeline of
-        such writes.
+        A short plain write, such as SET k v, is charged no work. So `must_wait` never delays a pipeline of
+        those writes.
         """
         count = len(requests)
         words = requests[0] if count == 1 else [*chain.from_iterable(requests)]
@@ -413,16 +419,19 @@ class Admission:
     def _cost_if_small(
         self, writes: Iterable[tuple[Command, Args, int]], memory: int, others: int = 0
     ) -> Cost | None:
-        """Return what tried writes need beyond their charge `memory`, if all have a small form.
+        """Return the extra cost of writes that can skip their dry run because their values are small.
 
-        Return None if they need their trial. A small form sees only the applied value, so it does not count
-        behind writes that add much. In a transaction of 100,000 LINSERTs into a short list, for example, the
-        last ones would search a long one.
+        Return None if any of the writes needs the dry run. `memory` is what the writes are already charged.
 
-        Nor does a small form see that an earlier write takes its string away. In a pipeline of SETBIT and
-        RENAME in turns, each SETBIT builds a whole bitmap. So there must be time for that, and the caller
-        must check the room for it (`_with_unpack_growth`). It can happen to each key once, and again after
-        each of the `others`, which are the further commands between these writes.
+        `Command.small_form` looks at the value as it is now, without the writes in flight. So the shortcut
+        does not apply after writes that add much. For example, in a transaction of 100,000 LINSERTs into a
+        short list, the last ones would search a long list.
+
+        `small_form` also cannot see that an earlier write removes the value. In a pipeline that alternates
+        SETBIT and RENAME, each SETBIT builds a whole new bitmap. This method checks that there is enough time
+        for that case, and the caller checks the memory (`_with_unpack_growth`). The case can occur once for
+        each key, and once more after each of the `others`, which is the number of other commands between the
+        writes.
         """
         unpack_count = 0
         for batch in self._proposals.unresolved():
@@ -447,30 +456,30 @@ class Admission:
                 sizes[key] = cost.scratch
         if worst > sizes[key]:
             worst = min(worst, (1 + others) * sum(sizes.values()))
-        # Round up, or a pipeline would lose up to a whole unit for each of its requests.
+        # Round up. Otherwise a pipeline could be undercharged by almost one unit for each request.
         count = ceil(worst / UNPACKED_BYTES) if worst > LARGE else 0
         if count and BYTE_NS * UNPACKED_BYTES * (unpack_count + count) > self.limits.write_ns:
             return None
         return Cost(0, extra, unpack_count=count)
 
     def _has_credit(self, cost: Cost) -> bool:
-        """Return whether a cost that exceeds the credit needs no memory, or fits into a new credit."""
-        # If nothing was spent since the last measurement, another one would grant no more.
+        """Return whether a cost that exceeds the current credit needs no memory, or fits into a new one."""
+        # If nothing was spent since the last measurement, measuring again would not grant more.
         if cost.memory and (self._proposals.credit < self._granted or not self._is_fresh):
             self._measure()
         return cost.memory <= max(self._proposals.credit, 0)
 
     def _with_unpack_growth(self, cost: Cost, count: int) -> Cost:
-        """Return the charge for writes of which `count` may each take `UNPACKED_BYTES` beyond `cost`.
+        """Return the charge for writes of which `count` might each unpack a value (`UNPACKED_BYTES`).
 
-        Hardly any of them does. Charging these bytes would therefore evict keys, or refuse writes, without
-        need. So the writes get a trial instead if the room would not suffice for the worst case.
+        Few writes really unpack a value, so charging those bytes would evict keys or reject writes without
+        need. Instead, the writes get a dry run if the worst case would not fit into the headroom.
         """
         if cost.needs_dry_run or not count:
             return cost
         worst = cost.memory + (self._unpack_count + count) * UNPACKED_BYTES
         if worst > self._proposals.credit and not self.fits(Cost(0, worst)):
-            # If the batch has a trial anyway, a measurement for each of its writes would gain nothing.
+            # If the batch gets a dry run anyway, measuring again for each write would gain nothing.
             if not self._proposals.open_batch.needs_dry_run:
                 self._measure()
             if not self._holds_unpacked(self._unpack_count + count, cost.memory):
@@ -479,18 +488,19 @@ class Admission:
         return Cost(cost.work, cost.memory, cost.scratch, False, count)
 
     def _lacks_table(self, command: Command, requests: list[Args], index: int) -> bool:
-        """Return whether writes may add to a collection for whose next hash table a voter has no room."""
+        """Return whether the writes may make a collection rehash, and a voter has no memory for that."""
         db = self._keyspace.database(index)
         elements = max([largest_enlarged(command, db, args) for args in requests])
         if not elements:
             return False
-        # These requests and all writes in flight may add to it. If that is too cautious, the trial passes.
+        # Assume that these requests and all writes in flight add to that collection. If this is too
+        # pessimistic, the dry run lets the writes pass.
         in_flight = sum(batch.memory for batch in self._proposals.unresolved())
         elements += sum(map(len, requests)) + in_flight // WORD_BYTES
         return next_table_bytes(elements) > self.table_bytes
 
     def _holds_unpacked(self, count: int, memory: int = 0) -> bool:
-        """Return whether there is room for `count` values that are no longer packed, and for `memory`."""
+        """Return whether the headroom is enough to unpack `count` values and to add `memory` bytes."""
         return self.fits(Cost(0, memory + count * UNPACKED_BYTES))
 
     def end_entry(self, owner: ReplyReceiver, command: Command, args: Args) -> None:
@@ -500,18 +510,18 @@ class Admission:
         self._proposals.close_batch()
 
     def space_error_for(self, command: Command) -> NotAvailable | None:
-        """Return the error for a command while the disk or the memory is full, or None."""
+        """Return the error if a full disk or full memory rules out this command, otherwise None."""
         space_error = self.recheck_space_error() if command.adds_data else None
         return space_error if command.is_refused_for(space_error) else None
 
     def recheck_space_error(self) -> NotAvailable | None:
-        """Return `space_error` after checking that it still holds: memory may be free or evictable by now."""
+        """Update and return `space_error`. Memory may have become free or evictable since it was set."""
         if self.space_error is not None:
             self.memory.current.recheck()
         return self.space_error
 
     def complaint(self, command: Command, args: Args) -> CommandError | None:
-        """Return the error in the arguments of a write, or None. So an invalid request is never logged."""
+        """Return the error in the arguments of a write, or None. This keeps invalid writes out of the log."""
         if len(args) >= LONG_REQUEST and (refusal := self.refusal_for_length([(command, args)])) is not None:
             return refusal
         self.is_checking = True
@@ -526,14 +536,14 @@ class Admission:
         return None
 
     def refusal_for_length(self, requests: Iterable[tuple[Command, Args]]) -> TooCostly | None:
-        """Return the error if writes have so many arguments that these alone exceed the limit of work."""
+        """Return an error if the number of arguments alone would exceed the time limit for a write."""
         return refusal_for_length(requests, self.limits.write_ns)
 
     def estimate(self, commands: Commands) -> Cost | ReplyError | None:
         """Return the charge for one write, or for the commands of one transaction.
 
-        Return an error if the arguments alone show that the request costs too much. Return None if only a
-        trial of this request alone can decide, usually because the request may not fit into the memory.
+        Return an error if the arguments alone show that the request costs too much. Return None if the
+        request needs a dry run of its own, usually because it may not fit into memory.
         """
         cost = FREE
         tried = []
@@ -551,8 +561,8 @@ class Admission:
                     cost += surcharge.bound(command, [args], index)
             if command.route is not WRITE or command.holds_strings:
                 reads.append((command, args, index))
-        # The bound of a surcharge may be far too high, so exceeding the limit proves nothing yet. The request
-        # is refused only if the arguments alone exceed the limit. Otherwise a trial shows the cost.
+        # A surcharge is only an upper bound, and may be far too high. So reject the request only if the
+        # arguments alone exceed the limit. Otherwise return None, and let a dry run measure the real cost.
         if cost.work > self.limits.write_ns:
             return self.refusal_for_length((command, args) for command, args, _ in commands)
         extra = self._cost_if_small(tried, cost.memory, len(commands) - len(tried)) if tried else FREE
@@ -564,8 +574,8 @@ class Admission:
         if unpack_count and self._headroom.for_rehash != UNKNOWN and not needs_dry_run:
             adding = (each for each in commands if each[0].route is WRITE and each[0].enlarges)
             needs_dry_run = any(self._lacks_table(command, [args], index) for command, args, index in adding)
-        # Any plain write may take longer than its estimate. So transactions fill an entry with no more writes
-        # than a pipeline does.
+        # Any plain write may take longer than estimated. So charge a minimum for each write, which keeps
+        # transactions from putting more writes into one entry than a pipeline can.
         work = max(cost.work, writes * ENTRY_WORK_NS // ENTRY_COMMANDS)
         work += needs_dry_run * self._dry_run_ns
         if reads:
@@ -574,7 +584,7 @@ class Admission:
         return self._with_unpack_growth(Cost(work, cost.memory, cost.scratch, needs_dry_run), unpack_count)
 
     def _has_room(self, cost: Cost) -> bool:
-        """Return whether there is room for a cost. This measures the memory if the credit is not enough."""
+        """Return whether a cost fits into the headroom. Measure the memory if the credit is not enough."""
         if cost.memory + cost.scratch <= max(self._proposals.credit, 0):
             return True
         if self._proposals.credit < self._granted or not (self._is_fresh and self.fits(cost)):
@@ -582,9 +592,9 @@ class Admission:
         return self.fits(cost)
 
     def work_of_reads(self, reads: Iterable[tuple[Command, Args, int]]) -> int:
-        """Return the nanoseconds that reads in a batch are charged, at most those of a whole entry.
+        """Return the work in ns to charge for deferred reads, at most `ENTRY_WORK_NS`.
 
-        The charge only decides how many reads share an entry (`costs.size_hints`).
+        This charge never rejects a read. It only decides how many reads share an entry (`costs.size_hints`).
         """
         work = 0
         for command, args, index in reads:
@@ -595,17 +605,17 @@ class Admission:
             elif command.size_hint is not None:
                 try:
                     work += ELEMENT_NS * command.size_hint(self._keyspace.database(index), args)
-                except CommandError:  # the handler fails in the same way
+                except CommandError:  # the handler will fail in the same way
                     continue
             if work >= ENTRY_WORK_NS:
                 return ENTRY_WORK_NS
         return work
 
     def work_of_strings(self, command: Command, args: Args, index: int) -> int:
-        """Return the nanoseconds that a command with the trait `holds_strings` is charged for long strings.
+        """Return the work in ns to charge a command with the trait `holds_strings` for long strings.
 
-        Its reply stays in memory until the entry ends. Without this charge, a pipeline of SETBIT and GET in
-        turns would put any number of copies of one bitmap into an entry.
+        The reply of such a command stays in memory until the whole entry is applied. Without this charge, a
+        pipeline that alternates SETBIT and GET could hold any number of copies of one bitmap.
         """
         database = self._keyspace.databases[index]
         if database is None:
@@ -636,14 +646,14 @@ class Admission:
     def must_wait(self, owner: ReplyReceiver, work_ns: int = 0) -> bool:
         """Return whether a costly request must wait until the client's earlier requests are answered.
 
-        Writes are logged in the order of their admission. If one client could queue a thousand writes of 50
-        ms each, a SET of another client would wait for 50 seconds. So a client has only about `ENTRY_WORK_NS`
-        in flight. `work_ns` is the work of the new request, if that counts, too.
+        Writes are logged in the order in which they are admitted. If one client could queue a thousand writes
+        of 50 ms each, another client's SET would wait for 50 seconds. So each client may only have about
+        `ENTRY_WORK_NS` in flight. Pass `work_ns` to count the new request toward that limit as well.
         """
         if not owner.pending:
             return False
-        # Count all batches of the client, and not only the newest. A costly write fills its batch, and a
-        # cheap one behind it begins another, in which the client would seem to have no work in flight.
+        # Count all of the client's batches. A costly write fills a batch, so the client's next write starts a
+        # new one. Judged by that newest batch alone, the client would seem to have no work in flight.
         batches = self._proposals.unresolved()
         total_ns = work_ns
         for batch in batches:
@@ -665,11 +675,11 @@ class Admission:
         need: Need = Need.ROOM,
         size_max: int | None = None,
     ) -> OutOfSpace | None:
-        """Log effects that the leader itself has made, such as the opening of a session.
+        """Log effects that come from the leader itself, such as the opening of a session.
 
-        Return None if the effects have joined a batch: `owner` then gets a reply later. Otherwise return the
-        error, and `owner` gets nothing. The default `cost` follows from the size of the effects, and the
-        default `size_max` is `EFFECTS_MAX`.
+        Return None if the effects have joined a batch, in which case `owner` gets a reply later. Otherwise
+        return the error, and `owner` gets nothing. By default, `cost` is computed from the size of the
+        effects, and `size_max` is `EFFECTS_MAX` bytes.
         """
         size = effects.size
         if cost is None:
@@ -699,26 +709,26 @@ class Admission:
     # -- when it runs on a draft
 
     def new_meter(self, promised: int = 0, take_interruption: Callable[[], None] | None = None) -> WriteMeter:
-        """Return a meter for writes on a draft. The leader has made room for `promised` bytes of data."""
+        """Return a meter for writes on a draft. `promised` bytes have already been freed for them."""
         return WriteMeter(self.limits, self, promised, take_interruption=take_interruption)
 
     def note_dry_run(self, mean_ns: int) -> None:
-        """Adapt the charge for a trial to the mean time that the requests of the last trial have taken.
+        """Adjust the charge for a dry run to the mean time per request in the last dry run.
 
         The charge decides how many writes a client may queue (`must_wait`): `DRY_RUNS_MAX` quick ones, ten
         that take 10 ms each, or one that takes a second. With a fixed charge, `DRY_RUNS_MAX` writes of a
-        second each would be admitted together, and other clients would wait for minutes. The charge falls by
-        at most half with each trial, so that one quick trial does not undo what slow ones have shown.
+        second each could be admitted together, and other clients would wait for minutes. Each call lowers the
+        charge by at most half, so that one quick dry run does not erase the evidence of slow ones.
         """
         self._dry_run_ns = min(
             max(mean_ns, self._dry_run_ns // 2, ENTRY_WORK_NS // DRY_RUNS_MAX), ENTRY_WORK_NS
         )
 
     def before_run(self) -> None:
-        """Prepare `fits` for a run on a draft: measure again if the last measurement may be far off.
+        """Measure the memory before a run on a draft, if the last measurement may be too old for `fits`.
 
-        That is so if half of the credit is spent or withdrawn, or if values that are no longer packed may
-        have taken a quarter of the room.
+        It is too old if half of the credit has been spent or withdrawn, or if unpacked values may have used a
+        quarter of the headroom.
         """
         may_have_grown = self._unpack_count and not self._holds_unpacked(4 * self._unpack_count)
         if self._proposals.credit < self._granted // 2 or not self._is_fresh or may_have_grown:
@@ -727,19 +737,20 @@ class Admission:
     def before_rerun(
         self, shortage: Shortage, spared: set[bytes], *, may_need_more: bool
     ) -> bool | OutOfSpace:
-        """Make room for a request whose run on a draft has lacked memory.
+        """Try to free memory for a request that has run out of memory on a draft.
 
-        Return True if the request may begin again now. Return False if an eviction was started, for which the
-        request must wait. Return the error if no room can be made.
+        Return True if the request can be restarted now. Return False if an eviction has been submitted, and
+        the request must wait for it. Return an OOM error if not enough memory can be freed.
 
-        The keys in `spared` are not evicted: the request names or watches them. `may_need_more` is for
-        scripts and transactions, which were stopped before their end. For example, a script has needed 10 MB
-        so far, and 4 MB are free. The leader then evicts 14 MB: the missing 6 MB, and `RESERVED_MIN`.
+        `spared` has the keys that the request names or watches, which are never evicted for it.
+        `may_need_more` is for scripts and transactions, which were aborted before they finished. For example,
+        a script has needed 10 MB so far, and 4 MB are free. The leader then evicts 14 MB: the missing 6 MB
+        plus `RESERVED_MIN`.
         """
         self._measure()
         needs = shortage.cost
-        # Deleted data is normally freed in small steps. Freeing all of it now pauses the node, but that is
-        # better than evicting live keys or refusing the request.
+        # Deleted data is normally freed in small slices. Freeing all of it now blocks the node briefly, but
+        # that is better than evicting live keys or rejecting the request.
         if not self.fits(needs) and self.memory.current.free_at_once():
             self._measure()
         if needs.memory + needs.scratch > self._headroom.below_host_limit:
@@ -747,8 +758,7 @@ class Admission:
         headroom = shortage.promised = max(self._headroom.below_maxmemory, shortage.promised)
         possible = self._headroom.below_maxmemory + self._headroom.evictable
         wanted = min(needs.memory + may_need_more * max(needs.memory // 4, RESERVED_MIN), possible)
-        # Evict only if that can satisfy the request. Otherwise keys would be lost for a write that fails
-        # anyway.
+        # Evict only if that frees enough. Otherwise keys would be lost for a write that fails anyway.
         if needs.memory <= wanted > headroom and (
             freed := self.memory.current.make_room(wanted - headroom, spared)
         ):
@@ -757,9 +767,9 @@ class Admission:
         return needs.memory <= headroom or OUT_OF_MEMORY
 
     def after_run(self, memory: int) -> None:
-        """Charge the batch that is being prepared with the memory that a run on its draft has taken."""
-        for batch in self._proposals.closed[:1]:  # none if this node has lost leadership meanwhile
+        """Charge the batch that is being prepared for the `memory` bytes that a run on its draft has used."""
+        for batch in self._proposals.closed[:1]:  # empty if this node has just lost leadership
             self._proposals.charge(batch, Cost(0, memory))
-        if memory > GROWTH_MAX:  # the writes behind that run may have been admitted for a small value
+        if memory > GROWTH_MAX:  # later writes may have skipped their dry run because the value was small
             for batch in (*self._proposals.closed, self._proposals.open_batch):
                 self._proposals.charge(batch, Cost(needs_dry_run=batch.memory > 0))

@@ -1,7 +1,13 @@
-"""Connection: a client with a socket. It parses requests, and writes replies as fast as the client reads.
+"""Connection: a client with a socket. It parses the client's requests and writes the replies.
 
-Back-pressure limits its memory: while there is a reason to pause, no more requests are parsed. The socket is
-not read either, unless the client would then wait for ever (`server.read_ahead`).
+The event loop calls `Connection.data_received` with each chunk of bytes. The chunk is parsed into requests,
+which go to the request loop (`server.loop`). Replies collect in `Client.out`, and `Connection.flush` writes
+them to the socket.
+
+Backpressure bounds the memory that one client can use. For example, if a client sends requests faster than it
+reads the replies, the connection is *paused* with the reason "slow reader". A paused connection parses no
+more requests until all reasons for the pause are gone. It also stops reading from the socket, unless that
+would deadlock a client that only reads after it has sent everything (`server.read_ahead`).
 """
 
 from __future__ import annotations
@@ -30,27 +36,28 @@ from ironkv.system.keepalive import keep_alive
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
 FULL: Final = 250_000
-"""Minimum bytes of a chunk that filled the read buffer, so that more data waits in the socket.
+"""Size in bytes from which a chunk has probably filled the read buffer, so that the socket has more data.
 
-libuv would continue with this client, for up to 8 MB of requests, before it serves other clients or nodes.
-That takes seconds if they are many, or have many arguments.
+libuv would keep reading from this client, up to 8 MB, before it serves other clients or nodes. That can take
+seconds if the data holds many requests or many arguments. So the connection pauses for one iteration of the
+event loop after a full chunk.
 """
 LINGER_S: Final = 1.0
-"""Seconds for a rejected client to confirm the end of TLS. `maxclients` does not limit such connections."""
+"""Seconds that a rejected client gets for the TLS shutdown. `maxclients` does not count these sockets."""
 GATHERED_PIECES: Final = 512
-"""Maximum pieces of output that wait for the replies behind them. A short reply has up to three."""
+"""Maximum pieces of output that are held back to be sent with later replies. A short reply has up to 3."""
 GATHERED_BYTES: Final = 64 << 10
-"""Maximum bytes of large replies that wait in this way. Beyond either limit, one write more costs little."""
+"""Maximum bytes of output that are held back. Above either limit, an extra socket write hardly matters."""
 READ_AHEAD: Final = "read ahead"
-"""Reason of a pause while bytes that were read ahead wait, because new ones must not overtake them."""
+"""Pause reason: bytes that were read ahead are still buffered, and newer bytes must not overtake them."""
 WINDING_DOWN: Final = "winding down"
-"""Reason of a pause while the last pipeline before a planned close arrives."""
+"""Pause reason: the connection will be closed on purpose, and waits for the rest of the last pipeline."""
 _NO_ADDRESS: Final = "?:0"
 """Address of a client that has reset its connection before the node accepted it."""
 
 
 class _BrokenTransport(ClosedTransport):
-    """Stand-in for the socket of a client that has left before its requests have run."""
+    """Stand-in for the socket of a client that disconnected before all of its requests had run."""
 
     def __init__(self, connection: Connection) -> None:
         super().__init__()
@@ -65,7 +72,7 @@ class _BrokenTransport(ClosedTransport):
 
 
 class Connection(Client, asyncio.Protocol):
-    """Client connection."""
+    """Client that is connected through a TCP or Unix socket, with or without TLS."""
 
     __slots__ = (
         "_counted_output", "_has_closed", "_is_finishing", "_loop", "_protocol_error", "_unfinished",
@@ -81,20 +88,24 @@ class Connection(Client, asyncio.Protocol):
         self._protocol_error: ReplyError | None = None
         """Error to send before closing, if the client did not send valid RESP."""
         self._has_closed = False
-        """Whether `close` has run. The event loop reports the end of the connection only in a later turn."""
+        """Whether `close` has run. The event loop calls `connection_lost` only in a later iteration."""
         self._is_finishing = False
-        """Whether the last pipeline before a planned close has arrived. The client still reads."""
+        """Whether the last pipeline before a planned close has arrived, so that only replies remain."""
         self._unfinished = 0
         """Bytes received since the last chunk that completed a request."""
         self._unsent = 0
         """Bytes in the socket's write buffer at the last call of `takes_replies`."""
         self._counted_output = 0
-        """Bytes of unsent replies that `Clients.charge_buffer` knows of."""
+        """Bytes of unsent replies that have already been reported to `Clients.charge_buffer`."""
         self.read_ahead: ReadAhead | None = None
         """Bytes that were received during a pause; None until the first pause."""
 
     def attach(self, transport: asyncio.Transport) -> None:
-        """Join `Clients.all`. Until now nothing may refer to it: a TLS handshake can fail without notice."""
+        """Register the connection in `Clients.all`.
+
+        Nothing may refer to the connection before this call. If a TLS handshake fails, the event loop does
+        not report it, and the reference would never be removed.
+        """
         self.transport = transport
         self.clients.all[self] = None
         self.refresh_gates()
@@ -121,7 +132,7 @@ class Connection(Client, asyncio.Protocol):
         else:
             clients.connected(self)
         if self.closing:
-            if self.address != _NO_ADDRESS:  # a client that has already left was not turned away
+            if self.address != _NO_ADDRESS:  # a client that has already disconnected was not rejected
                 clients.statistics.connections_rejected += 1
             if self.is_tls:
                 self.server.group.scheduler.call_later(LINGER_S, self.transport.abort)
@@ -162,7 +173,7 @@ class Connection(Client, asyncio.Protocol):
             self.flush()
 
     def _parse(self, data: bytes) -> None:
-        """Run the requests that a chunk completes."""
+        """Parse a chunk, and run the requests that are now complete."""
         parser = self.parser
         one_by_one = not parser.trusted
         requests = parser.feed(data)
@@ -188,13 +199,12 @@ class Connection(Client, asyncio.Protocol):
         self.clients.charge_buffer(len(data) + parser.overhead)
 
     def _run_pipelined(self) -> None:
-        """Run what an unauthenticated client sent behind its first request, which may have been AUTH."""
+        """Run the requests that an unauthenticated client pipelined after its first one, such as AUTH."""
         while not self.closing and (requests := self.parser.more()):
             self._loop.receive(self, requests, 0)
 
     def eof_received(self) -> bool:
-        # A client may half-close the connection after its last request. It still gets the replies that it is
-        # owed.
+        # A client may half-close the connection after its last request. It still gets all pending replies.
         self.ending = True
         for state in self.states:
             state.on_end_of_input(self)
@@ -213,7 +223,8 @@ class Connection(Client, asyncio.Protocol):
         return self.ending or (has_socket and has_hung_up(self.transport))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        # A proxy decides itself what becomes of the requests on a lost link.
+        # If a client disconnects, the requests that it has already sent still run. A proxy is the exception:
+        # it decides for itself what happens to the requests on a lost connection.
         may_go_on = self._has_work_left and self.fd >= 0 and not (self.closing or self.is_proxied)
         if may_go_on and has_peer_left(exc):
             self._finish_without_socket()
@@ -226,7 +237,7 @@ class Connection(Client, asyncio.Protocol):
         self.forget()
 
     def _finish_without_socket(self) -> None:
-        """Run the requests that have arrived, as after the end of the input, and discard their replies."""
+        """Run the requests that have already arrived, as after a half-close, but discard their replies."""
         self.transport = _BrokenTransport(self)
         if not self.ending:
             self.eof_received()
@@ -276,18 +287,18 @@ class Connection(Client, asyncio.Protocol):
         return self.read_ahead
 
     def _keep(self, data: bytes) -> None:
-        """Keep bytes that arrive during a pause."""
+        """Buffer bytes that arrive during a pause."""
         self.last_active = self.server.group.cron.now_s
         self._pauses.add(READ_AHEAD)
         self._ahead().add(data)
         self.clients.charge_buffer(len(data))
 
     def _catch_up(self) -> None:
-        """Run one chunk that was read ahead. The next one follows after the requests of other clients."""
+        """Run one chunk that was read ahead. Other clients get their turn before the next chunk."""
         if self._pauses != {READ_AHEAD} or self.closing:
             return
         ahead = self._ahead()
-        self._pauses.add("turn")  # its end in `flush` leads to the next call
+        self._pauses.add("turn")  # `flush` lifts this pause, which schedules the next call
         self.schedule_flush()
         self.server.group.wake()
         try:
@@ -299,7 +310,7 @@ class Connection(Client, asyncio.Protocol):
             self._drop_read_ahead()
 
     def _drop_read_ahead(self) -> None:
-        """Forget the bytes that were read ahead, and what is known of how the client reads."""
+        """Discard the bytes that were read ahead, and the observations of how the client reads."""
         if self.read_ahead is not None:
             self.read_ahead.clear()
             self.read_ahead = None
@@ -310,8 +321,8 @@ class Connection(Client, asyncio.Protocol):
     # -- a planned close
 
     def wind_down(self) -> None:
-        """Close the connection after the pipeline that the client may be sending (`ironkv.planned_close`)."""
-        if self.closing or self.ending or self.fd < 0:  # it closes after its last reply anyway
+        """Close the connection once the client's current pipeline is answered (`ironkv.planned_close`)."""
+        if self.closing or self.ending or self.fd < 0:  # the connection closes after its last reply anyway
             return
         self.pause_reading(WINDING_DOWN)
         ahead = self._ahead()
@@ -319,13 +330,13 @@ class Connection(Client, asyncio.Protocol):
         planned_close.PipelineEnd(self.server.group.scheduler.call_later, lambda: ahead.size, self._finish)
 
     def _finish(self) -> None:
-        """Run the gathered requests, and drop later ones."""
+        """Run the requests that arrived before the planned close, and ignore any later ones."""
         group = self.server.group
         group.wake()
         if self.closing:
             return
         if not (self._has_work_left or is_delivering(self.transport)):
-            self.close()  # the stop must not wait for an idle client to notice
+            self.close()  # a shutdown must not wait for an idle client to notice
             return
         self._is_finishing = True
         self.resume_reading(WINDING_DOWN)
@@ -333,7 +344,7 @@ class Connection(Client, asyncio.Protocol):
         self.schedule_flush()
 
     def _limit_blocking(self, until_ms: float) -> None:
-        """Keep blocking commands and CLIENT PAUSE from holding up the close. This repeats itself."""
+        """Keep blocking commands and CLIENT PAUSE from delaying the close. Reschedules itself."""
         if self.closing or self.ending:
             return
         scheduler = self.server.group.scheduler
@@ -399,11 +410,12 @@ class Connection(Client, asyncio.Protocol):
             self.server.group.wake()
 
     def _awaits_further_replies(self) -> bool:
-        """Return whether the output so far should wait, because another flush is certain to follow.
+        """Return whether to hold back the output, so that it shares a socket write with later replies.
 
-        A batch answers within one commit. A suspended client may wait for any time, for example in BLPOP or
-        during a pause, so only the reply that began the gathering waits with it. Output that suspends the
-        client's requests (`Client.turn`) never waits.
+        If the client waits for a batch, the next flush follows within one commit, so it is cheap to wait. But
+        a suspended client may wait indefinitely, for example in BLPOP or during CLIENT PAUSE. In that case
+        only the one reply that started the gathering is held back. Output that is large enough to suspend the
+        client's requests (`Client.turn`) is never held back.
         """
         if not self.pending:
             return self.waits_for is not None and len(self.out) == 1
@@ -411,7 +423,7 @@ class Connection(Client, asyncio.Protocol):
 
     @property
     def is_finished(self) -> bool:
-        """Whether all requests so far have their replies, and the socket has taken these."""
+        """Whether every request so far has been answered, and all replies have been passed to the socket."""
         return not (self.pending or self._queue or self.out) and self.waits_for is None
 
     def run_confirmed(self, count: int) -> None:
@@ -424,9 +436,9 @@ class Connection(Client, asyncio.Protocol):
         self.clients.charge_buffer(max(0, unsent - before))
 
     def _send_slices(self) -> None:
-        """Write large output in slices, until the client is slow.
+        """Write large output in slices, until the socket's buffer is full.
 
-        The rest follows once the client has read these.
+        The rest is sent once the client has read these slices.
         """
         self.gathers_replies = False
         out = self.out

@@ -1,21 +1,24 @@
-"""Trials: the leader runs a write on a draft, and logs it only if it has stayed within the limits.
+"""Dry runs: the leader runs a write on a draft, and logs the write only if it stays within the limits.
 
-The cost of most commands depends on the data, and no estimate of it has held against every request. A wrong
-estimate was logged, and then stopped all nodes (docs/decisions/0062-dry-runs.md). So only plain and small
-writes are logged unseen. A batch with any other write waits until the whole log is applied.
-Its writes then run on a draft, in order and by the same code as on the replicas, and a `WriteMeter` measures
-those that are not plain.
-Plain writes are tried, too, if they might fill the memory by making packed values too large
-(`Cost.unpack_count`), or by making a hash table double.
+The cost of most commands depends on the data. SUNIONSTORE d a b takes microseconds for small sets, and many
+seconds for huge ones. An estimate that is too low would let a write into the log that hangs or crashes all
+nodes (docs/decisions/0062-dry-runs.md). So only *plain* writes, whose cost follows from their arguments, and
+writes to small values are logged without being measured.
 
-The trial of a batch stops at the first request that does not simply pass. The batch ends there:
+A batch with any other write waits until the whole log is applied. The writes of the batch then run in order
+on a draft, a private copy-on-write view of the keyspace. They run through the same code as on the replicas,
+and a `WriteMeter` measures the time and memory of each write that is not plain. Plain writes also get a dry
+run if they might exhaust the memory, either by unpacking values (`Cost.unpack_count`) or by making a hash
+table double in size.
 
-    it exceeds a limit, or raises an exception   It is replaced by its refusal.
-    it does not fit below `maxmemory`            It becomes `AwaitingHeadroom`, and runs again in the next
-                                                 entry. An eviction can go ahead of it there.
-    the entry has enough work already            It begins the next entry.
+The dry run stops at the first request that does not pass, and the batch is cut there:
 
-A request that passes is logged as it was sent, so followers and older versions notice nothing of all this.
+    the request exceeds a limit or raises        The request is replaced by an error reply.
+    the request does not fit below `maxmemory`   The request becomes an `AwaitingHeadroom`, and runs again
+                                                 for the next entry. An eviction can go ahead of it.
+    the entry already has enough work            The request starts the next entry.
+
+A request that passes is logged exactly as the client sent it, so followers need not know about dry runs.
 """
 
 from __future__ import annotations
@@ -59,23 +62,23 @@ from ironkv.state.types.long_strings import EditedString
 from ironkv.system import clock
 
 ENTRY_GROWTH: Final = 4 << 20
-"""Bytes by which the process may grow in the trial of a batch before the batch ends.
+"""Bytes by which the process may grow during a dry run before the rest of the batch is postponed.
 
-The replies of an entry are in memory together, on every node. A limit below `HELD_FREE` also ensures that a
-small request is never refused for the memory of those in front of it.
+Every node holds all replies of an entry in memory at the same time. Since this limit is below `HELD_FREE`, a
+small request is never rejected because of the memory that earlier requests in the batch use.
 """
 SPOP: Final = b"SPOP"
-"""The only write that chooses at random."""
+"""The only write command that makes a random choice."""
 
 DraftItemMaker: TypeAlias = Callable[[Client, Command, Args | Transaction], NeedsState]
 
 
 class _EntryIsFull(BaseException):
-    """Ends the trial of a batch before a request has begun."""
+    """Stops the dry run of a batch between two requests, because the entry has enough work."""
 
 
 class MeteredRequest(NeedsState):
-    """Request that has a meter of its own on a draft, and begins again if the leader must first make room."""
+    """Request that runs on a draft with its own meter, and is restarted if memory must be freed first."""
 
     __slots__ = ("client", "recorded_ids", "shortage")
 
@@ -84,24 +87,24 @@ class MeteredRequest(NeedsState):
         self.original = original
         self.shortage: Shortage | None = None
         self.recorded_ids: list[int] | None = None
-        """Last ids of the recorded streams that a transaction has watched, at its first attempt."""
+        """Last IDs of the change feed streams that a transaction has watched, as of the first attempt."""
 
     @property
     def promised(self) -> int:
-        """Bytes for which the leader has made room."""
+        """Bytes that the leader has already freed for this request."""
         return 0 if self.shortage is None else self.shortage.promised
 
     def lacks(self, cost: Cost) -> None:
-        """Note that the last attempt has lacked room for a cost."""
+        """Record that the last attempt needed `cost`, and that this did not fit into memory."""
         self.shortage = Shortage(cost, self.promised)
 
     def check_runnable(self, admission: Admission, draft: Draft) -> RefusedWrite | Later | None:
-        """Return the outcome of the request if it cannot run on this draft, or None if it can."""
+        """Return None if the request can run on this draft. Otherwise return a rejection or a `Later`."""
         original = self.original
         watched = original.watched if isinstance(original, Transaction) else ()
         if watched:
-            # The watch has ended. An eviction that makes room spares the watched keys, but its records still
-            # change a recorded stream.
+            # WATCH has already been checked, but an eviction may have come in between. An eviction never
+            # deletes a watched key, yet it can append records to a watched change feed stream.
             ids = [] if draft.tables.recording is None else draft.tables.recording.last_ids(watched)
             if self.recorded_ids not in (None, ids):
                 return RefusedWrite(original, NULL_ARRAY)
@@ -118,7 +121,10 @@ class MeteredRequest(NeedsState):
 
 
 class AwaitingHeadroom(MeteredRequest):
-    """Write or transaction that may not fit into the memory. It is tried alone, even if it is plain."""
+    """Write or transaction that may not fit into memory.
+
+    It gets a dry run of its own, even if it is plain.
+    """
 
     __slots__ = ("_dry_runs",)
 
@@ -137,21 +143,21 @@ class AwaitingHeadroom(MeteredRequest):
 
 
 class DryRuns:
-    """Trials of this node while it leads. Implements `replication.preparation.WriteDryRuns`."""
+    """Runs the leader's dry runs. Implements `replication.preparation.WriteDryRuns`."""
 
     def __init__(self, group: Group, admission: Admission, on_draft: ExtensionPoint[DraftItemMaker]) -> None:
         self._on_draft = on_draft
         self._admission = admission
         self._budget = Budget(group)
-        """Time budget of trials. A refused request has no entry, so nothing else lets the event loop run."""
+        """Time budget of dry runs. Without it, a series of rejected writes could block the event loop."""
         self._handlers = {name: self._handler_for(name, handler) for name, handler in WRITE_HANDLERS.items()}
         self._handlers |= {name: self._try_subcommand for name, row in TABLE.items() if row.subcommands}
         self._handlers[EXEC] = self._try_transaction
         self._meter = admission.new_meter()
         self._replies: Sequence[Reply] = ()
-        """Replies of the running trial so far, one for each request that has passed."""
+        """Replies in the current dry run so far, one for each request that has passed."""
         self._full_at_ns = 0
-        """Time of the stopwatch from which the running trial has been long enough for one entry."""
+        """Stopwatch time in ns at which the current dry run has done enough work for one entry."""
         group.proposals.use_dry_runs(self)
 
     def _handler_for(self, name: bytes, handler: Handler) -> Handler:
@@ -162,14 +168,14 @@ class DryRuns:
 
     @property
     def is_free(self) -> bool:
-        """Whether a trial may begin now. If not, the group is woken once it may."""
+        """Whether a dry run may start now. If not, the Raft group is woken up when one may."""
         return not self._budget.is_spent
 
     def take_choices(self, batch: Batch) -> None:
-        """Let each SPOP in front of a script run as a script does, so that its members are logged.
+        """Turn each SPOP that precedes a script into effects, so that the log names the popped members.
 
-        The replicas may choose other members than a draft. So a script could not share the entry of an
-        earlier SPOP, and all writes behind it would wait for one more commit.
+        Otherwise the replicas might pop other members than the draft did, and the script would have seen the
+        wrong set. The script would then have to wait for the next entry, along with all writes after it.
         """
         if not [item for item in batch.items if type(item) is list and item[0] == SPOP]:
             return
@@ -203,7 +209,10 @@ class DryRuns:
         return None if is_exact else positions.stop
 
     def _stop(self, batch: Batch, position: int, end: BaseException) -> int:
-        """Handle the request at which the trial of a batch has stopped. Return the end of the batch."""
+        """Handle the request at which a dry run has stopped.
+
+        Return the position at which to cut the batch.
+        """
         request: Any = batch.items[position]
         client = batch.owner_at(position).origin
         if isinstance(end, Refused):
@@ -214,7 +223,7 @@ class DryRuns:
         return position
 
     def run_alone(self, item: AwaitingHeadroom, draft: Draft, database: int) -> Outcome:
-        """Try a request with a meter of its own, which also counts its arguments and its records."""
+        """Dry-run one request with its own meter, which also counts arguments and change feed records."""
         if (outcome := item.check_runnable(self._admission, draft)) is not None:
             return outcome
         request = item.original
@@ -222,7 +231,7 @@ class DryRuns:
         meter = self._admission.new_meter(item.promised)
         try:
             meter.add_requests([(find(args), args) for args in commands if not isinstance(args, int)])
-            if item.size > HELD_FREE:  # without memory for its buffer, the encoder of the entry crashes
+            if item.size > HELD_FREE:  # the entry's encoder crashes if it cannot allocate its buffer
                 meter.add(Cost(0, 0, 2 * item.size))
             self._apply(meter, draft, database, _writes([request]))
             for surcharge in self._admission.surcharges:
@@ -240,14 +249,15 @@ class DryRuns:
 
     def _refusal(self, request: Any, error: ReplyError) -> RefusedWrite:
         refusal = RefusedWrite(request, error.as_reply())
-        if isinstance(request, list | Transaction):  # else it is an item of the leader itself
+        if isinstance(request, list | Transaction):  # otherwise the leader itself made the item
             find(refusal.request).usage.rejected += 1
         return refusal
 
     def _apply(self, meter: WriteMeter, draft: Draft, database: int, writes: Sequence[object]) -> bool:
-        """Apply writes to a draft. Return whether all replicas will certainly get the same result.
+        """Apply writes to a draft. Return whether all replicas are certain to get the same result.
 
-        Raises Refused, InsufficientMemory and `_EntryIsFull`. `_replies` then shows which write it was.
+        Raises Refused, InsufficientMemory or `_EntryIsFull`. The length of `_replies` then shows which write
+        has raised the exception.
         """
         applier = Applier(draft, self._handlers, draft.now_ms)
         self._meter = meter
@@ -257,18 +267,21 @@ class DryRuns:
         draft.repeats_choices = True
         try:
             applier.apply([database, *writes])
-        except FatalError as fault:  # only the draft is in doubt
+        except FatalError as fault:  # only the draft is affected, so the node can keep running
             raise Refused(internal_error("of a trial", fault.__cause__ or fault)) from None
         finally:
             draft.repeats_choices = False
-            meter.held.clear()  # or apply would copy each of these strings that it changes
+            meter.held.clear()  # otherwise the real apply would copy each of these strings to change it
             self._budget.spend(clock.stopwatch_ns() - began_ns)
         return not applier.failed_effects
 
     # -- the handlers on the draft
 
     def _run_plain(self, handler: Handler, db: Database, args: Args, now_ms: int) -> Reply:
-        """Run a plain write. It may cost more on a draft than on the keyspace, so its time counts, too."""
+        """Run a plain write.
+
+        Its time counts too, because it may be slower on a draft than on the keyspace.
+        """
         if self._replies and clock.stopwatch_ns() >= self._full_at_ns:
             raise _EntryIsFull
         return handler(db, args, now_ms)
@@ -295,7 +308,7 @@ class DryRuns:
         return execute(db, now_ms, expires_at_ms, parts, self._try_part)
 
     def _try_part(self, db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
-        """Run one command of a transaction. Its reply stays in memory until the trial ends, as in apply."""
+        """Run one command of a transaction, and hold the reply in memory as the real apply will."""
         reply: Reply
         if isinstance(part, Unlogged):
             reply = [*_strings_at(db, part.held_keys)]
@@ -325,18 +338,18 @@ class DryRuns:
         return reply
 
     def _begin_request(self) -> None:
-        """Raise `_EntryIsFull` if the earlier requests of the trial are enough for one entry."""
+        """Raise `_EntryIsFull` if the earlier requests in this dry run are enough for one entry."""
         meter = self._meter
         if self._replies:
             meter.begin_request()
-            # A byte of the copies counts as a nanosecond.
+            # Each byte that the draft has copied counts as one nanosecond.
             is_long = meter.earlier_work + meter.copied >= admission.ENTRY_WORK_NS
             if is_long or meter.process_growth >= ENTRY_GROWTH:
                 raise _EntryIsFull
 
 
 def _strings_at(db: Database, keys: Sequence[bytes]) -> Iterator[bytes]:
-    """Yield the strings that a reply would hold. An edited one is copied, as in apply by the next write."""
+    """Yield the strings that a reply would hold. An `EditedString` is copied, as the real apply would do."""
     for key in keys:
         value = db.look_at(key, as_logged=True)
         if type(value) is EditedString:
@@ -350,7 +363,7 @@ def _is_logged(item: BatchItem) -> bool:
 
 
 def _keys_of_deferred_reads(items: Sequence[BatchItem]) -> Iterator[bytes]:
-    """Yield the keys whose whole strings the deferred reads among these items return."""
+    """Yield the keys whose whole string values are returned by the deferred reads among these items."""
     for item in items:
         source = item.source if isinstance(item, Deferred) else None
         if isinstance(source, Transaction):
@@ -358,7 +371,7 @@ def _keys_of_deferred_reads(items: Sequence[BatchItem]) -> Iterator[bytes]:
                 if isinstance(part, Unlogged):
                     yield from part.held_keys
         elif source:
-            command = TABLE[source[0].upper()]  # not `find`: the barrier of a session has only a name
+            command = TABLE[source[0].upper()]  # not `find`, because a session's barrier has no arguments
             if command.holds_strings:
                 yield from command.key_args(source)
 

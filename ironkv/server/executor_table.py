@@ -1,13 +1,13 @@
-"""Step table: the step of each command, and the wrappers around it.
+"""Executor table: the executor of each command, and the wrappers around it.
 
-A *step* runs a request that has passed the gates. Each command has one, which a single feature may replace.
-A *wrapper* sees the requests of some commands before their step does. It may call the step, do something
-around that call, or take the request elsewhere.
+An *executor* is the function that runs a request once it has passed the gates. Each command has one, and at
+most one feature may replace it. A *wrapper* gets the requests of a command before the executor does. The
+wrapper may call the executor, do something before or after that call, or send the request elsewhere.
 
-Several features may wrap one command, and then their order matters. On a follower, the wrapper of forwarding
-sends CONFIG SET to the leader without calling the step. If the audit log were inside that wrapper, it would
-miss the command. So the order is declared in `node.features.WRAPPERS`, and does not depend on which feature
-is built first.
+Several features may wrap the same command, and then their order matters. For example, on a follower, the
+forwarding wrapper sends CONFIG SET to the leader without calling the executor. If the audit log's wrapper
+were inside the forwarding wrapper, the audit log would miss the command. So `node.features.WRAPPERS` declares
+the order, which does not depend on which feature is built first.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from ironkv.server.states import Executor
 from ironkv.state.commands.table import Args, Command
 
 Wrapper: TypeAlias = Callable[[Executor, Client, Command, Args], bool]
-"""An `Executor` that first gets the step which it wraps."""
+"""Like an `Executor`, but with the wrapped executor as an extra first argument."""
 
 
 class ExecutorTable:
-    """Steps of all commands. Commands are named by `Command.name`."""
+    """Executors of all commands, by `Command.name`."""
 
     def __init__(self, defaults: Mapping[str, Executor], wrapper_order: Sequence[type]) -> None:
-        """Create the table. `wrapper_order` lists the features that may wrap steps, outermost first."""
+        """Create the table. `wrapper_order` lists the features that may add wrappers, outermost first."""
         self.executors = dict(defaults)
-        """Step of each command with all its wrappers. The request loop calls these."""
+        """Executor of each command, including all wrappers. The request loop calls these."""
         self._defaults = defaults
         self._wrapper_order = wrapper_order
         self._routed: dict[str, Executor] = {}
@@ -39,22 +39,29 @@ class ExecutorTable:
         self._wrapped: set[str] = set()
 
     def route(self, name: str, executor: Executor) -> None:
-        """Replace the default step of a command. Its wrappers stay. Raises SecondOwner."""
+        """Replace a command's default executor, and keep the wrappers.
+
+        Raises SecondOwner on a second call.
+        """
         if name in self._routed:
             raise SecondOwner(f"the step of {name}")
         self._routed[name] = executor
         self._compose(name)
 
     def wrap(self, name: str, feature: type, wrapper: Wrapper) -> None:
-        """Add a feature's wrapper to a command. Raises SecondOwner, or ValueError if it has no position."""
+        """Add a feature's wrapper to a command.
+
+        Raises SecondOwner if the feature already wraps the command, and ValueError if the feature is missing
+        from `wrapper_order`.
+        """
         self._add_wrapper(name, feature, wrapper)
         self._wrapped.add(name)
 
     def wrap_queued(self, feature: type, wrapper: Wrapper) -> None:
         """Add a wrapper to EXEC that only acts if the transaction has a command which the feature wraps.
 
-        EXEC does not count as wrapped for this, because each of these commands does. So a follower can still
-        forward all other transactions together (`RequestLoop.preview`).
+        This does not make `is_wrapped` true for EXEC, since it is already true for each of those commands. So
+        a follower can still forward all other transactions in one piece (`RequestLoop.preview`).
         """
         self._add_wrapper("EXEC", feature, wrapper)
 

@@ -1,17 +1,20 @@
 """The request loop: every request of every client runs here, and passes the same checks in the same order.
 
-    receive   counts a chunk of requests, shows it to the filters, and queues it
-    run       takes one request after the other: its command, the client's gates, then the command's step
+    receive   counts a chunk of requests, shows the chunk to the filters, and queues the requests
+    run       for each request: looks up the command, asks the client's gates, and calls the executor
 
-A step is `Reads.run`, `Writes.run` or `run_local`, unless a feature has registered its own for a command.
-Features may also wrap a step (`server.executor_table`).
+A *gate* is a check that only some clients need, such as the permissions of a restricted user
+(`server.states`). An *executor* is the function that runs a request: `Reads.run` for GET, `Writes.run` for
+SET, and `run_local` for a command such as PING, which needs no replicated data. A feature can replace or wrap
+the executor of a command (`server.executor_table`).
 
-A request that is refused has no budget and no entry, so nothing of its own limits its time. A pipeline of
-such requests could keep the node from its heartbeats. So `RequestLoop.hold` stops all requests, whatever
-makes them slow, until the Raft timer has run.
+Rejecting a request costs CPU time that no budget counts. A long pipeline of rejected requests could delay the
+heartbeats and cause an election. So if the event loop is blocked for too long, `RequestLoop.hold` suspends
+all requests until the Raft timer has run.
 
-An exception in a gate or a step concerns only that request (`RequestLoop._recover`). The loop is often called
-by the driver, whose guard would end the process, and then the next leader would get the same request.
+An exception in a gate or an executor fails only that one request (`RequestLoop._recover`). The exception must
+not escape, because the loop is often called by the driver, which treats any exception as fatal. The node
+would exit, and the client would send the same request to the next leader.
 """
 
 from __future__ import annotations
@@ -40,9 +43,9 @@ from ironkv.state.commands.table import LOCAL, READ, WRITE, Args, Command, comma
 from ironkv.system import clock
 
 Filter: TypeAlias = Callable[[Client, list[Args], int], list[Args]]
-"""(client, requests, their bytes) -> the requests to queue. It sees each chunk once, when it arrives."""
+"""Function (client, requests, size in bytes) -> requests to queue. It sees each chunk once, on arrival."""
 LocalHandler: TypeAlias = Callable[[Client, Args], Reply]
-"""Answers a LOCAL command. It may return a `ReplyFuture`, and raise ReplyError."""
+"""Function that answers a LOCAL command. It may return a `ReplyFuture` or raise ReplyError."""
 
 
 class RequestLoop:
@@ -63,31 +66,31 @@ class RequestLoop:
         self._backpressure = backpressure
         self._reads = reads
         self._budget = Budget(clients.group)
-        """Budget of the slow LOCAL commands. While it is held, all requests wait for it."""
+        """Time budget of slow LOCAL commands. After `hold`, all other requests wait for this budget too."""
         self._cron.every(0.0, self._after_raft_timer)
         by_route: dict[object, Executor] = {LOCAL: self.run_local, READ: reads.run, WRITE: writes.run}
         self.commands = commands = every()
-        """All rows of the command table."""
+        """All commands of the command table."""
         self.executor_table = ExecutorTable(
             {each.name: by_route[each.route] for each in commands}, wrapper_order
         )
         self.executors = self.executor_table.executors
-        """Step of each command, by `Command.name`. Only `executor_table` changes it."""
+        """Executor of each command, by `Command.name`. Only `executor_table` modifies this dict."""
         self.handlers: dict[str, LocalHandler] = {each.name: each.handler for each in commands}
         """Handler of each LOCAL command, by `Command.name`."""
         self._served: set[str] = set()
         self.refuse = ExtensionPoint[Callable[[ReplyError, Client, Command, Args], bool]](
             "RequestLoop.refuse"
         )
-        """`Executor` for a request that a gate has refused, with the error first.
+        """`Executor` for a request that a gate has rejected. It gets the error as an extra first argument.
 
-        `features.acl` provides it.
+        `features.acl` provides this function.
         """
         self.filters: list[Filter] = []
         self.shortcut = Shortcut(clients, writes, backpressure, self.executors, self.filters)
 
     def receive(self, client: Client, requests: list[Args], size: int) -> None:
-        """Handle a chunk of requests of `size` bytes from a client's socket."""
+        """Queue and run the requests that were parsed from `size` bytes of a client's input."""
         statistics = self._statistics
         count = len(requests)
         statistics.commands_processed += count
@@ -111,10 +114,10 @@ class RequestLoop:
             client.pipelined += count
 
     def run(self, client: Client, confirmed: int = 0) -> None:
-        """Run the client's queued requests in order, until one has to wait.
+        """Run the client's queued requests in order, until one of them has to wait.
 
-        If `confirmed` is not 0, run only so many. A ReadIndex round has shown that the state is current for
-        them.
+        If `confirmed` is not 0, run at most that many requests. They arrived before a ReadIndex round that
+        has now confirmed the state, so they may read without another round.
         """
         count = confirmed
         pending = client.pending
@@ -130,7 +133,7 @@ class RequestLoop:
             if budget.is_held and self.waits_for_budget(client):
                 client.put_back(args)
                 break
-            # 1. The command exists, and has a valid number of arguments.
+            # 1. Look up the command, and check the number of arguments.
             command = command_named(args[0])
             if command is None or command.subcommands or not command.minimum <= len(args) <= command.maximum:
                 try:
@@ -143,7 +146,7 @@ class RequestLoop:
             owed = client.pending
             answered = client.answered
             try:
-                # 2. The gates, in the order of `node.features.GATES`. Most clients have none.
+                # 2. Ask the gates, in the order of `node.features.GATES`. Most clients have none.
                 executor = executors[command.name]
                 for gate in client.gates:
                     verdict = gate.admit(client, command, args)
@@ -160,7 +163,7 @@ class RequestLoop:
                     else:
                         executor = verdict
                     break
-                # 3. The step: a read, a write or a command of this node.
+                # 3. Call the executor, which runs a read, a write or a local command.
                 if not executor(client, command, args):
                     client.put_back(args)
                     break
@@ -172,9 +175,9 @@ class RequestLoop:
             self._backpressure.add(client, size)
 
     def hold(self, frame: FrameType | None) -> None:
-        """Let no further request begin until the Raft timer has run, if `frame` belongs to a request.
+        """Suspend all further requests until the Raft timer has run, if `frame` is inside `run`.
 
-        A signal handler calls this while the event loop is blocked.
+        A signal handler calls this with the interrupted frame when the event loop has been blocked too long.
         """
         while frame is not None and frame.f_code is not RequestLoop.run.__code__:
             frame = frame.f_back
@@ -188,14 +191,16 @@ class RequestLoop:
     def preview(
         self, client: Client, args: Args, accepts: Callable[[Command], bool], up_to: Gate | None = None
     ) -> Command | None:
-        """Return the command of an upcoming request, for a step that wants to run that request, too.
+        """Return the command of a queued request, for an executor that wants to run several at a time.
 
-        The result is None if `run` would do more than call a plain step: if the request is invalid, if a gate
-        does not simply pass it, or if its step has a wrapper. So a new gate or wrapper cannot be bypassed.
-        It is also None, without a question to any gate, for a command for which `accepts` is false.
+        For example, a follower uses this to forward a pipeline of writes in one message. The result is None
+        whenever `run` would do more than call an unwrapped executor: the request is invalid, a gate does not
+        simply let it pass, or the executor has a wrapper. The caller therefore cannot bypass a gate or
+        wrapper, even one that is added later. The result is also None if `accepts` returns false for the
+        command, and then no gate is asked.
 
-        `up_to` is one of the client's gates whose work the caller does itself. It would end the way of the
-        request, so neither this gate nor a later one is asked.
+        `up_to` is a gate of the client whose work the caller does itself. That gate would take over the
+        request, so neither that gate nor any later one is asked.
         """
         try:
             command = find(args)
@@ -208,22 +213,22 @@ class RequestLoop:
                 if not isinstance(verdict, Command):
                     return None
                 command = verdict
-        except Exception:  # `run` meets the exception again, and answers the request that has caused it
+        except Exception:  # `run` will hit the same exception, and reply to the request with an error
             return None
         return command
 
     def _recover(
         self, client: Client, command: Command, args: Args, error: Exception, *, has_reply: bool
     ) -> None:
-        """Handle an exception in a gate or a step, so that each request still gets exactly one reply.
+        """Handle an exception in a gate or an executor, so that the request gets exactly one reply.
 
-        `has_reply` tells whether the step has answered or submitted the request before it failed. An error
-        would then be a second reply, and the client would take it for that of its next request.
+        `has_reply` is true if the executor had already answered or submitted the request. An error would then
+        be a second reply, which the client would mistake for the reply to its next request.
         """
         self._scheduler.report(self.run, error)
-        client.refresh_gates()  # the step may have been amid a change of the client's states
+        client.refresh_gates()  # the executor may have been changing the client's states
         if client.waits_for is not None:
-            # Another receiver or another node may have the request, so no reply is certain to be true.
+            # The request may have been passed to another receiver or node, so any reply could be wrong.
             client.abandon()
         elif not has_reply:
             try:
@@ -235,7 +240,7 @@ class RequestLoop:
     # -- commands of this node
 
     def serve(self, name: str, handler: LocalHandler) -> None:
-        """Set the handler of a LOCAL command. Raises SecondOwner."""
+        """Set the handler of a LOCAL command. Raises SecondOwner if a handler was already set."""
         assert name in self.handlers, f"{name} is not in the table"
         if name in self._served:
             raise SecondOwner(f"the handler of {name}")
@@ -262,7 +267,7 @@ class RequestLoop:
         return True
 
     def waits_for_budget(self, client: Client) -> bool:
-        """Return whether the loop's budget is spent. If so, suspend the client until it is renewed."""
+        """Return whether the loop's time budget is used up. If so, suspend the client until it refills."""
         if not self._budget.is_spent:
             return False
         client.suspend(self._budget)
@@ -271,9 +276,10 @@ class RequestLoop:
 
     @runs_reads
     def call(self, client: Client, command: Command, args: Args) -> Reply:
-        """Call the handler of a LOCAL command, and return its reply or its error.
+        """Call the handler of a LOCAL command, and return the reply or the error.
 
-        Its time counts as that of a read, but only an `interruptible` handler is ended when the time is up.
+        The handler's time counts toward the time limit for reads. When that limit is reached, only a handler
+        that is marked `interruptible` is aborted.
         """
         began = clock.stopwatch_ns()
         try:
@@ -296,15 +302,18 @@ class RequestLoop:
             self._command_stats.took(client, command, args, took_ns)
         if len(args) >= command.slow_from:
             self._budget.spend(took_ns)
-        client.is_current = client.is_confirmed  # it may have taken long, or ended READONLY
-        if client.lost:  # its transaction has outlived it, and nothing else would end a new state
+        client.is_current = client.is_confirmed  # the handler may have been slow, or turned READONLY off
+        # A transaction can still run after its client has disconnected. Nothing else would clean up a state
+        # that the handler has just added.
+        if client.lost:
             client.forget()
         return reply
 
     def _is_refused(self, client: Client, command: Command) -> bool:
-        """Return whether a LOCAL command of a transaction must not begin, because the time for reads is up.
+        """Return whether to reject a LOCAL command in a transaction, because reads have used up their time.
 
-        The transaction's writes and the proxy rely on commands such as SELECT, PUBLISH and UNWATCH.
+        Commands such as SELECT, PUBLISH and UNWATCH always run, because the transaction's writes and the
+        proxy rely on them.
         """
         if command.any_node or command.changes_connection or command.changes_subscriptions:
             return False

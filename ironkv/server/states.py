@@ -1,8 +1,9 @@
-"""States of a client, such as an open transaction or a subscription, and gates.
+"""Client states, such as an open transaction or a subscription, and the gates among them.
 
-A client has no flag for any of them. It is in a state exactly while it holds the state's object, and a state
-that restricts requests is a `Gate` that the request loop asks. So a check cannot be forgotten, and a client
-without such a state pays nothing for it.
+A client has no flags for these states. For example, a client is in a transaction exactly as long as it holds
+the transaction's `State` object. A state that restricts requests is a `Gate`, and the request loop asks each
+of the client's gates about every request. So no code path can forget a check, and a client without gates pays
+nothing for them.
 """
 
 from __future__ import annotations
@@ -18,33 +19,34 @@ if TYPE_CHECKING:
     from ironkv.server.client import Client
 
 Executor: TypeAlias = Callable[["Client", Command, Args], bool]
-"""Runs a request that has passed the gates.
+"""Function that runs a request once it has passed the gates.
 
-It returns False if the request must wait. It then stays first in the client's queue, and passes the gates
-again when the client is resumed. A client that is not suspended resumes when it is owed no more replies.
+An executor returns False if the request must wait. The request then stays first in the client's queue, and
+passes the gates again when the client resumes. Unless the executor has suspended the client, the client
+resumes as soon as all earlier requests have been answered.
 """
 
 Verdict: TypeAlias = Command | ReplyError | Executor | None
-"""Decision of a gate.
+"""Decision of a gate about one request.
 
-    Command      The request passes. Later gates and the step get this command, normally the same one.
-    ReplyError   The request is refused.
-    Executor     This executor runs the request, and no further gate sees it.
+    Command      The request passes. Later gates and the executor get this command, normally the same one.
+    ReplyError   The request is rejected with this error.
+    Executor     This executor runs the request, and no further gate is asked.
     None         The client waits until `Clients.release` is called for this gate.
 """
 
 
 class State:
-    """State of one client (`Client.enter`). Its methods do nothing until they are overridden."""
+    """State that a client can enter (`Client.enter`). The methods are hooks that do nothing by default."""
 
     __slots__ = ()
 
     listens: ClassVar[bool] = False
-    """Whether the client waits for messages. It may then be idle, and must keep up with them."""
+    """Whether the client waits for pushed messages. It then has no idle timeout, but an output limit."""
     survives_reset: ClassVar[bool] = False
-    """Whether it outlasts the command RESET."""
+    """Whether the client keeps this state after the command RESET."""
     is_proxy: ClassVar[bool] = False
-    """Whether the client is a proxy, which sends a refused request to the leader (`Client.is_proxied`)."""
+    """Whether the client is a proxy, which resends a rejected request to the leader (`Client.is_proxied`)."""
 
     @property
     def flags(self) -> str:
@@ -58,32 +60,35 @@ class State:
 
     @property
     def memory(self) -> int:
-        """Approximate bytes of the requests and names that it holds."""
+        """Approximate bytes of the requests and names that this state holds."""
         return 0
 
     def on_leave(self, client: Client) -> None:
-        """Handle the end of the state, which a disconnection also causes."""
+        """Clean up when the client leaves this state, which includes a disconnect."""
 
     def on_end_of_input(self, client: Client) -> None:
-        """Handle a client that sends no more, but may still read."""
+        """Handle a client that has half-closed the connection: it sends no more, but may still read."""
 
     def before_error(self, client: Client, error: ReplyError) -> None:
-        """Handle an error that is about to be appended to the client's output as a whole reply."""
+        """Handle an error that is about to be sent to the client as a top-level reply."""
 
     def on_drain(self, client: Client) -> None:
-        """Handle a slow client that has read its replies."""
+        """Handle a slow client that has now read the pending replies."""
 
 
 class Gate(State):
-    """State that sees each request before it runs. `Clients.close_gate` puts all clients behind one."""
+    """State that checks each request before it runs. `Clients.close_gate` applies a gate to all clients."""
 
     __slots__ = ()
 
     blocks: ClassVar[bool] = False
     """Whether CLIENT LIST and INFO show a client that waits here as blocked."""
     remembers: ClassVar[bool] = False
-    """Whether a request that it has seen changes its later decisions. The shortcut must not try it then."""
+    """Whether `admit` remembers requests. The shortcut must not ask such a gate speculatively."""
 
     @abstractmethod
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        """Decide about a valid request. It may be asked again for the same one, so it only decides."""
+        """Decide about a valid request, without running it.
+
+        The gate may be asked again about the same one.
+        """

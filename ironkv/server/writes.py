@@ -1,13 +1,19 @@
-"""Writes: passes a request that the leader has admitted to the group, which delivers the reply.
+"""Writes: the executor of write commands, such as SET.
 
-A write that would change nothing, a *no-op*, is answered like a read, without an entry. Redis does not log it
-either. Examples are SET NX of a lock that another client holds, and RPOP of an empty queue. Such a reply is
-linearizable for the same reason as a read: while the lease holds, the state has every acknowledged write.
+On the leader, `Writes.run` asks admission whether the write may be logged (`server.admission`), and submits
+the write to the Raft group. The reply follows later, when the entry has been committed and applied. On a
+follower, the write is forwarded to the leader or rejected (`Writes.to_leader`).
 
-A session treats the reply like that of a read, too (`state.machine.receipts`). If a logged write follows in
-the same request group, its receipt keeps the reply. Otherwise the session has no trace of the request. That
-is safe, because a sender repeats only the requests whose replies it has not passed on: a no-op that is
-repeated may take effect then, but only once, and the client gets the reply of that second run.
+A *no-op* is a write that would change nothing, such as SET NX on a lock that another client holds, or RPOP on
+an empty list. The leader answers a no-op from memory without a log entry, just as Redis does not log it. The
+reply is linearizable for the same reason as that of a read: while the leader's lease holds, the state
+contains every acknowledged write.
+
+Sessions also treat a no-op like a read (`state.machine.receipts`). If a logged write follows in the same
+request group, the receipt of that write stores the no-op's reply as well. Otherwise the session does not
+record the no-op, and after a failover the proxy or follower may send it again. That is safe, because a
+request is only retried if the client has not received the reply. The retry may change something, but it does
+so only once, and the client sees the reply of the retry.
 """
 
 from __future__ import annotations
@@ -35,12 +41,12 @@ from ironkv.system import clock
 
 
 class FutureReceiver(ReplyReceiver):
-    """Receiver of one reply for a client that waits for it with `future`."""
+    """Receiver of a single reply, for a client that waits on `future`."""
 
     __slots__ = ("_on_end", "client", "future")
 
     def __init__(self, client: Client, on_end: Callable[[], None] = lambda: None) -> None:
-        """Create the receiver. `on_end` is called once no batch owes it the reply any longer."""
+        """Create the receiver. `on_end` is called once the reply is delivered or no longer expected."""
         super().__init__()
         self._on_end = on_end
         self.client = client
@@ -57,19 +63,21 @@ class FutureReceiver(ReplyReceiver):
         self._on_end()
 
     def release(self) -> None:
-        """Stop waiting, because the request has left its refused batch for the next leader."""
+        """Stop waiting, because the batch was rejected and the request is being sent to the next leader."""
         self.pending = 0
         self._on_end()
 
 
 class UserChanges:
-    """Changes of users in flight, and the clients whose own change waits for them.
+    """Serializes changes of ACL users: a change waits until no other change is in flight.
 
-    Permissions are checked against the applied users. Without this wait, a user could stay by repeating ACL
-    SETUSER: a request that is checked while the user's deletion is in flight would follow it in the log.
+    Permissions are checked against the users as of the last applied entry. Suppose that ACL DELUSER ann is in
+    flight, and ann sends ACL SETUSER ann on. Without the wait, her request would pass the check, follow the
+    deletion in the log, and create her again.
 
-    A change also waits until the state is known to be current. That confirms the logins which came before the
-    change, so they outlive a password that the change revokes (`features.acl.stale_logins`).
+    A change also waits until the state is known to be current. This confirms the logins that happened before
+    the change, so that those connections stay logged in even if the change revokes their password
+    (`features.acl.stale_logins`).
     """
 
     def __init__(self, reads: Reads) -> None:
@@ -78,7 +86,10 @@ class UserChanges:
         self._waiting: list[Client] = []
 
     def holds(self, client: Client) -> bool:
-        """Suspend a client if a change may be in flight. Its request passes the gates again afterwards."""
+        """Return whether the client's change must wait, and if so, suspend the client.
+
+        When the client resumes, the request passes the gates again, so the permissions are checked again.
+        """
         self._in_flight = [each for each in self._in_flight if each.pending]
         if not self._in_flight:
             return not self._reads.is_exact_for(client)
@@ -101,7 +112,7 @@ class UserChanges:
 
 
 class Writes:
-    """Writes of all clients."""
+    """Executor of write commands, shared by all clients of a node."""
 
     def __init__(self, clients: Clients, admission: Admission, barriers: Barriers, reads: Reads) -> None:
         self._group = clients.group
@@ -110,19 +121,23 @@ class Writes:
         self._barriers = barriers
         self.user_changes = UserChanges(reads)
         self.on_draft = ExtensionPoint[DraftItemMaker]("Writes.on_draft")
-        """Returns the item for a request whose effects the log gets. `features.scripts` provides it."""
+        """Creates the item for a request that runs on a draft, and is logged as effects.
+
+        `features.scripts` provides this function.
+        """
         self.dry_runs = DryRuns(clients.group, admission, self.on_draft)
         self.to_leader = ExtensionPoint[Executor]("Writes.to_leader", self.redirect)
-        """Step for a request that only the leader can run, on another node. The default refuses."""
+        """Executor that a follower uses for requests that need the leader. The default is `redirect`."""
         self.beyond_group = ExtensionPoint[Callable[[Args, ReplyFuture], ReplyFuture]](
             "Writes.beyond_group", lambda args, future: future
         )
-        """Lets the reply of `submit_everywhere` also wait for other groups. Shards provide it."""
+        """Makes the reply of `submit_everywhere` also wait for other Raft groups. Shards provide it."""
 
     def run(self, client: Client, command: Command, args: Args, instead: Executor | None = None) -> bool:
         """Run a WRITE command. This is an `Executor`.
 
-        `instead` gets the admitted request, and returns whether it has taken it.
+        If `instead` is given, it is called once the request is admitted, and returns True if it has taken
+        over the request. BLPOP uses this to block the client.
         """
         if not self._group.leading:
             return self.to_leader.current(client, command, args)
@@ -150,7 +165,7 @@ class Writes:
         return True
 
     def _refuse(self, client: Client, command: Command, args: Args, reason: ReplyError | Invalid) -> None:
-        if isinstance(reason, Invalid):  # Redis counts it as a call that has failed
+        if isinstance(reason, Invalid):  # Redis counts this as a failed call, not as a rejected one
             command.usage.failed += 1
             self._stats.took(client, command, args, 0)
             client.reply(reason.error)
@@ -159,7 +174,7 @@ class Writes:
             client.reply(reason)
 
     def submit(self, client: Client, command: Command, requests: list[Args], cost: Cost) -> None:
-        """Log admitted requests of one command."""
+        """Add admitted requests, all of the same command, to the open batch."""
         group = self._group
         client.written_name = name = requests[0][0]
         if name != command.wire_name:
@@ -176,7 +191,11 @@ class Writes:
     def submit_for_draft(
         self, client: Client, command: Command, args: Args, *, lacks_room: bool = False
     ) -> None:
-        """Log the effects of a script, a message or a change of indexes, or a write that may lack room."""
+        """Submit a request that the leader must run on a draft before anything is logged.
+
+        This applies to scripts, published messages and changes of search indexes, for which the log gets the
+        effects. With `lacks_room`, it applies to a write that may not fit into the free memory.
+        """
         cost = FREE  # a script or a message is charged when it runs
         if not (command.runs_on_leader or command.publishes):
             client.written_name = args[0]
@@ -192,7 +211,10 @@ class Writes:
             self.admission.end_entry(client, command, args)
 
     def submit_everywhere(self, client: Client, args: Args) -> ReplyFuture:
-        """Log a write, and reply once all connected nodes have applied it. Raises NotAvailable."""
+        """Log a write, and return a future that resolves once all connected nodes have applied the write.
+
+        Raises NotAvailable if this node is not the leader.
+        """
         if not self._group.leading:
             raise self._group.redirects.not_leader()
         owner = self.user_changes.receiver(client)
@@ -201,7 +223,7 @@ class Writes:
         return self.beyond_group.current(args, self._barriers.everywhere(owner.future))
 
     def may_skip_log(self, client: Client) -> bool:
-        """Return whether the applied state may decide that the client's next write changes nothing."""
+        """Return whether the applied state is current enough to tell if the client's write is a no-op."""
         if client.pending:  # after LPUSH q a in the same pipeline, RPOP q must find the element
             return False
         if self._group.keyspace.upstream is not None:  # during a migration, every write gets READONLY
@@ -209,7 +231,7 @@ class Writes:
         return self._group.has_lease()
 
     def answer_noops(self, client: Client, command: Command, requests: list[Args]) -> int:
-        """Answer admitted writes up to the first one that may change something. Return their number."""
+        """Answer the no-ops at the start of a list of admitted writes, and return how many there were."""
         check = command.noop_check
         if check is None or not self.may_skip_log(client):
             return 0
@@ -220,13 +242,13 @@ class Writes:
         began = clock.stopwatch_ns()
         try:
             answers = check(database, requests)
-        except (CommandError, ExpiryNotLogged):  # the log decides
+        except (CommandError, ExpiryNotLogged):  # log the write, so that applying it gives the answer
             return 0
-        except Exception as error:  # this check only saves an entry, so the write does not need it
+        except Exception as error:  # the check is only an optimization, so the write can go on
             self._group.scheduler.report(check, error)
             return 0
         finally:
-            # They count reads only.
+            # The counters of hits and misses are for reads only.
             keyspace.counters.hits = hits
             keyspace.counters.misses = misses
         count = len(answers)
@@ -248,7 +270,7 @@ class Writes:
         )
 
     def redirect(self, client: Client, command: Command, args: Args) -> bool:
-        """Refuse a request that only the leader can run. This is an `Executor`."""
+        """Reject a request that only the leader can run, and name the leader. This is an `Executor`."""
         command.usage.rejected += 1
         error = self.not_leader(client, command, args)
         client.clients.failed(client, command, error.wire)

@@ -1,9 +1,9 @@
 """Persistent storage of a node: the data directory, the Raft log and the snapshots.
 
 Guarantees
-    When a write returns, its term, vote and entries are on disk together. A write that has failed is followed
-    by no other, unless the disk was only full. Every record has a checksum, and a journal that may have lost
-    a durable write refuses to open. One process at a time uses a directory.
+    When a write returns, the term, the vote and the entries are all on disk. After a failed write, the
+    journal accepts no more writes, unless the disk was merely full. Every record has a checksum, and a
+    journal that may have lost a durable write refuses to open. Only one process at a time uses a directory.
 
 Example
     The journal works without the rest of IronKV. A `Persist` holds all that one write makes durable. In a
@@ -30,15 +30,16 @@ Example
 
 Reading order
     directory             the lock and the identity of the data directory
-    codec                 the records
-    journal               the log in LMDB, with its invariants
+    codec                 the binary format of the records
+    journal               the Raft log in LMDB, and its invariants
     wal, wal_format       the write-ahead log in front of LMDB
-    journal_writer        the thread that writes; `async_write` spares it the small writes
-    high_water            how a journal that is older than it should be is noticed
+    journal_writer        the thread that writes; small writes bypass the thread through `async_write`
+    high_water            detects a journal that was truncated, or replaced by an older copy
     snapshots             a package of its own: how the state is captured, stored and sent to followers
-    skips                 what `ironkv skip` has removed from the log
-    archive_marks         what the log keeps for archives
-    disk_space, integrity_check   the reserve on the disk, and the search for damage
-    page_cache            how a check reaches the disk
-    lmdb_pages, damaged_journal   what a salvage reads from damaged files
+    skips                 records which entries `ironkv skip` has removed from the log
+    archive_marks         keeps entries in the log until the archives have them
+    disk_space            the reserve of free disk space
+    integrity_check       searches the files for corruption
+    page_cache            makes that search read from the disk instead of the page cache
+    lmdb_pages, damaged_journal   read what can be salvaged from corrupt files
 """

@@ -1,31 +1,44 @@
-"""Journal: the durable Raft log with term and vote, in LMDB behind a write-ahead log.
+"""Journal: a node's durable copy of the Raft log, together with the node's term and vote.
 
-Tables      entries   index, u64 big-endian  →  record(kind, term, data)      (storage.codec)
-            node      b"hard"                →  record(term, voted_for, commit hint, recovering)
-                      b"base"                →  record(index, term, crc) of the entry before the first
-                      b"wal"                 →  record(id, number) of the last checkpoint (storage.wal_format)
+The journal is an LMDB database with a small write-ahead log in front of it. A small write is only appended to
+the write-ahead log, which is much cheaper than an LMDB transaction. The entries that are in the write-ahead
+log but not yet in LMDB are called the *tail*, and a copy of them is kept in memory. When a write does not fit
+into the write-ahead log, one LMDB transaction stores both the tail and that write.
 
-Small writes go to the write-ahead log. The *tail* are the entries that only this file has; a copy of their
-records is in memory. A write that does not fit moves the tail to LMDB, in the same transaction.
+LMDB has two tables. `storage.codec` defines the records, and `storage.wal_format` the write-ahead log.
 
-Invariants, true between writes
-    J1  entries have no gap from first_index to last_index; earlier ones may still be on disk until they are
-        removed
-    J2  terms never decrease along the log, and none exceeds hard.term
-    J3  once write() returns, term, vote and entries are on disk together; otherwise it has raised FatalError
-        and the node stops
-    J4  an entry at or below the commit index is never replaced (the Raft core ensures this)
-    J5  no write follows a failed one: after a failed fsync, lost pages may be reported as clean
-    J6  `first_index` grows only in `trim_to`, which the reading thread calls; the writer's thread removes the
-        entries below it later, oldest first, so no reader meets an entry that is being removed
-    J7  the tail continues the entries in LMDB without a gap. Its dict only grows; a move to LMDB replaces it
-        after the commit. So a reader that takes the dict first, and then a transaction, misses no entry
-    J8  opening a journal that may have lost a durable write changes no evidence of that: the write-ahead log
-        and the high-water mark stay as they are until the next write
-    J9  the base comes from a verified entry, so trimming never carries damage over to the rest of the log
+    entries   index, u64 big-endian  →  record(kind, term, data)
+    node      b"hard"                →  record(term, voted_for, commit hint, recovering)
+              b"base"                →  record(index, term, crc) of the entry before the first
+              b"wal"                 →  record(id, number) of the last checkpoint
 
-One thread at a time writes (`journal_writer`). Any thread may read, in transactions that end with the call.
-Never use writemap, metasync=False or sync=False: https://lmdb.readthedocs.io/ , docs/decisions/.
+The *commit hint* is a commit index that may be out of date, because it is not stored with every write. The
+*base* is the last entry that was trimmed. The CRC of each entry is seeded with the CRC of the entry before
+it, so the base is needed to verify the first entry.
+
+These invariants hold between writes, and comments refer to them by number:
+
+    J1  Every entry from first_index to last_index is present. Earlier entries may remain on disk until they
+        are removed.
+    J2  Terms never decrease along the log, and no term exceeds hard.term.
+    J3  When write() returns, the term, the vote and the entries are all on disk. If they may not be, write()
+        raises FatalError and the node exits.
+    J4  An entry at or below the commit index is never replaced. The Raft core ensures this.
+    J5  No write follows a failed write. After a failed fsync, the kernel may report lost pages as clean, so
+        a later fsync would prove nothing. A full disk is the one exception (`DiskFull`).
+    J6  `first_index` grows only in `trim_to`, which the reading thread calls. The writing thread removes the
+        entries below it later, oldest first. So a reader never meets an entry that is being removed.
+    J7  The tail directly follows the last entry in LMDB. Entries are only added to the tail's dict, and a
+        move to LMDB replaces the dict after the commit. So a reader that first takes the dict and then opens
+        a transaction misses no entry.
+    J8  Opening a journal that may have lost a durable write keeps the evidence of the loss. The write-ahead
+        log and the high-water mark (`storage.high_water`) stay unchanged until the next write.
+    J9  The base always comes from a verified entry, so trimming a corrupt entry cannot make the rest of the
+        log look corrupt.
+
+Only one thread writes at a time (`journal_writer`). Any thread may read, and no read transaction outlives the
+call that opened it. Never open LMDB with writemap, metasync=False or sync=False: see
+https://lmdb.readthedocs.io/ and docs/decisions/0005-journal-and-snapshots.md.
 """
 
 from __future__ import annotations
@@ -62,28 +75,28 @@ BASE_KEY = b"base"
 WAL_KEY = b"wal"
 WAL_FILE: Final = "wal"
 TRIM_ALONG: Final = 64
-"""Number of trimmed entries that a write removes in its own transaction, beyond as many as it adds."""
+"""Trimmed entries that an LMDB write removes along the way, plus one for each entry that it adds."""
 TRIM_ALONE: Final = 1_000
-"""Old entries removed in one separate transaction while there are no writes: about a millisecond."""
+"""Trimmed entries that one separate transaction removes while there are no writes. It takes about 1 ms."""
 RECORD_BYTES: Final = 32
-"""Maximum bytes that a record in the write-ahead log adds to the data of its entry."""
+"""Maximum bytes of overhead for one entry in the write-ahead log."""
 HARD_BYTES: Final = 256
-"""Maximum bytes of a write to the write-ahead log without entries."""
+"""Maximum size in bytes of a write to the write-ahead log that has no entries."""
 HINT_EVERY: Final = 32
-"""Writes between two updates of the commit hint. Each update dirties one more page, for a mere hint."""
+"""Writes between two updates of the commit hint. Updates are rare because each dirties one more page."""
 CHECK_ENTRIES: Final = 500
 CHECK_BYTES: Final = 1 << 20
-"""Number of entries, and bytes, after which a step of a check for damage ends."""
+"""Maximum entries, and bytes, that a check for corruption verifies before it yields."""
 LOST_WRITES_MAX: Final = 1 << 32
-"""Write numbers that are skipped after a loss, so that no remnant of a lost write looks newer."""
+"""How far the write number jumps after a loss, so that no remnant of a lost write can look like a new one."""
 
 
 class DiskFull(IronKVError):
-    """Error: the disk is full. Nothing was written or damaged, and the write may be repeated."""
+    """The disk is full. Nothing was written or corrupted, and the write may be retried."""
 
 
 class Journal:
-    """Durable log of one node. Opening it raises FatalError if its contents fail verification."""
+    """Durable Raft log of one node. Opening it raises FatalError if the contents fail verification."""
 
     def __init__(
         self,
@@ -95,18 +108,21 @@ class Journal:
         accept_loss: bool = False,
         env_path: Path | None = None,
     ) -> None:
-        """With `write_ahead`, small writes go to the write-ahead log. Its records are always read.
+        """Open the journal in the directory `path`, or create it. `map_size` is LMDB's limit in bytes.
+
+        With `write_ahead`, small writes go to the write-ahead log. An existing write-ahead log is read in
+        either case.
 
         With `accept_loss`, a journal that has lost its last writes opens with what is left, and sets `loss`.
-        A journal that has lost everything always opens: it has no `hard`, so no caller can mistake it for a
-        complete one. `env_path` is the directory of data.mdb, if that is not `path`.
+        A journal that has lost everything always opens. Its `hard` is None, so no caller can mistake it for a
+        complete journal. `env_path` is the directory of data.mdb, if that differs from `path`.
         """
         self.path = path
         self._readonly = readonly
         self._write_ahead = write_ahead
         try:
             if not readonly and not (path / "data.mdb").exists():
-                _set_aside(path / WAL_FILE)  # its records continue a file that is gone
+                _set_aside(path / WAL_FILE)  # these records belong to a database that is gone
             self._env = open_env(env_path or path, map_size, JOURNAL_TABLES, readonly=readonly)
             self._entries = self._env.open_db(b"entries", create=False)
             self._node = self._env.open_db(b"node", create=False)
@@ -115,38 +131,38 @@ class Journal:
         self._failed = False
         self._base = codec.Base()
         self._moving = threading.Lock()
-        """Held while the base moves, so that a trim cannot undo a reset that the other thread is writing."""
+        """Lock for changes of the base, so that a trim cannot undo a reset in the other thread."""
         self.writes = self.commits = 0
         """Number of writes, and how many of them went to LMDB."""
         self.last_write_ms = 0.0
         self.hard: codec.Hard | None = None
-        """Hard state found at open; None if this journal never had one."""
+        """Hard state (term, vote and commit hint) as found at open; None if the journal never had one."""
         self.loss: str | None = None
-        """Reason why durable writes may be missing, as found at open; or None."""
+        """Reason why durable writes may be missing, as found at open; None if there is none."""
         self.damage: DamagedEntry | None = None
-        """Error of the highest entry that any reader has found damaged."""
+        """Error for the highest entry that any reader has found to be corrupt."""
         self.on_damage: Callable[[str], None] = lambda what: None
-        """Called with a description of new damage, in the thread that has found it."""
+        """Callback that gets a description of new corruption. It runs in the thread that found it."""
         self._node_copy: dict[bytes, bytes] = {}
         """Contents of the table `node` as of the last commit."""
         self._verified = codec.Base()
-        """Entry that `_position` has last verified. Each heartbeat may ask for the term of a huge entry."""
+        """Entry that `_position` verified last. It is cached because every heartbeat may need its term."""
         self._wal = WriteAheadLog(path / WAL_FILE, secrets.randbits(63), 0)
         self._mark = HighWaterMark(path)
         self._tail: dict[int, bytes] = {}
         """Records of the entries that only the write-ahead log has, by index (J7)."""
         self._committing = 0
-        """Bytes that the LMDB transaction in progress needs for its pages."""
+        """Bytes of memory that the current LMDB transaction needs for dirty pages."""
         self._tail_hard = b""
-        """The newest hard state, if only the write-ahead log has it."""
+        """Newest hard state, if only the write-ahead log has it; otherwise empty."""
         self._promise: tuple[int, str | None, bool] | None = None
         self._hint_age = 0
         self._early_hint: int | None = None
-        """Commit index that was stored with the last change of term or vote; None once a higher one is."""
+        """Commit index stored with the last change of term or vote; None once a higher index is stored."""
         self._unwritten: tuple[bytes, int, list[bytes], int] = b"", 0, [], 0
-        """Hard state, first index, records and new crc of the write to the write-ahead log in progress."""
+        """The write-ahead log's write in progress, as (hard state, first index, records, new CRC)."""
         self._started, self._starting = 0.0, 0
-        """Time in s at which `start` began a write, and its size on disk in bytes."""
+        """Time in seconds at which `start` began a write, and the size of that write on disk in bytes."""
         try:
             self._read_hard()
             self._compare_with_mark()
@@ -159,14 +175,14 @@ class Journal:
             raise
 
     def _read_hard(self) -> None:
-        """Read term and vote, and the records of the write-ahead log that LMDB does not contain."""
+        """Read the term and the vote, and those records of the write-ahead log that LMDB does not contain."""
         with self._env.begin(db=self._node) as txn:
             self._node_copy = self._node_records(txn)
         hard = self._node_copy.get(HARD_KEY)
         wal = self._node_copy.get(WAL_KEY)
         self.hard = codec.decode_hard(hard) if hard is not None else None
         version = codec.format_of(hard) if hard is not None else codec.HARD_FORMAT
-        needs_wal = version > codec.HARD_FORMAT  # otherwise the node has stopped cleanly
+        needs_wal = version > codec.HARD_FORMAT  # otherwise the node has shut down cleanly
         if wal is None:
             if needs_wal:
                 raise FatalError(
@@ -190,7 +206,7 @@ class Journal:
             self._give_up_wal()
 
     def _compare_with_mark(self) -> None:
-        """Set `loss` if the high-water mark knows of writes that this journal lacks."""
+        """Set `loss` if the high-water mark has recorded writes that are missing from this journal."""
         identity, number = self._mark.read() or self.position
         if self.loss is None and identity != self._wal.identity:
             self.loss = f"{self.path} is not the journal that this node wrote, according to {self._mark.path}"
@@ -203,7 +219,9 @@ class Journal:
             self.continue_after(identity, max(number, self._wal.number) + LOST_WRITES_MAX)
             self._give_up_wal()
         elif self._write_ahead and self.hard is not None:
-            self._mark.write(*self.position)  # the node may acknowledge a write that the last process began
+            # The previous process may have crashed before it recorded its last write, and this process may
+            # now acknowledge that write.
+            self._mark.write(*self.position)
 
     def _refuse_loss(self) -> None:
         if self.loss is not None and self.hard is not None:
@@ -212,29 +230,29 @@ class Journal:
             )
 
     def has_lost_wal(self) -> bool:
-        """Return whether the write-ahead log in use was deleted or moved. A crash would lose its records."""
+        """Return whether the open write-ahead log was deleted or moved. A crash would lose its records."""
         return self._wal.size > 0 and not self._wal.path.exists()
 
     def _give_up_wal(self) -> None:
-        """Stop using the write-ahead log with the next commit. The commit after that creates a new one."""
+        """Make the next LMDB commit retire the write-ahead log. The commit after that creates a new one."""
         if self.hard is not None:
             self._tail_hard = codec.encode_hard(self.hard)
 
     @property
     def position(self) -> tuple[int, int]:
-        """Id of this journal, and the number of its last write."""
+        """ID of this journal, and the sequence number of the last write."""
         return self._wal.identity, self._wal.number
 
     def continue_after(self, identity: int, number: int) -> None:
-        """Continue the numbering of a journal that ended at this `position`.
+        """Continue the write numbers of an earlier journal, whose last `position` was (identity, number).
 
-        Call it before the first write.
+        Call this before the first write.
         """
         self._wal.close()
         self._wal = WriteAheadLog(self.path / WAL_FILE, identity, number)
 
     def _read_bounds(self) -> None:
-        """Read the bounds of the log. Raises FatalError if entries are missing."""
+        """Read the first and the last index from LMDB. Raises FatalError if entries are missing."""
         with self._env.begin() as txn:
             base = txn.get(BASE_KEY, db=self._node)
             begins = codec.decode_base(base) if base is not None else codec.Base()
@@ -260,11 +278,11 @@ class Journal:
         with self._moving:
             self._gone = begins.index
             self.last_index = last
-            if begins.index >= self._base.index:  # else `trim_to` is ahead of what is removed so far
+            if begins.index >= self._base.index:  # otherwise `trim_to` is ahead of the removal
                 self._base = begins
 
     def _check(self) -> None:
-        """Compare term, vote and commit index with the entries. Raises FatalError."""
+        """Check that the term and the commit index agree with the entries. Raises FatalError if not."""
         if self._last_term > self.term_at_open:
             says = "is missing" if self.hard is None else f"says {self.term_at_open}"
             raise FatalError(
@@ -279,30 +297,30 @@ class Journal:
 
     @property
     def term_at_open(self) -> int:
-        """Term found at open."""
+        """Term that was stored when the journal was opened."""
         return self.hard.term if self.hard is not None else 0
 
     @property
     def voted_for(self) -> str | None:
-        """Node that received this node's vote in that term."""
+        """Node that this node voted for in `term_at_open`, or None."""
         return self.hard.voted_for if self.hard is not None else None
 
     @property
     def commit(self) -> int:
-        """Highest index known to be committed, as found at open."""
+        """Highest index that was known to be committed when the journal was opened."""
         return self.hard.commit if self.hard is not None else 0
 
     # -- reading (the Raft core's `Stored`)
 
     @property
     def first_index(self) -> int:
-        """Oldest stored entry, or `last_index + 1` if there is none."""
+        """Index of the oldest stored entry, or `last_index + 1` if there is none."""
         return self._base.index + 1
 
     def term(self, index: int) -> int:
-        """Return the term of entry `index`, from the one before the first on.
+        """Return the term of entry `index`, which may be as low as `first_index - 1`.
 
-        Raises KeyError if it is not stored, and DamagedEntry if damage has made its term unknown.
+        Raises KeyError if the entry is not stored, and DamagedEntry if corruption has made the term unknown.
         """
         base = self._base
         if index == base.index:
@@ -313,7 +331,8 @@ class Journal:
             raise KeyError(index)
         if (position := self._position(index)) is not None:
             return position.term
-        # Terms never decrease (J2), so the intact entries around a damaged one mostly tell its term.
+        # The entry is corrupt. Terms never decrease (J2), so if the intact entries before and after it have
+        # the same term, the corrupt entry has that term too.
         before = self._first_intact(range(index - 1, base.index, -1)) or base
         after = self._first_intact(range(index + 1, self.last_index + 1))
         if before.term != (after.term if after is not None else self._highest_term()):
@@ -328,9 +347,10 @@ class Journal:
         return codec.decode_hard(self._tail_hard or self._node_copy[HARD_KEY]).term
 
     def entries(self, low: int, high: int, max_bytes: int) -> list[Entry]:
-        """Return verified entries low..high: at most `max_bytes`, but at least one entry.
+        """Return the verified entries from `low` to `high` inclusive, up to a total size of `max_bytes`.
 
-        The list ends before a damaged entry. Raises DamagedEntry if that is the first one.
+        The first entry is returned even if it is larger. The list stops before a corrupt entry. Raises
+        DamagedEntry if entry `low` itself is corrupt.
         """
         found: list[Entry] = []
         size = 0
@@ -350,7 +370,7 @@ class Journal:
         return found
 
     def replay(self, first: int = 0) -> Iterator[Entry]:
-        """Yield all stored entries from `first` on, verified, and read in short transactions."""
+        """Yield all stored entries from `first` on. They are verified, and read in short transactions."""
         index = max(first, self.first_index)
         while index <= self.last_index:
             for entry in self.entries(index, self.last_index, 4 << 20):
@@ -358,7 +378,7 @@ class Journal:
                 index = entry.index + 1
 
     def _scan(self, low: int) -> Iterator[Entry]:
-        tail = self._tail  # before the transaction (J7)
+        tail = self._tail  # take the dict before opening the transaction (J7)
         with self._env.begin(db=self._entries) as txn:
             chain = self._base.chain
             if low > self.first_index:
@@ -380,7 +400,7 @@ class Journal:
             index += 1
 
     def _position(self, index: int) -> codec.Base | None:
-        """Return the term and the crc of an entry; None if it is damaged, which is then noted."""
+        """Return the term and the CRC of an entry. If the entry is corrupt, record that and return None."""
         if (recent := self._tail.get(index)) is not None:
             return codec.base_after(index, recent)
         with self._env.begin(db=self._entries, buffers=True) as txn:
@@ -394,7 +414,7 @@ class Journal:
         return self._verified
 
     def _first_intact(self, indexes: range) -> codec.Base | None:
-        """Return the position of the first of these entries that is not damaged, if any."""
+        """Return the term and the CRC of the first intact entry among `indexes`, or None."""
         return next(filter(None, map(self._position, indexes)), None)
 
     def _verify(self, txn: lmdb.Transaction, index: int) -> codec.Buffer:
@@ -428,7 +448,7 @@ class Journal:
 
     @property
     def memory_bytes(self) -> int:
-        """Bytes in memory for the tail and for the write in progress. Any thread may read it."""
+        """Bytes of memory used by the tail and the write in progress. Any thread may read this."""
         return sum(map(len, self._tail.values())) + self._committing
 
     def _pages_used(self) -> int:
@@ -440,27 +460,28 @@ class Journal:
 
     @property
     def damaged_index(self) -> int:
-        """Highest entry that was found damaged; 0 if none was."""
+        """Index of the highest entry that was found corrupt, or 0."""
         return self.damage.index if self.damage is not None else 0
 
     @property
     def is_damaged(self) -> bool:
-        """Whether a damaged entry is not trimmed yet."""
+        """Whether the log still contains a corrupt entry."""
         return self.damaged_index >= self.first_index
 
     def _note(self, damage: DamagedEntry) -> None:
-        """Remember a damaged entry, unless it is trimmed. Report it unless a repair is under way."""
+        """Record a corrupt entry that is not trimmed yet. Report it, unless a repair is already pending."""
         if damage.index < self.first_index or damage.index <= self.damaged_index:
             return
         is_new = not self.is_damaged
-        self.damage = DamagedEntry(damage.index, str(damage))  # the traceback would keep a transaction
+        # A copy, because the traceback would keep a transaction open.
+        self.damage = DamagedEntry(damage.index, str(damage))
         if is_new:
             self.on_damage(f"{self.path}: entry {damage.index} is damaged")
 
     def check_entries(self) -> Iterator[None]:
-        """Verify the entries that LMDB has now, and note damaged ones. Yield after each step.
+        """Verify the entries that are now in LMDB, and record the corrupt ones. Yields after each slice.
 
-        No write may be in progress during a step, because it may remove or replace entries.
+        No write may be in progress while a slice runs, because a write can remove or replace entries.
         """
         index = 0
         end = self.last_index
@@ -477,15 +498,15 @@ class Journal:
             yield
 
     def repair_from_memory(self) -> Iterator[None]:
-        """Check term, vote and the write-ahead log, and write them again if they are damaged.
+        """Verify the term, the vote and the write-ahead log, and rewrite them from memory if corrupt.
 
-        Yields after each step. No write may be in progress during a step. Raises FatalError.
+        Yields after each slice of work. No write may be in progress while a slice runs. Raises FatalError.
         """
         with suppress(DiskFull):  # the next check tries again
             with self._env.begin() as txn:
                 is_intact = self._node_records(txn) == self._node_copy
             if not is_intact:
-                self.trim(0)  # each commit restores that table
+                self.trim(0)  # every commit restores the table `node`
             for begin in range(0, self._wal.size, CHECK_BYTES):
                 yield
                 if not self._wal.is_intact(begin, CHECK_BYTES):
@@ -502,9 +523,10 @@ class Journal:
     # -- writing
 
     def write(self, persist: Persist) -> None:
-        """Write term, vote and entries, durable on return.
+        """Write the term, the vote and the entries, and return once they are durable.
 
-        Raises DiskFull, or FatalError, after which no write may follow (J5).
+        Raises DiskFull, after which the write may be retried, or FatalError, after which no write may follow
+        (J5).
         """
         if self._failed:
             raise FatalError("the journal failed before: no write may follow")
@@ -515,7 +537,7 @@ class Journal:
         self.last_write_ms = (clock.stopwatch_s() - started) * 1000.0
 
     def _append(self, persist: Persist) -> bool:
-        """Write to the write-ahead log. Return False if this write is for LMDB."""
+        """Append to the write-ahead log. Return False if this write must go to LMDB instead."""
         size = self._size_in_wal(persist)
         if size is None:
             return False
@@ -530,16 +552,17 @@ class Journal:
         return True
 
     def async_writer(self) -> AsyncWriter | None:
-        """Return a writer for `start`, or None if that is not possible yet.
+        """Return a writer to pass to `start`, or None if the write-ahead log is not ready for one yet.
 
-        Raises OSError if the system does not support it.
+        Raises OSError if the system does not support asynchronous writes.
         """
         return self._wal.async_writer()
 
     def start(self, persist: Persist, writer: AsyncWriter) -> bool:
-        """Start a write that fits into the write-ahead log. Return False if it needs `write`.
+        """Start an asynchronous write to the write-ahead log. Return False if it needs `write` instead.
 
-        `end` must follow before any other write. Raises OSError; the next write must then be `write`.
+        The caller must call `end` before any other write. Raises OSError, after which the next write must use
+        `write`.
         """
         size = self._size_in_wal(persist)
         if size is None or self._failed or not self._wal.has_space(size):
@@ -566,8 +589,9 @@ class Journal:
         self.last_write_ms = (clock.stopwatch_s() - self._started) * 1000.0
 
     def _size_in_wal(self, persist: Persist) -> int | None:
-        """Return the maximum size in bytes of a write in the write-ahead log; None if it is for LMDB."""
-        # The first write after a start marks LMDB's hard state (`codec.HARD_WITH_WAL`).
+        """Return an upper bound for the write's bytes in the write-ahead log; None if it must go to LMDB."""
+        # The first write after a start goes to LMDB, to record there that a write-ahead log is in use
+        # (`codec.HARD_WITH_WAL`).
         if self._promise is None or persist.reset is not None or not self._wal.size:
             return None
         entries = persist.entries
@@ -579,7 +603,7 @@ class Journal:
         return size if size <= PAYLOAD_MAX // 2 else None
 
     def _encode(self, persist: Persist) -> bytearray:
-        """Return the payload for the write-ahead log. `_appended` follows once it is durable."""
+        """Return the payload for the write-ahead log. Call `_appended` once the payload is durable."""
         first = self.last_index + 1
         chain = self._chain
         records = []
@@ -603,11 +627,11 @@ class Journal:
         self._mark.write(self._wal.identity, self._wal.number)
 
     def _hard_of(self, persist: Persist, version: int) -> bytes:
-        """Return the record of the hard state. Most writes of entries need none, and get b""."""
+        """Return the encoded hard state, or b"" if this write can omit it, as most writes of entries can."""
         promise = (persist.term, persist.voted_for, persist.recovering)
-        # Store the first commit of a term at once, because it may commit the entry with the cluster's id. A
-        # node that restarted without knowing its id would pass for a member of any cluster with this name,
-        # such as a shard that has replaced its own.
+        # Always store the first commit of a term, because it may commit the entry with the cluster's ID. A
+        # node that restarted without knowing the ID would accept any cluster of the same name, for example a
+        # shard that has replaced the node's own shard.
         is_first_commit = self._early_hint is not None and persist.commit > self._early_hint
         is_hint_due = is_first_commit or self._hint_age >= HINT_EVERY or not persist.entries
         if promise == self._promise and not is_hint_due and persist.reset is None:
@@ -623,7 +647,7 @@ class Journal:
         return codec.encode_hard(hard, version)
 
     def _commit(self, persist: Persist | None, drop: int) -> None:
-        """Write to LMDB, and remove up to `drop` old entries. Raises DiskFull or FatalError."""
+        """Write to LMDB, and remove up to `drop` trimmed entries. Raises DiskFull or FatalError."""
         added = 0 if persist is None else sum([len(entry.data) for entry in persist.entries])
         self._committing = self.memory_bytes + 2 * added
         try:
@@ -645,7 +669,7 @@ class Journal:
         """Begin a write transaction that first moves the tail to LMDB."""
         wal = self._wal
         if self._write_ahead and not wal.size and not self._tail_hard:
-            self._promise = None  # LMDB's hard state must name the new file before that takes a record
+            self._promise = None  # LMDB's hard state must mention the new file before the file gets a record
             wal.create()
         checkpoint = wal.begin_checkpoint()
         with self._env.begin(write=True) as txn:
@@ -667,7 +691,7 @@ class Journal:
         wal.end_checkpoint()
         try:
             flush_drive(self.path / "data.mdb")
-        except OSError as error:  # the commit cannot be taken back
+        except OSError as error:  # the commit cannot be undone
             raise FatalError(self._explain(error)) from error
         if self._write_ahead:
             self._mark.write(wal.identity, checkpoint)
@@ -694,7 +718,7 @@ class Journal:
         self.last_index = persist.entries[-1].index
 
     def _truncate(self, txn: lmdb.Transaction, first: int) -> None:
-        """Remove conflicting entries from `first` on, which were never committed (J4)."""
+        """Remove the entries from `first` on. They conflict with the leader's, and are not committed (J4)."""
         for index in range(first, self.last_index + 1):
             txn.delete(codec.key_of(index), db=self._entries)
         before = txn.get(codec.key_of(first - 1), db=self._entries) if first > self.first_index else None
@@ -704,9 +728,10 @@ class Journal:
     # -- compaction
 
     def trim_to(self, index: int) -> None:
-        """Release all entries up to `index`, which are durable, for removal (J6).
+        """Trim the log up to `index`, which must be durable. The entries are removed from disk later (J6).
 
-        Call it in the thread that reads. If entry `index` is damaged, this only notes the damage (J9).
+        Call this in the thread that reads. If entry `index` is corrupt, nothing is trimmed, and the
+        corruption is recorded (J9).
         """
         with self._moving:
             if self.first_index <= index <= self.last_index:
@@ -714,17 +739,17 @@ class Journal:
 
     @property
     def trimming(self) -> bool:
-        """Whether released entries are still to be removed."""
+        """Whether trimmed entries are still waiting to be removed from disk."""
         return self._gone < self._base.index
 
     def trim(self, maximum: int = TRIM_ALONE) -> None:
-        """Remove up to `maximum` old entries in a separate transaction. Raises DiskFull or FatalError."""
+        """Remove up to `maximum` trimmed entries in one transaction. Raises DiskFull or FatalError."""
         if self._failed:
             raise FatalError("the journal failed before: no write may follow")
         self._commit(None, maximum)
 
     def _drop_old(self, txn: lmdb.Transaction, maximum: int) -> None:
-        """Remove about `maximum` released entries: more if the last one would be a damaged one (J9)."""
+        """Remove `maximum` trimmed entries, or more if the last of them is corrupt and no valid base (J9)."""
         goal = self._base
         if self._gone >= goal.index or not maximum:
             return
@@ -733,7 +758,7 @@ class Journal:
             with suppress(DamagedEntry):
                 base = codec.base_after(index, self._verify(txn, index))
                 break
-        # Delete by position, because a lookup would miss an entry whose key is damaged.
+        # Delete with a cursor, because a lookup would miss an entry whose key is corrupt.
         cursor = txn.cursor(self._entries)
         cursor.first()
         for _ in range(base.index - self._gone):
@@ -742,7 +767,7 @@ class Journal:
         self._gone = base.index
 
     def note_commit(self, commit: int) -> None:
-        """Store the final commit index when the node stops, for tools that read the files."""
+        """Store the final commit index at shutdown, so that the offline tools know what is committed."""
         if self._failed or self._promise is None:
             return
         term, voted_for, recovering = self._promise
@@ -754,13 +779,14 @@ class Journal:
             raise FatalError(self._explain(error)) from error
 
     def reset(self, index: int, term: int, *, recovering: bool) -> None:
-        """Remove all entries at start, and continue after a snapshot that ends with entry (`index`, `term`).
+        """Discard all entries at startup, and continue after a snapshot of entry (`index`, `term`).
 
-        `recovering`: this node may have forgotten promises (`raft.voters`). Raises FatalError.
+        `recovering` means that this node may have forgotten votes or acknowledgements (`raft.voters`). Raises
+        FatalError.
         """
         hard = self.hard or codec.Hard()
-        # This node has voted in no later term than `hard.term`, so it may adopt the snapshot's term if that
-        # is higher.
+        # This node has not voted in any term after `hard.term`, so it can safely adopt a higher term from the
+        # snapshot.
         self.hard = hard._replace(
             term=max(hard.term, term),
             voted_for=hard.voted_for if hard.term >= term else None,
@@ -775,7 +801,7 @@ class Journal:
             raise FatalError(self._explain(error)) from error
 
     def replace(self, new: Entry) -> None:
-        """Replace the entry of a stopped node that has the index of `new`. Raises FatalError."""
+        """Replace the entry at `new.index` in the journal of a stopped node. Raises FatalError."""
         try:
             with self._transaction() as txn:
                 before = txn.get(codec.key_of(new.index - 1), db=self._entries)
@@ -800,12 +826,12 @@ class Journal:
         self._chain = 0
 
     def _raise_write_error(self, error: Exception) -> NoReturn:
-        """Raise DiskFull if a write failed on a full disk and changed nothing, else FatalError (J5).
+        """Raise DiskFull if a write has failed only because the disk is full, otherwise FatalError (J5).
 
-        On a full disk the transaction was aborted, and the files hold what they held before: no page that an
-        older transaction needs was touched. A retry writes all its pages again. So it does not depend on
-        pages that a failed flush may have left clean but not on disk. If LMDB's own state is in doubt, it
-        reports PanicError.
+        A retry is safe on a full disk. LMDB has aborted the transaction without touching any page that an
+        earlier transaction needs, so the files still hold the previous state. The retry writes all of its
+        pages again, and so does not rely on pages that a failed fsync has marked clean without writing them.
+        If LMDB cannot trust its own state, it raises PanicError, which is fatal.
         """
         if isinstance(error, lmdb.PanicError | lmdb.CorruptedError) or not is_full(self.path):
             self._failed = True
@@ -823,7 +849,7 @@ class Journal:
     def _explain(self, error: Exception) -> str:
         if isinstance(error, lmdb.MapFullError):
             return f"journal {self.path} has reached its map size: raise journal.map_size and start again"
-        if isinstance(error, lmdb.CorruptedError):  # the next start may succeed, and would end here again
+        if isinstance(error, lmdb.CorruptedError):  # a restart may succeed, only to fail here again
             return f"journal {self.path} is damaged: {error}. {after_damage(self.path.parent)}"
         return f"journal {self.path} could not be written: {error}. Check the disk before starting again"
 
@@ -838,14 +864,14 @@ def _missing(index: int) -> DamagedEntry:
 
 
 def _chain_for(index: int, before: codec.Buffer | None) -> int:
-    """Return the crc that seeds that of entry `index`, from the record before it. Raises DamagedEntry."""
+    """Return the seed for the CRC of entry `index`, given the previous record. Raises DamagedEntry."""
     if before is None:
         raise DamagedEntry(index, f"journal entry {index - 1} is missing")
     return codec.stored_crc(before)
 
 
 def _set_aside(wal: Path) -> None:
-    """Move a write-ahead log out of the journal's directory, because it has acknowledged writes."""
+    """Move a write-ahead log out of the journal's directory. It is kept for its acknowledged writes."""
     if wal.exists():
         kept = wal.parent.with_name(f"{wal.parent.name}.{WAL_FILE}.{int(clock.wall_s() * 1e9)}")
         wal.rename(kept)

@@ -1,24 +1,24 @@
-"""What talks to the operating system on behalf of several packages.
+"""Access to the operating system, shared by several packages.
 
-The modules know nothing of Raft or Redis, and can be read in any order:
+These modules know nothing about Raft or Redis, and can be read in any order:
 
-- `clock`: the node's steady clock and the cluster's clock. Other code gets its time from here, so that the
+- `clock`: the monotonic clock and the cluster clock. All other code gets the time from here, so that the
   simulation can replace it.
-- `pacing`: the share of the event loop that background work gets beside the clients.
-- `cpu_meter`: the share of one core that the process uses.
-- `open_files`: the shares of the file descriptors, so that clients cannot take those of Raft and the disk.
-- `resolver`: looks up host names and connects to them, also while DNS is slow or down.
-- `failures`: keeps the reasons of failed lookups and connections, for the log and the health checks.
+- `pacing`: how much of the event loop's time background work may take from the clients.
+- `cpu_meter`: the fraction of one CPU core that the process uses.
+- `open_files`: reserves file descriptors for Raft and the disk, so that clients cannot use them up.
+- `resolver`: resolves host names and connects to them, even while DNS is slow or down.
+- `failures`: remembers why lookups and connections failed, for the log and the health checks.
 - `tls`: TLS contexts and listening ports.
-- `certificates`, `x509`: reloading of changed certificates, and their expiry.
+- `certificates`, `x509`: reload certificates that have changed, and read their expiry dates.
 - `listening`: opens TCP ports and Unix sockets. `keepalive` sets TCP keepalive.
-- `hangup`: whether the peer of a socket has closed it, even behind unread bytes, and has got its output.
-- `threads`: ends the work of another thread with an exception.
+- `hangup`: detects that a peer has closed a socket even if unread bytes remain, and whether the peer has
+  received all output.
+- `threads`: aborts the work of another thread by raising an exception in it.
 - `systemd`: notifications for the service manager.
-- `cgroups`: the memory that a container or a service manager allows. `heap` returns free pages to
-  the system.
-- `process_info`: command lines of processes, and which one listens on a port.
-- `log_format`: log lines as text or JSON. `log_output` writes them, and never raises.
-- `units` and `progress` put numbers into words, for logs and tools.
+- `cgroups`: the memory limit of a container or service. `heap` returns free pages to the system.
+- `process_info`: the command lines of processes, and which process listens on a port.
+- `log_format`: formats log lines as text or JSON. `log_output` writes them, and never raises.
+- `units` and `progress`: format sizes, durations and progress for logs and tools.
 - `redaction`: keeps passwords out of error messages.
 """

@@ -1,15 +1,15 @@
 """Connections between the nodes of a cluster.
 
 Guarantees
-    Sending never waits. A message may be lost, but those of one connection arrive in order. No message is
-    accepted before the other side has named the same cluster and, if there is a secret, proved that it has
-    it. A malformed frame ends its connection, never the node.
+    Sending never blocks. A message may be lost, but the messages of one connection arrive in order. No
+    message is accepted until the peer has named the same cluster and, if a secret is set, has proved that it
+    knows the secret. A malformed frame closes the connection, and never crashes the node.
 
 Reading order
-    wire                  frames, and the messages in them
-    events                what the links report to the node
-    links                 the connections to each peer: dialling, greeting, queues
-    backlog               whether a peer keeps up with published messages
+    wire                  the frames, and the messages in them
+    events                what the connections report to the node
+    links                 the connections to each peer: connecting, the handshake, and the send queues
+    backlog               whether a peer keeps up with pub/sub messages
     secret, certificates  how a peer proves its identity
-    probes                how a busy node shows that it is alive
+    probes                how a node shows that it is alive while its event loop is busy
 """

@@ -1,9 +1,9 @@
-"""The state machine: how a committed log entry changes the state, and which replies it gives.
+"""The state machine: how a committed log entry changes the state, and which replies result.
 
 Reading order
-    items, entry_codec   what an entry consists of, and its bytes
-    state_machine        applies one entry
-    applier              applies the items of an entry; drafts use the same function
-    hooks                how a module refuses writes, or adds its own
-    receipts             the part of an entry that keeps replies for a session
+    items, entry_codec   what an entry contains, and how it is encoded
+    state_machine        applies one entry: sets the time, expires keys, and calls the applier
+    applier              applies the writes of an entry, both to the real keyspace and to drafts
+    hooks                how a module rejects writes, or adds writes of its own
+    receipts             stores replies in a session, so that a retry after a failover does not write twice
 """

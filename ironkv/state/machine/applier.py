@@ -1,12 +1,13 @@
-"""Applier: the one function by which the items of an entry change a keyspace.
+"""Applier: applies the items of a log entry to a keyspace. No other code does this.
 
-The leader, the followers, the replay after a restart and the offline tools use it through `StateMachine`. The
-leader also uses it on a draft, for the writes in front of a script (`replication.preparation`). With a second
-implementation for any of them, replicas could differ without an error.
+The leader, the followers, the replay after a restart and the offline tools all use the applier through
+`StateMachine`. The leader also uses it on a draft, for dry runs and for the writes that precede a script
+(`replication.preparation`). If any of them had a separate implementation, replicas could diverge silently.
 
-A result depends only on the keyspace and on the entry, never on the settings of a node. That also decides
-what an exception means. If every replica gets it, such as a WRONGTYPE, it is the command's reply. If other
-replicas may have succeeded, as after a MemoryError, this node must stop.
+The result must depend only on the keyspace and the entry, never on the settings of a node. The same rule
+decides how an exception is handled. An error that every replica gets, such as WRONGTYPE, becomes the
+command's reply. An error that other replicas may not get, such as MemoryError, is fatal: this node exits,
+because it would otherwise hold different data.
 """
 
 from __future__ import annotations
@@ -30,11 +31,11 @@ log = logging.getLogger(__name__)
 
 _NO_COMMAND: Final = "an entry holds a {} where a command belongs: upgrade this node"
 _GUARDS: Final[list[WriteGuard]] = provided(lambda module: module.write_guards)[::-1]
-"""In reverse order, because each guard wraps the lookup of the one before."""
+"""Checks with which modules reject writes. They are reversed, because each one wraps the one before it."""
 
 
 class Applier:
-    """Applies the items of one entry to a keyspace, whose time must be that of the entry."""
+    """Applies the items of one entry to a keyspace. The keyspace's time must already be the entry's time."""
 
     __slots__ = (
         "_find_handler", "_keyspace", "_now_ms", "_recorder", "failed_effects", "failures", "replies",
@@ -47,28 +48,29 @@ class Applier:
         stamp_ms: int,
         recorder: Recorder | None = None,
     ) -> None:
-        """Prepare for one entry. There is no `recorder` on a draft, nor without a recording."""
+        """Prepare to apply one entry. `recorder` is None on a draft, and if nothing records changes."""
         self._keyspace = keyspace
         self._recorder = recorder
         self._find_handler: FindHandler = handlers.get
         self._now_ms = keyspace.stamp_ms
         if keyspace.upstream is not None:
-            self._now_ms = stamp_ms  # the time of the state stands still, so that no key expires
+            self._now_ms = stamp_ms  # during a migration the state's time is frozen, so that no key expires
         self.replies: list[Reply] = []
-        """Replies so far, one for each item that is not the index of a database."""
+        """Replies so far: one for each item, except for the integers that select a database."""
         self.failures = 0
         """Number of commands that returned an error."""
         self.failed_effects = 0
-        """Number of effects that have failed, although they had succeeded on the leader's draft."""
+        """Number of effects that failed here, although they had succeeded on the leader's draft."""
 
     def apply(self, items: Sequence[object]) -> None:
-        """Apply the items of a batch or of a decoded entry in order, beginning in database 0.
+        """Apply the items of a batch or a decoded entry in order, and append their replies to `replies`.
 
-        Raises FatalError.
+        A decoded entry contains only lists, which are writes, and integers, which select a database. For
+        example, [[b"SET", b"a", b"1"], 2, [b"DEL", b"b"]] sets `a` in database 0 and deletes `b` in database
+        2. The leader's batch can also contain `Item` objects. For each of those, the leader applies the same
+        write that the followers find in the entry, and then lets the item compute the reply.
 
-        A decoded entry has only lists, which are writes, and integers, which select a database. The leader's
-        batch also has `Item` objects. For each of these, the leader applies the same write that its followers
-        find in the entry, and then lets the item compute its reply.
+        Raises FatalError if this node may now differ from the other replicas.
         """
         keyspace = self._keyspace
         find_handler = self._find_handler
@@ -80,7 +82,8 @@ class Applier:
         for table, restrict in _GUARDS:
             if (contents := table.of(keyspace)) is not None:
                 find_handler = restrict(contents, find_handler, untyped)
-        # A bulk handler cannot refuse single writes, so there are no bulks if any write may be refused.
+        # A bulk handler applies many calls of one command in one go, and cannot reject a single one. So bulk
+        # handlers are not used while a guard may reject writes.
         may_refuse = find_handler is not self._find_handler
         keyspace.applying = True
         encoding_limits.active = keyspace.tables.encoding_limits
@@ -89,7 +92,7 @@ class Applier:
                 if together is not None and not may_refuse and self._apply_bulk(together, database, calls):
                     continue
                 for item in calls:
-                    write = item  # what `_failed` blames for an exception
+                    write = item  # the write that `_failed` blames for an exception
                     try:
                         if type(item) is list:
                             append((find_handler(item[0]) or logged_handler(item))(database, item, now_ms))
@@ -116,13 +119,16 @@ class Applier:
             encoding_limits.active = encoding_limits.DEFAULT
 
     def _apply_bulk(self, together: BulkHandler, database: Database, calls: list[Args]) -> bool:
-        """Apply calls of one command at once. Return False, without a change, if they must run singly."""
+        """Apply many calls of one command with the command's bulk handler, which is faster.
+
+        Return False, without changing anything, if the calls must be applied one by one.
+        """
         keyspace = self._keyspace
         if keyspace.observers.want_keys and _is_observed(database, calls):
             return False  # a bulk handler reports no events
         try:
             self.replies += together(database, calls)
-        except CommandError:  # each call needs its own reply then
+        except CommandError:  # apply them one by one, so that each gets its own reply
             return False
         except Exception as error:  # some calls may have taken effect, and other replicas may have succeeded
             raise self._fault(error) from error
@@ -131,21 +137,21 @@ class Applier:
         return True
 
     def _failed(self, item: object, error: Exception) -> Reply:
-        """Return the reply to an item that has raised an exception.
+        """Return the reply for an item that has raised an exception.
 
-        Raises FatalError if the node must stop.
+        Raises FatalError if the node must exit.
         """
         if isinstance(error, FatalError):
             raise error
         if isinstance(error, EffectsFailed):
             self.failed_effects += error.count
-            return None  # no client gets a reply from a suspect state
+            return None  # the state may have diverged, so no client gets this reply
         if isinstance(error, LOCAL_FAILURES) or type(item) is not list:
             raise self._fault(error) from error  # other replicas may have succeeded
         if isinstance(error, CommandError):
             check_failed(item)
             self.failures += 1
-            return error.as_reply()  # the traceback refers to the replies: a cycle
+            return error.as_reply()  # drop the traceback, which would form a reference cycle
         # Code and state are the same on every replica, so all of them get this error.
         log.error("entry %d: %r failed", self._keyspace.applied_index, item[0], exc_info=error)
         return CommandError("ERR internal error, see the node's log")
@@ -155,7 +161,7 @@ class Applier:
 
 
 def _is_observed(database: Database, calls: list[Args]) -> bool:
-    """Return whether an observer has asked for a key of these calls of one command."""
+    """Return whether an observer is watching any key of these calls, which are all of one command."""
     command = TABLE[calls[0][0]]
     if command.keys == ONE_KEY:
         keys = [args[1] for args in calls]
