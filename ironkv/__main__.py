@@ -83,12 +83,18 @@ def _files_of_redis(settings: Settings) -> list[Path]:
 def _warn_of_unused_data(settings: Settings) -> None:
     """Log what the data directory holds that an operator could take for the node's data."""
     for path in _files_of_redis(settings):
-        logging.warning("%s is a file of Redis, which not even BGSAVE updates: use `ironkv backup`", path)
+        logging.warning(
+            "%s is a Redis file that IronKV never updates, not even with BGSAVE. For backups, use `ironkv "
+            "backup`",
+            path,
+        )
     directory = Path(settings.node.data_dir)
     if not os.path.exists(directory / "identity"):
         for inner in glob.glob("*/identity", root_dir=directory):  # `cp -r new/node1 DIR` leaves this
             logging.warning(
-                "the node starts empty, and does not use the data in %s", (directory / inner).parent
+                "the node starts empty: it ignores the data in %s, which is one level below the data "
+                "directory",
+                (directory / inner).parent,
             )
 
 
@@ -108,8 +114,8 @@ def _refuse_data_of_redis(settings: Settings) -> None:
         command = f"run `{shlex.join(words)}`"
     newer = f" (or name {others[0]}, if that is newer)" if others else ""
     raise ConfigError(
-        f"{first} holds data of Redis, and the node would start without it. To keep the data, stop Redis, "
-        f"{command}{newer}. To start empty, choose another --dir"
+        f"{first} contains Redis data, but the node would ignore it and start empty. To keep the data, stop "
+        f"Redis, {command}{newer}. To start empty, choose another --dir"
     )
 
 

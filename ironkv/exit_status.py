@@ -17,12 +17,12 @@ INTERRUPTED: Final = 130
 MEANINGS: Final = {
     0: "success, or a check that found nothing wrong",
     FAILED: "a check found a problem, or the request was refused",
-    2: "`ironkv doctor` found an error, and not only warnings",
+    2: "`ironkv doctor` found an error, not just warnings",
     USAGE: "wrong usage, or invalid settings",
     NO_INPUT: "a file or a data directory does not exist",
     UNAVAILABLE: "a node does not answer, or a port or a directory is in use",
-    FATAL_ERROR: "a file is damaged or of another format, or a node's state is in doubt",
-    NO_PERMISSION: "a password is missing or wrong, or a file may not be accessed",
+    FATAL_ERROR: "a file is damaged or has an unsupported format, or a node can no longer trust its data",
+    NO_PERMISSION: "a password is missing or wrong, or permission to access a file was denied",
     INTERRUPTED: "interrupted by Ctrl-C",
 }
 """What each status means, for `ironkv --help` and the reference."""

@@ -33,8 +33,8 @@ NAMES_MAX: Final = 20
 """Maximum number of commands that one line of the log names."""
 
 NOT_REPEATED: Final = NotAvailable(
-    "CLUSTERDOWN two leaders were lost while this request was running: it was not executed, "
-    "and is not sent to a third"
+    "CLUSTERDOWN two leaders were lost while this request was running: it was not executed, and is not "
+    "sent to a third"
 )
 NOT_READ: Final = NotAvailable("CLUSTERDOWN the leader was lost before this was read")
 """Reply to a read that is not sent again, for example because its client may have left."""
@@ -55,8 +55,8 @@ def log_refusal(commands: Iterable[str], client: str) -> None:
     if len(names) > NAMES_MAX:
         names[NAMES_MAX:] = ["and others"]
     log.warning(
-        "not sending %s of client %s to a third leader: two were lost while running it, perhaps because "
-        "of it. The client gets CLUSTERDOWN",
+        "not sending %s of client %s to a third leader: two leaders were lost while running it, so it may "
+        "have crashed them. The client gets CLUSTERDOWN",
         ", ".join(names),
         client,
     )

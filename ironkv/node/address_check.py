@@ -97,20 +97,21 @@ class AddressCheck:
         logged = self._logged().get(node, own)
         if logged != own and _text(logged) == self._address and not self._group.relocation.is_active:
             log.warning(
-                "the cluster sends the clients of this node to port %d, but its settings have port %d: "
-                "run `ironkv members add %s %s %d %d`",
+                "the cluster directs this node's clients to port %d, but the node's settings have port %d. "
+                "To correct that, run `ironkv members add %s %s %d %d`",
                 logged.port, own.port, node, own.host, own.port, own.cluster_port,
             )  # fmt: skip
 
     def _warn(self) -> None:
-        sd_notify("STATUS=Waiting at a new address, for a member or for `ironkv relocate`")
+        sd_notify("STATUS=Address changed: waiting for a member to connect, or for `ironkv relocate`")
         node = self._group.settings.node.id
         own = self._group.address_book.own
         self._group.waits_for_operator = (
-            f"{node} last ran at {self._previous}, and waits until a member calls it at {self._address}. "
-            f"{HOW_TO_RELOCATE}. If the cluster still has a leader, run `ironkv members add {node} "
-            f"{own.host} {own.port} {own.cluster_port}` there instead. If this is a copy, do neither, "
-            "because it would disturb the original (docs/guides/members.md#copy-a-cluster)"
+            f"{node} last ran at {self._previous}, and waits until a member connects to it at its new "
+            f"address {self._address}. {HOW_TO_RELOCATE}. If the cluster still has a leader, run `ironkv "
+            f"members add {node} {own.host} {own.port} {own.cluster_port}` there instead. If this node runs "
+            "on a copy of the data directory, do neither, because that would disrupt the original cluster "
+            "(docs/guides/members.md#copy-a-cluster)"
         )
         if self._group.keyspace.slot_ownership is not None:
             self._group.waits_for_operator += ". If other shards have moved too, read that guide first"

@@ -145,7 +145,7 @@ class Node:
 
     async def _hand_over(self) -> None:
         self._ports.stop_accepting()
-        log.info("%s stops", self.settings.node.id)
+        log.info("%s is shutting down", self.settings.node.id)
         sd_notify("STOPPING=1")
         if not self.group.loading:
             for part in reversed(self.modules.all):

@@ -83,14 +83,17 @@ class StallWatch:
             self._has_reported = True
             self._report(frame.f_locals["items"])
         if self._must_stop:
-            log.critical("stopping amid entry %d, which the next start applies again", self._index)
+            log.critical(
+                "exiting in the middle of entry %d, which will be applied again at the next start",
+                self._index,
+            )
             os._exit(exit_status.FATAL_ERROR)  # like a crash, this loses no acknowledged write
 
     def _report(self, items: Sequence[object]) -> None:
         work, number = _running(items, self._machine.replies)
         log.error(
-            "entry %d has blocked this node for %d s, in %s. SIGTERM now ends the node at once. If the entry "
-            "does not end, %s --index %d%s",
+            "entry %d has blocked this node for %d s, in %s. SIGTERM now makes the node exit immediately. "
+            "If the entry never finishes, %s --index %d%s",
             self._index,
             STALL_S,
             work,
@@ -107,7 +110,7 @@ def _running(items: Sequence[Any], replies: Sequence[object] | None) -> tuple[st
     """
     answered = [item for item in items if type(item) is not int]
     if replies is None or len(replies) >= len(answered):
-        return "work outside of its commands", 0
+        return "work outside of the entry's commands", 0
     item = answered[len(replies)]
     request = item.request if isinstance(item, Item) else item
     name = f"the command {request[0].decode('latin-1')}" if request else "a reply"

@@ -95,7 +95,8 @@ class Follower:
         """
         if message.prev_index <= self._log.commit:
             raise FatalError(
-                f"{message.sender} sent an entry {message.prev_index} that differs from the committed one"
+                f"the leader {message.sender} sent an entry {message.prev_index} that differs from the "
+                "committed one on this node"
             )
         log = self._log
         hard = self._hard

@@ -169,7 +169,9 @@ class Leader:
         if not self.committed_in_term:
             raise ChangeLater("this leader has committed nothing yet, try again")
         if len(wanted.voters) == 1 and not self._has_answered(voter := min(wanted.voters)):
-            raise ChangeLater(f"{voter} would be the only voter, and it is silent or has not caught up")
+            raise ChangeLater(
+                f"{voter} would be the only voter, but it does not respond or has not caught up"
+            )
         for node in sorted(wanted.voters - self._members.current.voters):
             if not self._in_sync(node, now):
                 raise ChangeRefused(
@@ -188,8 +190,8 @@ class Leader:
         silent = sorted(node for node in voters & self.followers.keys() if self._is_silent(node, now))
         if 2 * len(silent) >= len(voters):
             raise ChangeLater(
-                f"the remaining voters would have no majority without {', '.join(silent)}, "
-                "which the leader does not reach"
+                f"the remaining voters would have no majority without {', '.join(silent)}, which the leader "
+                "cannot reach"
             )
 
     def _is_silent(self, peer: str, now: float) -> bool:
@@ -462,11 +464,11 @@ class Leader:
         if target not in self.followers:
             raise NoSuccessor("no such follower")
         if target not in self._members.current.voters:
-            raise NoSuccessor("it has no vote")
+            raise NoSuccessor("the target is not a voter")
         if self.followers[target].lost:
-            raise NoSuccessor("it is not connected")
+            raise NoSuccessor("the target is not connected")
         if self.followers[target].recovering_since:
-            raise NoSuccessor("it began with an empty disk and has not caught up")
+            raise NoSuccessor("the target started with an empty disk and has not caught up")
         return target
 
     def begin_transfer(self, target: str | None, now: float) -> None:

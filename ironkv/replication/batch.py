@@ -105,7 +105,9 @@ class ReplyReceiver:
             self.origin.abandon()
 
 
-TORN: Final = "the memory ran out amid a change of a batch, whose replies could now reach the wrong clients"
+TORN: Final = (
+    "out of memory while adding to a batch of writes: exiting, because replies could reach the wrong clients"
+)
 
 TAKEN: Final = ReplyReceiver()
 """Receiver of the replies to items that an observer has taken out of a refused batch."""

@@ -147,7 +147,7 @@ class Channel:
         if fragment.position != self._expected.get(peer):
             self.forget_fragments(peer)
             if offset:
-                raise wire.FragmentsLost("the beginning of its forwarded message was lost with a connection")
+                raise wire.FragmentsLost("the start of a forwarded message was lost when a connection broke")
         self._expected[peer] = number, offset + len(fragment.data)
 
     def forget_fragments(self, peer: str) -> None:

@@ -93,9 +93,12 @@ class ReplicaComparison(ReplyReceiver):
     def remark(self) -> str:
         """Message for the operator; empty if there is none."""
         if self._group.persistence.refetching.active:
-            return "its state differed from that of the other replicas: it is fetching the state again"
+            return "this node's data differed from the other replicas: it is fetching the data again"
         if index := self._group.machine.suspect_index:
-            return f"an effect of entry {index} has failed: it waits until a majority confirms its state"
+            return (
+                f"a write in entry {index} failed on this node, although it had succeeded on the leader: "
+                "the node serves no data until a majority confirms that it has the same data"
+            )
         return f"replicas differ: {', '.join(self.differing)}" if self.differing else ""
 
     @property
@@ -141,7 +144,10 @@ class ReplicaComparison(ReplyReceiver):
         if group.persistence.refetching.active:
             self._reports.pop(self._me, None)
             if not self._has_other_voters():
-                log.error("the state differed from that of replicas that are no longer members: keeping it")
+                log.error(
+                    "this node's data differed only from replicas that are no longer members: keeping the "
+                    "data"
+                )
                 group.persistence.refetching.end()
             else:
                 self._hand_over()
@@ -212,8 +218,8 @@ class ReplicaComparison(ReplyReceiver):
         index = self._group.machine.suspect_index
         if index and not self._group.persistence.refetching.active:
             raise FatalError(
-                f"an effect of entry {index} has failed on this node, and {peer} runs another version of "
-                "IronKV: upgrade all nodes to the same version"
+                f"a write in entry {index} failed on this node, although it had succeeded on the leader, "
+                f"and {peer} runs another version of IronKV: upgrade all nodes to the same version"
             )
 
     def _accept(self, index: int, right: bytes) -> None:
@@ -224,11 +230,11 @@ class ReplicaComparison(ReplyReceiver):
         if mine != right:
             self._step_out(index, mine, right)
         elif 0 < self._group.machine.suspect_index <= index:
-            self._trust(f"the comparison at entry {index} has confirmed it")
+            self._trust(f"the comparison of the replicas at entry {index} has confirmed the data")
 
     def _trust(self, reason: str) -> None:
         group = self._group
-        log.warning("serving the state again: %s", reason)
+        log.warning("serving data again: %s", reason)
         group.machine.set_suspect(0)
         self._suspect_index = 0
         self._suspects.pop(self._me, None)
@@ -237,7 +243,8 @@ class ReplicaComparison(ReplyReceiver):
     def _step_out(self, index: int, mine: bytes, right: bytes) -> None:
         """Stop serving, and fetch the state again."""
         log.error(
-            "this node's state differs at entry %d: digest %s, but the majority has %s. Fetching it again",
+            "this node's data differs from the other replicas at entry %d: digest %s, but the majority has "
+            "%s. Fetching the data again from the leader",
             index,
             mine.hex(),
             right.hex(),
@@ -356,5 +363,7 @@ class ReplicaComparison(ReplyReceiver):
             self.differing = differing
             self.differences += 1
             by_member = ", ".join(f"{name} {digest.hex()}" for name, digest in sorted(digests.items()))
-            what = "the minority fetches the state again" if right else "no majority has the same state"
-            log.error("the states of replicas differ at entry %d: %s; %s", index, by_member, what)
+            what = (
+                "the nodes in the minority fetch the data again" if right else "no majority has the same data"
+            )
+            log.error("the data of the replicas differs at entry %d. Digests: %s; %s", index, by_member, what)

@@ -320,16 +320,19 @@ class Driver:
         wall_ms = self._wall_at(now)
         others = self.core.other_voters
         if step_ms := clock.catch_up(now, wall_ms, others):
-            log.warning("the cluster's time steps %.1f s forward, to that of most machines", step_ms / 1000)
+            log.warning(
+                "cluster clock advanced by %.1f s to match the majority of the machines", step_ms / 1000
+            )
         clock.pace(now, wall_ms, others)
         self._guard_deadlines()
         if clock.rate < before:
             log.warning(
-                "the cluster's time is %.1f s ahead of most machines: it runs at %d %% for about %d s",
+                "the cluster clock is %.1f s ahead of most machines: slowing it to %d %% for about %d s to "
+                "let them catch up. Check the time synchronization (NTP)",
                 clock.ahead_ms / 1000, 100 * SLOW_RATE, seconds_to_lose(clock.ahead_ms),
             )  # fmt: skip
         elif clock.rate > before:
-            log.info("the cluster's time agrees with the machines again")
+            log.info("the cluster clock agrees with the machines' clocks again, and runs at normal speed")
 
     def _wall_at(self, now: float) -> float:
         """Return the time in ms that the wall clock showed at the monotonic time `now`.
@@ -355,10 +358,10 @@ class Driver:
         skew_ms = self.clock.skew_ms
         if now_ms - skew_ms < deadline_ms <= now_ms:
             raise CommandError(
-                f"ERR the expire time has passed only by the cluster's time, which is {skew_ms / 1000:.0f} s "
-                "ahead of its machines. If their clocks are wrong, correct them. Otherwise use a relative "
-                "time, or set the cluster's time back with 'ironkv recover --reset-time' "
-                "(docs/guides/repair.md#the-cluster-time-is-ahead)"
+                "ERR the expire time is in the past only according to the cluster clock, which is "
+                f"{skew_ms / 1000:.0f} s ahead of the machines' clocks. If those clocks are wrong, correct "
+                "them. Otherwise use a relative TTL, or set the cluster clock back with 'ironkv recover "
+                "--reset-time' (docs/guides/repair.md#the-cluster-time-is-ahead)"
             )
 
     def _tick(self, now: float) -> None:
@@ -618,7 +621,9 @@ class Driver:
             off = self.clock.anchor(now, self._wall_at(now), core.other_voters)
             if abs(off) > 1000:
                 log.warning(
-                    "this machine's clock is %+.1f s off the cluster's: using the cluster's time", off / 1000
+                    "this machine's clock is %+.1f s off the cluster clock: using the cluster clock. Check "
+                    "the time synchronization (NTP)",
+                    off / 1000,
                 )
         self._guard_deadlines()
         self.leading = leads

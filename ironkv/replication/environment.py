@@ -97,7 +97,11 @@ class Environment:
         if not self.may_apply():  # a thread reads the keys, and could answer that they are missing
             group.end_hold(group.redirects.no_quorum())
             return False
-        log.warning("snapshot %d does not fit beside the old keys: pausing until it has replaced them", index)
+        log.warning(
+            "snapshot %d does not fit into memory together with the old keys: dropping the old keys, and "
+            "serving no data until the snapshot is loaded",
+            index,
+        )
         group.keyspace.discard_keys()
         process_memory.return_pages()  # the new keys may not fit into the gaps
         return True
@@ -179,4 +183,4 @@ class Environment:
             if index:
                 log.warning("%s is not a cluster member: rejecting all commands", group.settings.node.id)
             else:
-                log.info("%s waits for the cluster's data", group.settings.node.id)
+                log.info("%s is waiting to receive the cluster's data", group.settings.node.id)

@@ -34,7 +34,7 @@ TIMEOUT_MS: Final = 30_000.0
 """Timeout of a request in ms. It includes the time that a new voter needs to catch up."""
 CHECK_MS: Final = 5_000.0
 """Time in ms for which a follower checks for the result after a lost reply. It allows for an election."""
-UNKNOWN: Final = "UNKNOWN the change has begun, and whether it will come to be is not known; see RAFT MEMBERS"
+UNKNOWN: Final = "UNKNOWN the membership change has started, but its outcome is unknown; check RAFT MEMBERS"
 Wanted = Callable[[Configuration], Configuration]
 
 

@@ -44,9 +44,9 @@ class MembershipRecord:
         """Log what this node waits for, if the cluster exists. Its data directory is empty."""
         if self.others:
             log.warning(
-                "the data directory is empty, but this node was in a cluster with %s. It founds no other "
-                "cluster, and waits until a member calls it. To found a new cluster, delete %s and start "
-                "this node again",
+                "the data directory is empty, but this node was in a cluster with %s. It waits for a "
+                "member to connect, and will not create a new cluster. To create a new cluster, delete %s "
+                "and restart this node",
                 ", ".join(self.others),
                 self.path,
             )
@@ -74,8 +74,9 @@ class MembershipRecord:
         except OSError as error:
             if not self._joins:  # with an empty directory, a node with `join` founds no cluster anyway
                 log.warning(
-                    "%s cannot be written (%s). If all founders lose their disks, they may found a second "
-                    "cluster: add `join` to this node's settings (docs/guides/members.md, `Two clusters`)",
+                    "%s cannot be written (%s). If all of the original members lose their disks, they "
+                    "could create a second cluster. To prevent that, add `join` to this node's settings "
+                    "(docs/guides/members.md, `Two clusters`)",
                     self.path,
                     error.strerror,
                 )

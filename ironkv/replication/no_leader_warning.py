@@ -43,6 +43,6 @@ class NoLeaderWarning:
             advice = self._advice()
             return f"{', '.join(away)} cannot be reached" + (f": {advice}" if advice else "")
         return (
-            "the others can be reached, but no leader contacts this one. Was it removed from the cluster? "
-            "Then add it with `ironkv members add`"
+            "the other nodes are reachable, but no leader contacts this node. If it was removed from the "
+            "cluster, add it again with `ironkv members add`"
         )

@@ -101,7 +101,7 @@ class PeerEvents(LinkEvents):
             try:
                 group.persistence.on_snapshot_part(peer, content)
             except Damaged as damage:
-                log.warning("%s sent part of a snapshot that does not verify: %s", peer, damage)
+                log.warning("%s sent a piece of a snapshot that fails verification: %s", peer, damage)
 
         match content:
             case [transfer.SKIPS, bytes(lines)]:

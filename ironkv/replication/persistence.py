@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-RECEIVING: Final = "ERR a snapshot is being received from the leader, so none is taken here"
+RECEIVING: Final = "ERR cannot take a snapshot while one is being received from the leader: try again later"
 UNREPAIRED: Final = "ERR the snapshot is damaged, and cannot be replaced now: see the node's log"
 
 
@@ -416,7 +416,9 @@ class Persistence:
                 self._sending.renew_pin(index)
                 future.resolve(found)
             elif isinstance(error, Damaged):
-                future.resolve(CommandError(f"ERR {error}. The node replaces it: repeat the backup"))
+                future.resolve(
+                    CommandError(f"ERR {error}. The node is replacing the snapshot: retry the backup")
+                )
             else:
                 future.resolve(CommandError(f"ERR no snapshot {index} is being backed up: {error}"))
 
@@ -495,7 +497,7 @@ class Persistence:
                 if index <= self._machine.applied + 1 and not self.refetching.active:
                     self.requests.add(peer, index, self._env.monotonic_ms())
             case [transfer.FETCH, int(index), bytes(after)]:
-                log.debug("%s fetches a part of snapshot %d", peer, index)
+                log.debug("%s fetches a piece of snapshot %d", peer, index)
                 self._sending.fetched(peer, index, after)
             case [transfer.RECORDS, int(index), bytes(after), list(pairs), int(more)]:
                 self._receiving.received(peer, index, after, pairs, more)
@@ -548,7 +550,7 @@ class Persistence:
         self._snapshotting.error = None  # the received snapshot makes up for a failed one
         if self._env.install(manifest, keyspace):
             self.continue_from(manifest)
-            log.info("continuing from snapshot %d of the leader", manifest.index)
+            log.info("installed snapshot %d from the leader", manifest.index)
             if self.refetching.active:
                 self.refetching.end()
         elif self.refetching.active:

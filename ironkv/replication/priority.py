@@ -208,8 +208,8 @@ class Priority:
             if self._warned_term != core.term:
                 self._warned_term = core.term
                 log.warning(
-                    "%s, but this node stays the leader, because an operator has named it. RAFT TRANSFER "
-                    "moves the leadership",
+                    "%s, but this node stays the leader, because an operator chose it. Use RAFT TRANSFER "
+                    "to move the leadership",
                     self._sickness(),
                 )
             return []
@@ -280,9 +280,15 @@ class Priority:
         with contextlib.suppress(NotAvailable):
             core.successor(peer, now)
             if sickness:
-                log.warning("%s: handing over to %s, which is healthy and up to date", sickness, peer)
+                log.warning(
+                    "%s: transferring leadership to %s, which is healthy and up to date", sickness, peer
+                )
             else:
-                log.info("%s is up to date and has the higher raft.priority %d", peer, priority)
+                log.info(
+                    "transferring leadership to %s, which is up to date and has the higher raft.priority %d",
+                    peer,
+                    priority,
+                )
             self._tried = peer
             group.scheduler.guard(group.driver.transfer, peer)
 

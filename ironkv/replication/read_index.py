@@ -26,7 +26,11 @@ def mode_of(setting: str) -> str:
         return setting
     if not clock.may_stop():
         return "lease"
-    log.info("reads ask a majority: a hypervisor can stop this machine's clock (%s)", clock.source())
+    log.info(
+        "each read is confirmed by a majority instead of a lease, because a hypervisor can pause this "
+        "machine's clock (%s). See raft.reads",
+        clock.source(),
+    )
     return "read_index"
 
 

@@ -220,20 +220,22 @@ class Recovery:
         if index > 1 and active.voters == {self._settings.node.id} and configured.voters:
             # `ironkv recover` has created the directory, and the settings are still those of the old cluster.
             log.warning(
-                "this node is the only member, although cluster.nodes names others. They must join with "
-                "cluster.join (docs/guides/members.md#add-a-node)"
+                "this node is the only member, although cluster.nodes names others. To add those nodes, "
+                "start them with cluster.join (docs/guides/members.md#add-a-node)"
             )
             return
         held, given = (sorted(each.everybody) for each in (active, configured))
         remedy = "Correct the settings. Members can only change while the cluster runs (`ironkv members`)"
         if not given:
             remedy = (
-                "Give a single server a directory of its own with --dir, or start this member with its file"
+                "To run a single server, give it a separate directory with --dir. To run this member, "
+                "start it with its settings file"
             )
         elif not held:
             remedy = (
-                "It is that of a single server, so turn off cluster.enabled. To make a cluster of it, "
-                "restore its backup with --joinable (docs/guides/backup.md#restore-a-backup)"
+                "The directory belongs to a single server, so turn off cluster.enabled. To turn the server "
+                "into a cluster, restore a backup of it with --joinable "
+                "(docs/guides/backup.md#restore-a-backup)"
             )
         raise FatalError(
             f"data directory {self._directory.path} belongs to members {held}, but the settings name "
@@ -252,7 +254,7 @@ class Recovery:
         chosen = next((each for each in self._snapshots.manifests if each.index == wanted), None)
         if chosen is None:
             held = ", ".join(str(each.index) for each in self._snapshots.manifests) or "none"
-            raise FatalError(f"snapshot.load_index is {wanted}, but the snapshots held are: {held}")
+            raise FatalError(f"snapshot.load_index is {wanted}, but the available snapshots are: {held}")
         if self._journal.first_index > chosen.index + 1:
             raise FatalError(
                 f"snapshot {wanted} cannot be used: the journal begins at {self._journal.first_index}, so "
@@ -307,8 +309,9 @@ class Recovery:
         chosen_index = self._settings.snapshot.load_index
         if newest is not None and journal.hard is None and not (recovering or chosen_index):
             raise FatalError(
-                f"the journal is missing, and had the only copy of the writes after snapshot {index}. Put it "
-                f"back, or continue without these writes: start once with --recover-snapshot {index}"
+                f"the journal is missing, and it had the only copy of the writes after snapshot {index}. "
+                "Put the journal back. To continue without those writes, start once with "
+                f"--recover-snapshot {index}"
             )
         if newest is None and journal.loss and not others:
             raise FatalError(
@@ -328,5 +331,9 @@ class Recovery:
             raise FatalError(f"{mismatch}. Acknowledged writes may be missing. {advice}")
         forgot = bool(mismatch and others)
         if newest is not None and (forgot or journal.last_index < index or journal.term(index) != term):
-            log.info("the journal ends before snapshot %d or differs from it: emptying the journal", index)
+            log.info(
+                "the journal ends before snapshot %d or conflicts with it: emptying the journal, and "
+                "continuing from the snapshot",
+                index,
+            )
             journal.reset(index, term, recovering=recovering or forgot)

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 HOW_TO_RELOCATE: Final = (
-    "If most or all nodes were moved and the old ones are stopped for good, stop the new ones, run `ironkv "
-    "relocate SETTINGS_FILE` for each, and start them. This loses nothing "
+    "If most or all nodes were moved and the old ones are permanently stopped, stop the new ones, run "
+    "`ironkv relocate SETTINGS_FILE` for each, and start them. No data is lost "
     "(docs/guides/members.md#change-all-addresses)"
 )
 
@@ -154,4 +154,7 @@ class Relocation:
         # A few differences are normal, because the settings need no change when a member is replaced.
         if 2 * len(moved) <= len(voters):
             return ""
-        return f"the log has other addresses than the settings for {', '.join(moved)}. {HOW_TO_RELOCATE}"
+        return (
+            f"the settings and the cluster's log have different addresses for {', '.join(moved)}. "
+            f"{HOW_TO_RELOCATE}"
+        )

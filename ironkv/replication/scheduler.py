@@ -119,7 +119,9 @@ class Scheduler:
             self.fail(fault)
         except Exception as error:
             log.exception("internal error")
-            self.fail(FatalError(f"an internal error left this node's state in doubt: {error!r}"))
+            self.fail(
+                FatalError(f"an internal error may have left this node's state inconsistent: {error!r}")
+            )
 
     def contain(self, work: Callable[..., None], *arguments: Any) -> None:
         """Run work that changes the replicated state only by items. An exception is an obstacle."""

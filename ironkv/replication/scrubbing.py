@@ -69,7 +69,7 @@ class Scrubber:
         if self.is_damaged:  # the repair may end before `watch_repair` looks again
             self._was_damaged = True
         self._damage_ms = self._env.monotonic_ms()
-        log.error("%s. The node tries to repair this from memory. Check its disk", what)
+        log.error("%s. The node tries to repair this from the data in memory. Check the disk", what)
 
     @property
     def damage_age_s(self) -> int:

@@ -66,7 +66,10 @@ class SkipCheck:
         disputed = min((skip.entry for skip in differences if self._holds(core.log, skip)), default=0)
         for message in messages:
             if isinstance(message, PreVote | Vote) and 0 < disputed <= message.last_index:
-                why = f"it gets no vote, because `ironkv skip` has left it another form of entry {disputed}"
+                why = (
+                    "it gets no vote, because `ironkv skip` has left it with a different version of entry "
+                    f"{disputed}"
+                )
                 self._links.refuse(peer, why)
                 return False
             if isinstance(message, Append) and message.term >= core.term:
@@ -88,7 +91,7 @@ class SkipCheck:
         try:
             record.write(self._directory)
         except OSError as error:
-            self._links.refuse(leader, f"its skips cannot be stored: {error.strerror}")
+            self._links.refuse(leader, f"its record of skipped entries cannot be stored: {error.strerror}")
             return False
         self.own = record
         log.info("stored the record of skipped entries from %s", leader)
@@ -98,8 +101,8 @@ class SkipCheck:
 
     def _fault(self, leader: str, index: int) -> FatalError:
         return FatalError(
-            f"this node holds another form of entry {index} than its leader {leader}, because `ironkv skip` "
-            "has not done the same on both. Nothing was changed. If the other nodes serve, replace this one: "
-            f"move {self._directory} away, and start the node empty. If they stop at that entry, skip the "
-            "same on all nodes (docs/guides/repair.md)"
+            f"this node has a different version of entry {index} than the leader {leader}, because `ironkv "
+            "skip` was not run in the same way on both. Nothing was changed. If the other nodes are "
+            f"serving, replace this one: move {self._directory} away, and start the node empty. If they "
+            "fail at that entry, run the same `ironkv skip` on all nodes (docs/guides/repair.md)"
         )

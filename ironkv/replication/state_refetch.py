@@ -138,4 +138,4 @@ class StateRefetch:
         self._copy = None
         self.active = False
         machine.set_suspect(copy.suspect_index)
-        log.warning("the state was fetched again, up to entry %d", machine.applied)
+        log.warning("replaced this node's data with a copy from the leader, up to entry %d", machine.applied)

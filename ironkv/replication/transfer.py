@@ -57,7 +57,7 @@ class RequestedTransfer:
         try:
             self._core.transfer(self._target, now)
         except NotAvailable as error:  # it was possible when it was requested
-            log.warning("leadership is not handed over: %s", error)
+            log.warning("the leadership transfer has failed: %s", error)
 
     def end_if_over(self) -> None:
         """Resume the writes if the transfer has ended and a leader is known."""
@@ -69,6 +69,6 @@ class RequestedTransfer:
         """Log a transfer that has begun. The core also starts one itself when the disk stalls."""
         target = self._core.transferring_to
         if target is not None and target != self._logged_target:
-            why = "; a journal write on this node is not finished" if is_writing else ""
-            log.warning("handing leadership to %s%s", target, why)
+            why = "; this node is still waiting for a write to its journal" if is_writing else ""
+            log.warning("transferring leadership to %s%s", target, why)
         self._logged_target = target

@@ -92,7 +92,7 @@ class UndoPoint:
             if (size := self._snapshots.space.newest_bytes) != flush.snapshot_bytes:
                 self._store(msgspec.structs.replace(flush, snapshot_bytes=size))
         elif not self._is_complete():
-            self._drop(flush, "the snapshot or the journal from before it was replaced")
+            self._drop(flush, "the snapshot or the journal from before the flush was replaced")
         elif not self._persistence.disk.has_room_for_history(flush.snapshot_bytes if self.pinned else 0):
             self._drop(flush, "the disk needs the space for the journal or the next snapshot")
 

@@ -688,7 +688,7 @@ class Admission:
             size_max = size_max or EFFECTS_MAX
             if size > size_max:
                 return OutOfSpace(
-                    f"ERR an item of {size} bytes is too large for the log, which takes {size_max}"
+                    f"ERR an item of {size} bytes is too large for the log: the limit is {size_max} bytes"
                 )
             if (refusal := self._lack_of_room(cost, need)) is not None:
                 return refusal

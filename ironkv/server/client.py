@@ -680,7 +680,12 @@ class Client(RequestSender):
             self._lags_since_s = now_s
         lags = self._lags_since_s is not None and now_s - self._lags_since_s > limit.soft_s
         if lags or 0 < limit.hard <= unsent:
-            log.warning("%s does not read its messages: closed with %d bytes unsent", self.address, unsent)
+            log.warning(
+                "%s does not read its messages: closed the connection with %d bytes unsent "
+                "(client-output-buffer-limit)",
+                self.address,
+                unsent,
+            )
             self.kill()
 
     @property

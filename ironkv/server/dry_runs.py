@@ -139,7 +139,7 @@ class AwaitingHeadroom(MeteredRequest):
         return self._dry_runs.run_alone(self, draft, database)
 
     def prepare_in_thread(self, draft: Draft, database: int, done: Callable[[Outcome], None]) -> None:
-        raise AssertionError("a trial never asks for a thread")
+        raise AssertionError("a dry run never asks for a thread")
 
 
 class DryRuns:
@@ -268,7 +268,7 @@ class DryRuns:
         try:
             applier.apply([database, *writes])
         except FatalError as fault:  # only the draft is affected, so the node can keep running
-            raise Refused(internal_error("of a trial", fault.__cause__ or fault)) from None
+            raise Refused(internal_error("in a dry run", fault.__cause__ or fault)) from None
         finally:
             draft.repeats_choices = False
             meter.held.clear()  # otherwise the real apply would copy each of these strings to change it

@@ -44,7 +44,7 @@ class ExecutorTable:
         Raises SecondOwner on a second call.
         """
         if name in self._routed:
-            raise SecondOwner(f"the step of {name}")
+            raise SecondOwner(f"the executor of {name}")
         self._routed[name] = executor
         self._compose(name)
 
@@ -67,7 +67,7 @@ class ExecutorTable:
 
     def _add_wrapper(self, name: str, feature: type, wrapper: Wrapper) -> None:
         if feature not in self._wrapper_order:
-            raise ValueError(f"{feature.__name__} wraps a step, so it needs a position in WRAPPERS")
+            raise ValueError(f"{feature.__name__} wraps an executor, so it needs a position in WRAPPERS")
         wrappers = self._wrappers.setdefault(name, {})
         if feature in wrappers:
             raise SecondOwner(f"the position of {feature.__name__} around {name}")

@@ -116,7 +116,7 @@ class ReadAhead:
         else:
             log.warning(
                 "Closing client that reached max query buffer length: %s has sent %d bytes that cannot run "
-                "yet. It must read its replies, or client-query-buffer-limit must be raised",
+                "yet. The client must read its replies, or client-query-buffer-limit must be raised",
                 connection.address,
                 self.size,
             )

@@ -92,6 +92,6 @@ class ReadTimer:
                 "OOM the node has too little free memory for this read: ask for fewer or smaller values"
             )
         return ReadEnded(
-            f"ERR this read was ended because reads may block the node for {self.limit_s:g} s only: "
-            "ask for less at a time, for example with SCAN or a range, or raise limits.max_read_work_ms"
+            f"ERR read aborted after {self.limit_s:g} s, the limit set by limits.max_read_work_ms: ask for "
+            "less at a time, for example with SCAN or a range, or raise the setting"
         )

@@ -39,8 +39,9 @@ def after_damage(directory: Path, *, can_salvage: bool = True) -> str:
         return f"Nothing was changed. Keep the data directory, which is the only copy, and {last_resort}"
     return (
         "Nothing was changed. Do not delete the data, which may be the only copy. If `ironkv status` shows "
-        "that another node leads, move this node's data directory away and start it empty: it fetches "
-        f"everything from the leader. If no intact node is left, {last_resort}. Otherwise see {GUIDE}"
+        "that another node leads, move this node's data directory away and start the node empty: it "
+        f"fetches everything from the leader. If no intact node is left, {last_resort}. Otherwise see "
+        f"{GUIDE}"
     )
 
 

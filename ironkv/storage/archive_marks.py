@@ -51,7 +51,11 @@ def load_by_name(file: Path, shape: type[dict[str, T]], consequence: str) -> dic
 
 def read_marks(directory: Path) -> dict[str, Mark]:
     """Return the marks in a data directory, by the names of their archives."""
-    return load_by_name(directory / FILE, dict[str, Mark], "no archive is known until it reports")
+    return load_by_name(
+        directory / FILE,
+        dict[str, Mark],
+        "this node keeps no log entries for an archive until the uploader reports again",
+    )
 
 
 def needed_entries(marks: Iterable[Mark], first_index: int) -> list[int]:

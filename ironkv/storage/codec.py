@@ -107,7 +107,7 @@ def term_of(record: Buffer) -> int:
 
 def _whole(record: Buffer) -> None:
     if len(record) < _HEAD:
-        raise FatalError("a journal record is cut short: it is damaged")
+        raise FatalError("a journal record is truncated: the journal is damaged")
 
 
 def verify_entry(index: int, record: Buffer, chain: int) -> int:

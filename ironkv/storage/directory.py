@@ -63,7 +63,8 @@ class DataDirectory:
         kind = filesystem(path)
         if kind in NETWORK:
             raise FatalError(
-                f"data directory {path} is on {kind}: a network file system cannot be trusted with it"
+                f"data directory {path} is on {kind}, a network file system, which cannot guarantee durable "
+                "writes and locks. Use a local disk"
             )
         try:
             path.mkdir(parents=True, exist_ok=True)
@@ -96,8 +97,8 @@ class DataDirectory:
             for part in ("journal", "snapshots"):
                 if (self.path / part).exists():
                     raise FatalError(
-                        f"data directory {self.path} holds {part} but no identity file: "
-                        "it was not finished, or it has lost a part"
+                        f"data directory {self.path} holds {part} but no identity file: the directory was "
+                        "not fully created, or the file was deleted"
                     ) from None
             self._identity(node_id, cluster)
             return

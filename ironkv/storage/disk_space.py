@@ -265,13 +265,16 @@ class DiskSpace:
         writes with it. While the node is `refusing` new data, the entry needs no room in a snapshot.
         """
         if usage.journal_used + size > self._map_size * MAP_SHARE_MAX:
-            return f"the journal's map of {_mib(self._map_size)} has no room for {_mib(size)} more"
+            return (
+                f"the journal's map size of {_mib(self._map_size)} (journal.map_size) does not allow "
+                f"{_mib(size)} more"
+            )
         missing = size - max(usage.free - usage.reserve // 2, usage.journal_free // 2 - usage.reserve)
         if not refusing:
             missing = max(missing, -usage.with_entry(size).spare - OVERDRAFT)
         if missing <= 0:
             return None
-        return f"the disk has no room for {_mib(size)} at once: {_missing(missing)}"
+        return f"the disk has too little free space for a write of {_mib(size)}: {_missing(missing)}"
 
     def for_followers(self, usage: DiskUsage) -> bool:
         """Return whether the journal may keep entries for followers that catch up.
@@ -329,9 +332,15 @@ class DiskSpace:
         state = "full" if usage.free < FULL_BYTES else "nearly full"
         text = f"the disk is {state}: {_missing(missing + margin)} for the next snapshot and the reserve"
         if usage.journal_free > 2 * usage.journal_share + missing:  # deleting keys may not be enough
-            text += f", while the journal has {_mib(usage.journal_free)} that only `ironkv compact` returns"
+            text += (
+                f", while the journal has {_mib(usage.journal_free)} of unused space that only `ironkv "
+                "compact` frees"
+            )
         elif usage.snapshots_free > 2 * usage.per_snapshot + missing + margin:
-            text += f", while snapshots have {_mib(usage.snapshots_free)} that only `ironkv compact` returns"
+            text += (
+                f", while the snapshots have {_mib(usage.snapshots_free)} of unused space that only `ironkv "
+                "compact` frees"
+            )
         return text
 
 

@@ -81,7 +81,7 @@ def _damage(file: Path, report: Report) -> str:
             report(file, checked)
     status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     if status == -signal.SIGBUS:
-        return "it is cut short, or the disk cannot be read"
+        return "it is truncated, or the disk cannot be read"
     return "its pages are inconsistent" if status else ""
 
 
@@ -95,13 +95,13 @@ def damage_of_metas(file: Path) -> str:
         try:
             head = os.pread(opened.fileno(), _META.size, HEADER)
             if len(head) < _META.size:
-                return "it is cut short"
+                return "it is truncated"
             first = _META.unpack(head)
             second = os.pread(opened.fileno(), _META.size, first[4] + HEADER)
         except OSError as error:
             return f"its first two pages cannot be read ({error.strerror})"
     if len(second) < _META.size:
-        return "it is cut short, or its first page is damaged"
+        return "it is truncated, or its first page is damaged"
     other = _META.unpack(second)
     if other[:2] != first[:2] or other[-1] % 2 == 0 or abs(other[-1] - first[-1]) != 1:
         return "its first two pages contradict each other"
@@ -141,4 +141,4 @@ def _walk(path: Path, pipe: int) -> None:
                         unreported -= STEP_BYTES
                         os.write(pipe, b".")
                 if left:
-                    raise FatalError(f"{path} has {left} keys less in table {name!r} than it says")
+                    raise FatalError(f"{path} has {left} fewer keys in table {name!r} than its header says")

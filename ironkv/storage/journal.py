@@ -287,7 +287,7 @@ class Journal:
             says = "is missing" if self.hard is None else f"says {self.term_at_open}"
             raise FatalError(
                 f"journal {self.path} holds an entry of term {self._last_term}, but its record of term and "
-                f"vote {says}: this node must not vote any more"
+                f"vote {says}: the journal is damaged, and this node must not vote with it"
             )
         if self.commit > self.last_index:
             raise FatalError(
@@ -529,7 +529,7 @@ class Journal:
         (J5).
         """
         if self._failed:
-            raise FatalError("the journal failed before: no write may follow")
+            raise FatalError("the journal failed before, so it accepts no more writes")
         started = clock.stopwatch_s()
         if not self._write_ahead or not self._append(persist):
             self._commit(persist, TRIM_ALONG + len(persist.entries))
@@ -706,14 +706,16 @@ class Journal:
             return
         first = persist.entries[0].index
         if first > self.last_index + 1 or first < self.first_index:
-            raise FatalError(f"entries from {first} do not join the journal, which ends at {self.last_index}")
+            raise FatalError(
+                f"cannot append entries from {first} to the journal, which ends at {self.last_index}"
+            )
         if first <= self.last_index:
             self._truncate(txn, first)
         chain = self._chain
         for entry in persist.entries:
             record, chain = codec.encode_entry(entry, chain)
             if not txn.put(codec.key_of(entry.index), record, db=self._entries, append=True):
-                raise FatalError(f"journal {self.path} holds entries behind {entry.index} that it should not")
+                raise FatalError(f"journal {self.path} unexpectedly holds entries at or after {entry.index}")
         self._chain = chain
         self.last_index = persist.entries[-1].index
 
@@ -745,7 +747,7 @@ class Journal:
     def trim(self, maximum: int = TRIM_ALONE) -> None:
         """Remove up to `maximum` trimmed entries in one transaction. Raises DiskFull or FatalError."""
         if self._failed:
-            raise FatalError("the journal failed before: no write may follow")
+            raise FatalError("the journal failed before, so it accepts no more writes")
         self._commit(None, maximum)
 
     def _drop_old(self, txn: lmdb.Transaction, maximum: int) -> None:

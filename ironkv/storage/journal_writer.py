@@ -113,7 +113,7 @@ class JournalWriter:
                 loop.add_reader(self._async.eventfd, self._signalled)
             return journal.start(persist, self._async)
         except OSError as error:
-            log.info("the journal's thread does all writes: %s", error)
+            log.info("asynchronous disk writes are not available, so a thread writes the journal: %s", error)
             self._stop_async()
             return False
 

@@ -120,7 +120,7 @@ class Pages:
         elif newest > last:
             found.damage = f"has write {newest}, but write {last + 1} before it is missing"
         elif len(data) < max(found.size, START):
-            found.damage = f"is cut short, to {len(data)} bytes"
+            found.damage = f"is truncated to {len(data)} bytes"
         elif header is None:
             found.damage = "has a damaged header, or belongs to another journal"
         elif checkpoint not in (begun, previous):

@@ -108,7 +108,7 @@ class Certificates:
         """Reason why the present files are not in use; empty if they are."""
         began_s = self._check_began_s
         if began_s is not None and (waited_s := clock.boot_s() - began_s) > HANGING_S:
-            return f"reading the TLS files has not returned for {waited_s:.0f} s. Check their file system"
+            return f"reading the TLS files has been hanging for {waited_s:.0f} s. Check their file system"
         return self._error
 
     def watch(self) -> None:

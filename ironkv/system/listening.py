@@ -72,7 +72,9 @@ async def open_port(
                     raise
                 log.info("skipping the optional address %s: %s", _address(host, port), error.strerror)
     if not opened:
-        raise OSError(f"cannot listen on port {port} ({setting}): this machine has no address of {bind}")
+        raise OSError(
+            f"cannot listen on port {port} ({setting}): this machine has none of the addresses {bind}"
+        )
     return opened
 
 

@@ -207,7 +207,10 @@ def _explain(error: ssl.SSLError, files: Files, *, as_client: bool) -> Rejection
     elif code in _OUTSIDE_OF_VALIDITY:
         remedy = "Renew the certificate or its authority, or correct this machine's clock"
     else:
-        remedy = "tls.ca_cert_file must contain its issuer, and the certificate's file any intermediate ones"
+        remedy = (
+            "tls.ca_cert_file must contain the issuer, and the certificate's own file must contain any "
+            "intermediate certificates"
+        )
     return Rejection(
         f"the other nodes would reject {own.setting} {own.path}: {cause}. {remedy}",
         is_certain=code == _INVALID_PURPOSE,

@@ -197,7 +197,7 @@ def certificates_that_hang(site: Site) -> None:
     for node in site.nodes:
         os.mkfifo(node.home / "pipe")
         (node.home / "pipe").replace(node.certificate)
-    site.doctor_must_say("certificates", "has not returned")
+    site.doctor_must_say("certificates", "has been hanging")
     site.must_serve()
     site.fail_over()
 

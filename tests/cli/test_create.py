@@ -61,7 +61,7 @@ def test_directory_after_a_crash_is_complete_or_refused(
         else:
             with pytest.raises(FatalError, match="no identity"):
                 OfflineNode(path)
-            with pytest.raises(FatalError, match="no identity file: it was not finished"):
+            with pytest.raises(FatalError, match="no identity file: the directory was not fully created"):
                 DataDirectory(path, name, "c2")
     assert whole == (step == "write_identity")
 

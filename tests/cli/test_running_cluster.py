@@ -246,7 +246,7 @@ def test_a_loading_node_is_shown_instead_of_an_error(
         assert main(["members", *ask]) == 0
         assert re.search(r"node1 .* loading", capsys.readouterr().out)
         assert main(["doctor", *ask]) == 2
-        assert "✗ state: node1: its state differed" in capsys.readouterr().out
+        assert "✗ state: node1: this node's data differed" in capsys.readouterr().out
     finally:
         cluster.close()
 

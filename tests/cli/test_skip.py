@@ -269,7 +269,7 @@ def test_a_stalled_node_ends_on_sigterm_and_names_a_way_out(
         assert re.search(r"entry \d+ has blocked .* the command RPUSH.* ironkv skip /", server.log_tail())
         assert "secret" not in server.log_tail()
         server.stop()
-        assert "stopping amid entry" in server.log_tail()
+        assert "exiting in the middle of entry" in server.log_tail()
         (words,) = map(shlex.split, re.findall(r"ironkv (skip /.*)", server.log_tail()))
         assert main(words) == 0
         shown = capsys.readouterr().out

@@ -51,5 +51,5 @@ def test_diverged_node_serves_nothing_until_it_is_repaired(tmp_path: Path, leads
         wait_for(found, "the difference is found")
         wait_for(lambda: "right" in read(wrong, "planted"), "the state is right again")
         log = wrong.log_path.read_text()
-        assert "this node's state differs" in log
-        assert "the state was fetched again" in log
+        assert "this node's data differs" in log
+        assert "replaced this node's data" in log

@@ -141,7 +141,7 @@ def test_write_too_large_for_the_disk_is_refused_and_blocks_no_client(disk: Path
     with node.connect(30) as client, node.connect(30) as other:
         for number in range(20):
             assert client.call("SET", f"key{number}", os.urandom(1 << 19)) == "OK"
-        with pytest.raises(ErrorReply, match="MISCONF the disk has no room for 30"):
+        with pytest.raises(ErrorReply, match="MISCONF the disk has too little free space for a write of 30"):
             client.call("SET", "big", os.urandom(30 << 20))
         assert other.call("SET", "small", "x") == "OK"
         assert other.call("DEL", *(f"key{number}" for number in range(20))) == 20

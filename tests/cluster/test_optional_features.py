@@ -55,7 +55,7 @@ def test_node_writes_restarts_and_reads_back(tmp_path: Path, name: str) -> None:
         log = node.log_tail(1_000)
         assert "Traceback" not in log
         if name != "conda-forge":
-            assert "the journal's thread does all writes" in log
+            assert "a thread writes the journal" in log
         if name == "macOS":
             flushed = (cluster.directory / FULL_FLUSHES).read_text().split()
             for file, count in (("wal", 20), ("data.mdb", 2)):

@@ -182,7 +182,7 @@ def test_node_serves_while_its_certificate_cannot_be_read(tmp_path: Path) -> Non
     with Server(parent=tmp_path, settings=settings) as node:
         hang(secret)
         node._signal(signal.SIGHUP)
-        wait_for(lambda: "has not returned" in host(node)["host_tls_reload_error"], "the report", pause=0.5)
+        wait_for(lambda: "has been hanging" in host(node)["host_tls_reload_error"], "the report", pause=0.5)
         with Client("127.0.0.1", port, 20, trusting(authority)) as client:
             assert client.call("INCR", "n") == 1
         node.terminate()

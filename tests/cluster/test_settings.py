@@ -111,7 +111,7 @@ def test_redis_conf_starts_a_node_with_its_files_and_addresses(tmp_path: Path) -
         (directory / "log").rename(directory / "log.1")
         process.terminate()
         assert process.wait(60) == 0
-    assert "node1 stops" in (directory / "log").read_text()
+    assert "node1 is shutting down" in (directory / "log").read_text()
     assert not {"pid", "socket"} & {each.name for each in directory.iterdir()}
 
 
@@ -143,8 +143,8 @@ def test_data_that_the_node_does_not_use_is_logged(tmp_path: Path, caplog: pytes
         (tmp_path / name).touch()
     settings: Any = SimpleNamespace(node=SimpleNamespace(data_dir=tmp_path), redis_files=["dump.rdb"])
     _warn_of_unused_data(settings)
-    assert "dump.rdb is a file of Redis" in caplog.text
-    assert f"does not use the data in {tmp_path / 'node1'}" in caplog.text
+    assert "dump.rdb is a Redis file" in caplog.text
+    assert f"ignores the data in {tmp_path / 'node1'}" in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -123,7 +123,7 @@ def test_stalled_leader_hands_over_without_an_error(tmp_path: Path) -> None:
                 print(f"handed over after {time.monotonic() - began_s:.1f} s")
                 load.wait_acknowledged(200)
         assert load.errors == []
-        assert "without using the CPU: handing over to" in sick.log_path.read_text()
+        assert "without using the CPU: transferring leadership to" in sick.log_path.read_text()
         with cluster.connect_to_leader() as client:
             assert load.check(client) == []
 
@@ -135,7 +135,7 @@ def test_leader_stays_if_all_nodes_are_stalled(tmp_path: Path) -> None:
         with stalling(cluster.nodes):
             time.sleep(WATCHED_S + 6)
         assert cluster.wait_for_leader() is leader
-        assert "handing" not in leader.log_path.read_text()
+        assert "transferring" not in leader.log_path.read_text()
 
 
 @pytest.mark.nightly

@@ -128,7 +128,9 @@ def test_founders_wait_until_their_records_are_moved_away(cluster: Cluster) -> N
     for node in founders:
         move_away(node.data_dir)
         node.start()
-    wait_for(lambda: all("founds no other" in node.log_tail() for node in founders), "the founders wait")
+    wait_for(
+        lambda: all("will not create a new" in node.log_tail() for node in founders), "the founders wait"
+    )
 
     cluster.kill_all()
     for node in founders:

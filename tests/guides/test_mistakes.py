@@ -119,7 +119,7 @@ def test_a_node_that_was_left_out_of_a_skip_stops_until_it_is_replaced(cluster: 
 
     left_out = cluster["node3"]
     assert left_out.exit_status(60) == exit_status.FATAL_ERROR
-    assert f"holds another form of entry {index}" in left_out.log_tail()
+    assert f"has a different version of entry {index}" in left_out.log_tail()
     shutil.rmtree(left_out.data_dir)
     cluster.start()
     assert_has_all_data(cluster)

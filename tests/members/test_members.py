@@ -192,7 +192,7 @@ def test_founders_with_lost_disks_found_no_second_cluster_without_contact() -> N
             shutil.rmtree(node.data_dir)
             node.start()
         for node in founders:
-            waits = "this node was in a cluster with node3. It founds no other cluster"
+            waits = "this node was in a cluster with node3. It waits for a member"
             wait_for(lambda node=node, waits=waits: waits in node.log_tail(), "it knows that one exists")
         time.sleep(3)
         for node in founders:
@@ -212,7 +212,7 @@ def test_node_removed_while_down_causes_no_election_and_can_return(cluster: Clus
     sleeper.start()
     wait_for(lambda: says(sleeper).startswith("CLUSTERDOWN no leader is known"), "it waits")
     wait_for(
-        lambda: "Was it removed from the cluster?" in sleeper.log_tail(), "its log says what may be wrong"
+        lambda: "If it was removed from the cluster" in sleeper.log_tail(), "its log says what may be wrong"
     )
     for _ in range(20):
         cluster.write("INCR", "count")

@@ -90,13 +90,13 @@ def test_node_at_a_new_address_dials_nobody_until_a_member_calls_it() -> None:
         file = node.settings.config
         file.write_text(file.read_text().replace(f"= {node.settings.cluster_port}\n", f"= {new_port}\n"))
         node.start()
-        testing.wait_for(lambda: "waits until a member calls it" in node.log_tail(), "the warning")
+        testing.wait_for(lambda: "waits until a member connects to it" in node.log_tail(), "the warning")
         time.sleep(0.3)
         assert "waits until" in node.log_tail().splitlines()[-1]
         assert (facts := node.facts()) is not None
         assert facts.role == "loading"
         node.stop()
-        assert f"{node.id} stops" in node.log_tail().splitlines()[-1]
+        assert f"{node.id} is shutting down" in node.log_tail().splitlines()[-1]
 
         node.start()
         add("127.0.0.1", new_port)

@@ -174,7 +174,7 @@ def failing_step(node: VirtualNode, refused: Args) -> Iterator[None]:
 
 @contextmanager
 def failing_handler(node: VirtualNode, refused: Args) -> Iterator[None]:
-    error = CommandError("ERR this read was ended")
+    error = CommandError("ERR read aborted")
     with mock.patch.dict(node.server.loop.handlers, {find(refused).name: mock.Mock(side_effect=error)}):
         yield
 
@@ -267,7 +267,7 @@ def test_nothing_runs_behind_a_setting_that_fails_within_its_transaction(way: Wa
         replies = ask_past(
             way, obstacle, setting, caller, "MULTI", setting, "INCR a", "EXEC", "INCR {a}later"
         )
-        assert ("was ended" in str(replies[-1]), caller.is_closed) == (True, True)
+        assert ("read aborted" in str(replies[-1]), caller.is_closed) == (True, True)
     assert way.ask_leader("EXISTS {a}later") == [0]
 
 

@@ -50,7 +50,7 @@ def test_keys_written_after_a_correction_survive_elections(
     restart(cluster)
     assert cluster.leader().client().ask("GET a") == [b"1"]
     assert off_by(cluster.leader()) < 10
-    assert caplog.text.count("the cluster's time steps 7200.0 s forward") == 1
+    assert caplog.text.count("cluster clock advanced by 7200.0 s") == 1
 
 
 @pytest.mark.parametrize("wrong", ["node1", "node2"])

@@ -298,9 +298,11 @@ def test_node_that_is_told_to_continue_from_its_snapshot_gives_up_its_vote(
     history = live(make_cluster(size, snapshot=TAIL), "killed")
     cluster = history.cluster
     history.restore(history.files | {WAL: b""})
-    with pytest.raises(FatalError, match=r"wal is cut short.*copy the directory") as refusal:
+    with pytest.raises(FatalError, match=r"wal is truncated.*copy the directory") as refusal:
         cluster.boot(NODE)
-    assert ("other node" in str(refusal.value)) == ("start it empty" in str(refusal.value)) == (size > 1)
+    assert (
+        ("other node" in str(refusal.value)) == ("start the node empty" in str(refusal.value)) == (size > 1)
+    )
     cluster.snapshot["load_index"] = int(str(refusal.value).rpartition("--recover-snapshot ")[2])
     assert cluster.boot(NODE).nodes[NODE].core.recovering == (size > 1)
     del cluster.snapshot["load_index"]

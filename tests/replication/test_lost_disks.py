@@ -244,7 +244,7 @@ def test_sole_founder_with_an_empty_directory_founds_no_cluster_without_contact(
     cluster.crash("node1")
     shutil.rmtree(cluster.path / "node1")
     cluster.isolate("node1")
-    (path,) = set(re.findall("To found a new cluster, delete (.+) and start this node again", caplog.text))
+    (path,) = set(re.findall("To create a new cluster, delete (.+) and restart this node", caplog.text))
     Path(path).unlink()
     cluster.boot("node1").advance(3000)
     assert cluster.nodes["node1"].leading

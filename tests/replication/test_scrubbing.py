@@ -163,7 +163,7 @@ def test_backup_that_meets_damage_fails_and_starts_the_repair(make_cluster: Make
     node.cluster.advance(100)
     damage_snapshot(node)
     client.raw(encode([b"IRONKV", b"RECORDS", b"%d" % node.state_machine.applied, b""]))
-    assert "repeat the backup" in str(client.ask("PING"))
+    assert "retry the backup" in str(client.ask("PING"))
     node.cluster.advance(2_000)
     assert_repaired(node)
 

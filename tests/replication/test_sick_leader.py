@@ -75,7 +75,7 @@ def test_stalled_leader_hands_over_once(
     assert dict(cluster.leader().features.info.fields("host"))["host_stalled_percent"] != 0
     assert stall(cluster, ["node1"], SOON_MS, period_ms) != "node1"
     assert term_of(cluster) == term + 1
-    assert "without using the CPU: handing over to node" in caplog.text
+    assert "without using the CPU: transferring leadership to node" in caplog.text
 
 
 def test_stalls_that_pass_move_nothing(cluster: Cluster) -> None:
@@ -143,7 +143,7 @@ def test_named_leader_stays_and_says_why(
     cluster.advance(1_500)
     assert str(cluster.leader().client().ask("SET a 1")[0]).startswith("-MISCONF")
     assert cluster.advance(SOON_MS).leader().id == "node2"
-    assert caplog.text.count("because an operator has named it") == 1
+    assert caplog.text.count("because an operator chose it") == 1
 
 
 def test_leader_that_was_named_with_nopin_hands_over(cluster: Cluster) -> None:
@@ -174,7 +174,7 @@ def test_leader_with_a_full_disk_hands_over_without_an_error(
         cluster.advance(100)
     assert replies + client.take() == list(range(1, 51))
     assert cluster.leader().id != "node1"
-    assert "for the next snapshot and the reserve: handing over to node" in caplog.text
+    assert "for the next snapshot and the reserve: transferring leadership to node" in caplog.text
 
 
 def test_transaction_waits_for_the_successor_too(cluster: Cluster, free: dict[str, int]) -> None:

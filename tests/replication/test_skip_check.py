@@ -60,7 +60,7 @@ def served(cluster: Cluster, seconds: int = 3) -> dict[str, set[bytes]]:
             cluster.advance(100)
         except FatalError:
             (stopped,) = (node for node in cluster.nodes.values() if node.faults)
-            assert "another form of entry" in str(stopped.faults[0])
+            assert "different version of entry" in str(stopped.faults[0])
             cluster.crash(stopped.id)
     for reader in readers:
         for reply in reader.take():

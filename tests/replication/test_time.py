@@ -257,7 +257,7 @@ def test_cluster_time_advances_after_all_clocks_were_set_back(
     cluster.boot()
     client = cluster.elect().client()
     if in_good_order:
-        assert "off the cluster's: using the cluster's time" in caplog.text
+        assert "off the cluster clock: using the cluster clock" in caplog.text
     (left,) = client.ask("PTTL a")
     assert client.ask("SET lock me NX PX 2000") == [b"OK"]
     cluster.advance(1_900)

@@ -29,7 +29,7 @@ MARK_KEY: Final = b"mark"
 
 NOT_DONE: Final = (
     "NOTLEADER", "CLUSTERDOWN", "LOADING", "TRYAGAIN", "UNBLOCKED", "BUSY ", "NOSCRIPT", "MASTERDOWN",
-    "ERR Function not found", "ERR Error running script: Script killed", "ERR this write was ",
+    "ERR Function not found", "ERR Error running script: Script killed", "ERR write aborted",
     "OOM command not allowed: a node has too little",
 )  # fmt: skip
 """Errors that promise that nothing was done, and that do not depend on the keys."""

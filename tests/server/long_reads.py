@@ -15,7 +15,7 @@ from ironkv.state.keyspace.draft import DraftDatabase
 from ironkv.state.keyspace.keyspace import Database
 from tests.node.virtual import OpenNode
 
-ENDED = "-ERR this read was ended"
+ENDED = "-ERR read aborted"
 READ_LIMIT_S = 5.0
 """Default of `limits.max_read_work_ms`, in seconds."""
 

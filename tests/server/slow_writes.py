@@ -9,7 +9,7 @@ from ironkv.state.commands.table import TABLE, Args
 from ironkv.state.keyspace.keyspace import Database
 from tests.node.virtual import VirtualNode
 
-ENDED = "-ERR this write was ended"
+ENDED = "-ERR write aborted"
 
 
 def make_costly(

@@ -377,7 +377,7 @@ def test_pop_is_refused_if_the_machine_cannot_hold_its_reply(
     make_costly(monkeypatch, leader, pop.partition(" ")[0], size=9 * MB)
     refused = ask(client, pop.format(10**9))[0]
     assert refused.startswith("-OOM")
-    assert "delete in steps" in refused
+    assert "delete in smaller batches" in refused
     assert are_equal(cluster)
 
 

@@ -121,7 +121,7 @@ def test_delete_that_searches_is_refused_with_advice(
     make_costly(monkeypatch, leader, "XDELEX", ms=6_000)
     (refused,) = client.ask("XDELEX s DELREF IDS 1 1")
     assert refused.startswith(ENDED)
-    assert "delete in steps" in refused
+    assert "delete in smaller batches" in refused
     assert type(leader.keyspace.database(0).find(b"s")) is Stream
     assert client.ask("XLEN s", "UNLINK s") == [1, 1]
 

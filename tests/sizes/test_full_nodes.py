@@ -157,7 +157,7 @@ def test_a_full_follower_survives_the_snapshot_of_a_full_leader(
             wait_for(is_trimmed, "the leader has trimmed its log", TIMEOUT_S, 1.0)
         follower.start()
         cluster.wait_until_level(TIMEOUT_S)
-        assert "does not fit beside the old keys" in follower.log_tail()
+        assert "together with the old keys" in follower.log_tail()
 
 
 @pytest.mark.parametrize("has_tls", [False, True])

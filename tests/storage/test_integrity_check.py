@@ -97,7 +97,7 @@ def test_a_node_reports_a_damaged_file_and_does_not_change_it(whole: Path, tmp_p
         env=surroundings() | {"IRONKV_CLUSTER_NAME": "c", "IRONKV_HTTP_ENABLED": "false"},
     )
     assert done.returncode == 70, done.stderr
-    assert "data.mdb is damaged: it is cut short" in done.stderr
+    assert "data.mdb is damaged: it is truncated" in done.stderr
     assert (path / "snapshots" / "data.mdb").stat().st_size == 3 * PAGE
 
 

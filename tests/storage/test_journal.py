@@ -121,7 +121,7 @@ def test_a_shorter_log_may_replace_a_longer_one(journal: Journal) -> None:
 
 def test_entries_after_a_gap_are_refused_and_stop_all_writes(journal: Journal) -> None:
     journal.write(persist(*entries(1, 2)))
-    with pytest.raises(FatalError, match="do not join"):
+    with pytest.raises(FatalError, match="cannot append entries"):
         journal.write(persist(*entries(4, 4)))
     with pytest.raises(FatalError, match="failed before"):
         journal.write(persist(*entries(3, 3)))
@@ -324,7 +324,7 @@ def test_a_full_journal_refuses_writes_and_keeps_its_entries(tmp_path: Path) -> 
             fault = str(error)
     assert "map size" in fault
     assert "journal.map_size" in fault
-    with pytest.raises(FatalError, match="no write may follow"):
+    with pytest.raises(FatalError, match="accepts no more writes"):
         journal.write(persist(term=1))
     journal.close()
     larger = Journal(tmp_path / "small", 4 << 20)

@@ -126,7 +126,7 @@ def test_no_run_of_lost_bytes_passes_for_the_end(log: WriteAheadLog, tmp_path: P
 @pytest.mark.parametrize("size", [0, 1, PAGE, START, 8 * PAGE, 64 << 10, wal.FIRST_BYTES - 1])
 def test_shorter_file_is_damaged(log: WriteAheadLog, tmp_path: Path, size: int) -> None:
     os.truncate(tmp_path / "wal", size)
-    assert contents(tmp_path, readonly=False).damage == f"is cut short, to {size} bytes"
+    assert contents(tmp_path, readonly=False).damage == f"is truncated to {size} bytes"
     assert (tmp_path / "wal").stat().st_size == size
 
 
@@ -161,7 +161,7 @@ def test_file_grows_while_it_is_used(tmp_path: Path) -> None:
     checkpoint(log)
     assert log.size == (tmp_path / "wal").stat().st_size == 4 * wal.FIRST_BYTES
     os.truncate(tmp_path / "wal", wal.FIRST_BYTES)
-    assert "cut short" in str(contents(tmp_path, number=log.number).damage)
+    assert "truncated" in str(contents(tmp_path, number=log.number).damage)
 
 
 def test_file_that_cannot_grow_keeps_its_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

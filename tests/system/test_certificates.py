@@ -116,7 +116,7 @@ def test_files_behind_swapped_links_are_loaded_once_they_rest(tmp_path: Path) ->
     ("fault", "reason"),
     [
         ("empty", "contains no certificate"), ("garbled", "cannot be read"), ("missing", "No such file"),
-        ("other key", "tls.key_file"), ("expired", "is only valid from"), ("untrusted", "its issuer"),
+        ("other key", "tls.key_file"), ("expired", "is only valid from"), ("untrusted", "the issuer"),
         ("other name", "is not for node1 or 127.0.0.1"), ("other key of the issuer", "would reject"),
         ("servers only", "purpose"),
     ],
@@ -204,7 +204,7 @@ def test_node_with_another_name_still_refuses_a_certificate_that_cannot_work(tmp
         ("none", ""),
         ("servers only", "tls.client_cert_file .*: .*purpose"),
         ("other name", "tls.client_cert_file .*: it is not for node1 or 127.0.0.1"),
-        ("untrusted", "tls.client_cert_file .* must contain its issuer"),
+        ("untrusted", "tls.client_cert_file .* must contain the issuer"),
         ("expired", "tls.client_cert_file .* is only valid from"),
     ],
 )

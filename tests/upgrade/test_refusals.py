@@ -117,6 +117,6 @@ def test_a_directory_of_version_0_4_0_is_refused(tmp_path: Path, make_cluster: M
     with pytest.raises(FatalError, match=REMEDY) as refusal:
         cluster.boot(name)
     assert "ironkv skip" not in str(refusal.value)
-    assert "start it empty" not in str(refusal.value)
+    assert "start the node empty" not in str(refusal.value)
     with OfflineNode(tmp_path / "recorded" / name) as node, pytest.raises(FatalError, match=REMEDY):
         node.state(2)

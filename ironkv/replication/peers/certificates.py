@@ -33,8 +33,8 @@ def check_certificate(
     elif tls.is_for(certificate, name):
         if not (proves_secret or tls.is_for(certificate, *(host for _, host in nodes))):
             raise wire.WireError(
-                f"its certificate is for {shown}, but this node does not know {name} yet. That needs a "
-                "cluster.secret on all nodes, without cluster.allow_insecure"
+                f"its certificate is for {shown}, but this node does not know {name} yet. To accept new "
+                "nodes, set cluster.secret on all nodes, and turn off cluster.allow_insecure"
             )
     elif not tls.is_for(certificate, *(f"*.{host.partition('.')[2]}" for _, host in nodes)):
         raise wire.WireError(

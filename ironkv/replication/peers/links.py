@@ -360,7 +360,9 @@ class Links:
         self.missed += count
         if count and now >= self._log_missed_at:
             self._log_missed_at = now + LOG_MISSED_S
-            log.warning("%s has stalled: dropping its published messages (%d so far)", peer, self.missed)
+            log.warning(
+                "%s has stalled: dropping the pub/sub messages for that node (%d so far)", peer, self.missed
+            )
 
     def is_busy(self, peer: str) -> bool:
         """Return whether a silent peer still runs, and probe it again."""
@@ -416,8 +418,8 @@ class Links:
         now = clock.boot_s()
         stale_until = self._stale_incarnations.get((peer, incarnation))
         if stale_until is not None and (now < stale_until or peer in self._dialled):
-            raise wire.WireError("its data directory has been replaced by another")
-        log.warning("%s has connected with another data directory than before", peer)
+            raise wire.WireError("it uses an old data directory, which a newer one has replaced")
+        log.warning("%s has connected with a new data directory", peer)
         self._stale_incarnations[peer, known] = now + STALE_INCARNATION_S
         self._incarnations[peer] = incarnation
         self._newest_accepted.pop(peer, None)
@@ -607,7 +609,7 @@ class PeerLink(asyncio.Protocol):
         self._hello_timer = asyncio.get_running_loop().call_later(HELLO_S, self._time_out)
 
     def _time_out(self) -> None:
-        self.error = f"it has not answered the hello within {HELLO_S:g} s"
+        self.error = f"it did not complete the handshake within {HELLO_S:g} s"
         self.transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -621,7 +623,9 @@ class PeerLink(asyncio.Protocol):
         if self.peer or self.is_with_shard:
             return ""
         # A node does not tell a stranger why it rejects a certificate, a cluster name or a secret.
-        return self.error or "it closed the connection during the handshake, and its log says why"
+        return (
+            self.error or "it closed the connection during the handshake: see that node's log for the reason"
+        )
 
     def can_send(self) -> bool:
         return self.transport.get_write_buffer_size() < QUEUED_MAX
@@ -646,10 +650,10 @@ class PeerLink(asyncio.Protocol):
                     self._proven(frame.digest)
                 elif isinstance(frame, wire.ShardMessage):
                     if not self.is_with_shard or self.links.shards is None:
-                        raise wire.WireError("an unexpected message of a shard")
+                        raise wire.WireError("unexpected message from another shard")
                     self.links.shards.receive(frame.data, self._check_sender)
                 elif not self.peer:
-                    raise wire.WireError("a message before hello")
+                    raise wire.WireError("it sent a message before the handshake")
                 elif isinstance(frame, wire.BusyHeartbeat):
                     self._on_busy_heartbeat(frame.term)
                 elif isinstance(frame, wire.SnapshotPart):
@@ -677,7 +681,7 @@ class PeerLink(asyncio.Protocol):
     def _greeted(self, hello: wire.Hello) -> None:
         links = self.links
         if self.theirs is not None:
-            raise wire.WireError("a second hello")
+            raise wire.WireError("it sent a second handshake")
         if hello.version != wire.VERSION:
             raise wire.WireError(
                 f"it speaks peer protocol {hello.version}, this node {wire.VERSION}: these versions cannot "
@@ -710,20 +714,29 @@ class PeerLink(asyncio.Protocol):
         """Raise WireError unless the hello may be that of a node of this cluster."""
         links = self.links
         if hello.cluster != links.cluster:
-            raise wire.WireError(f"it is of cluster {hello.cluster!r}, this is {links.cluster!r}")
+            raise wire.WireError(
+                f"it belongs to cluster {hello.cluster!r}, but this node to {links.cluster!r}: check "
+                "cluster.name"
+            )
         if hello.node == links.node_id:
-            raise wire.WireError("it has this node's own id")
+            raise wire.WireError("it has the same id as this node")
         if hello.node not in links.peers and links.full:
             raise wire.WireError(f"{hello.node!r} is not a member of this cluster")
 
     def _check_shard(self) -> None:
         """Raise WireError unless this node can take a connection with a node of another shard."""
         if self.links.shards is None:
-            raise wire.WireError("it is a node of a shard, and this node is still loading or is in no shard")
+            raise wire.WireError("it belongs to a shard, but this node is still loading or is not in a shard")
         if self.transport.get_extra_info("ssl_object") is not None and not self.links.secret:
-            raise wire.WireError("shards need a cluster.secret, because any client may have a certificate")
+            raise wire.WireError(
+                "connections between shards need a cluster.secret, because a client's certificate could "
+                "pass for a node's"
+            )
         if self.transport.get_extra_info("socket").fileno() >= descriptor_ceiling(CLIENT_PORT_LEAVES):
-            raise wire.WireError("it is a node of a shard, and only reserved file descriptors are left")
+            raise wire.WireError(
+                "it belongs to another shard, and this node has too few file descriptors left: raise "
+                "`ulimit -n`"
+            )
 
     def _check_tls(self, hello: wire.Hello) -> None:
         """Raise WireError if the certificate is not that of the node."""
@@ -762,7 +775,7 @@ class PeerLink(asyncio.Protocol):
     def _proven(self, digest: bytes) -> None:
         links = self.links
         if self.theirs is None or self.peer or self.is_with_shard or not links.secret:
-            raise wire.WireError("an unexpected proof")
+            raise wire.WireError("it sent an unexpected proof of the cluster secret")
         if not links.allow_insecure:
             sides = self._sides(not self.dialled)
             secret = check_proof(links.secrets, digest, **sides)

@@ -86,7 +86,7 @@ def check_nonce(secret: bytes, mine: Hello, theirs: Hello) -> None:
     if theirs.nonce and not secret:
         raise WireError("it has a cluster.secret, this node has none")
     if secret and (len(theirs.nonce) != NONCE_SIZE or theirs.nonce == mine.nonce):
-        raise WireError("its hello has an invalid or a copied nonce")
+        raise WireError("its handshake has an invalid or replayed nonce")
 
 
 def check_proof(
@@ -104,5 +104,7 @@ def check_proof(
         if any(hmac.compare_digest(each, expected) for each in (given[:PROOF_SIZE], given[PROOF_SIZE:])):
             return secret
     if binding:
-        raise WireError("its cluster.secret differs from that of this node, or a third party ends its TLS")
+        raise WireError(
+            "its cluster.secret differs from that of this node, or a proxy in between terminates TLS"
+        )
     raise WireError("its cluster.secret differs from that of this node")

@@ -29,7 +29,7 @@ from ironkv.state.tables import encoding_limits
 
 log = logging.getLogger(__name__)
 
-_NO_COMMAND: Final = "an entry holds a {} where a command belongs: upgrade this node"
+_NO_COMMAND: Final = "an entry contains a {} instead of a command: upgrade this node"
 _GUARDS: Final[list[WriteGuard]] = provided(lambda module: module.write_guards)[::-1]
 """Checks with which modules reject writes. They are reversed, because each one wraps the one before it."""
 

@@ -44,7 +44,7 @@ def test_a_hostile_path_is_refused_on_every_way(leader: VirtualNode, path: str, 
     assert client.ask(f"JSON.SET k $ {DEEP}", f"JSON.DEL k {path}")[1].startswith(REFUSED)
     assert client.ask("MULTI", f"JSON.SET new $ {DEEP}", f"JSON.DEL new {path}", "EXEC")[3].startswith("-")
     assert client.ask(f"JSON.CLEAR k {path}")[0].startswith(REFUSED)
-    assert client.ask(f"JSON.GET k {path}")[0].startswith("-ERR this ")
+    assert client.ask(f"JSON.GET k {path}")[0].startswith((REFUSED, "-ERR read aborted"))
     assert client.ask(f"EVAL return(redis.call(unpack(ARGV))) 0 JSON.DEL k {path}")[0].startswith(REFUSED)
     assert client.ask("JSON.GET k", "EXISTS new") == [DEEP.encode(), 0]
 

@@ -350,7 +350,7 @@ def test_an_older_incarnation_cannot_reconnect_for_a_while() -> None:
             again.write(wire.hello("c", "b", 1) + _vote(9))
             assert await reader.read() == b""
             assert a.mail == []
-            assert any("replaced by another" in told for told in a.links._logged_rejections)
+            assert any("a newer one has replaced" in told for told in a.links._logged_rejections)
             a.links._stale_incarnations["b", 1] -= module.STALE_INCARNATION_S  # that time has passed
             third = await _speaker(a, 1)
             assert a.reset == ["b", "b"], "should we have met the two in the wrong order, it heals"
@@ -375,7 +375,7 @@ def test_a_peer_with_a_new_directory_is_reconnected() -> None:
         await until(lambda: a.mail and b.mail, "mail goes both ways")
         assert b.reset == []
         a.links._stale_incarnations["b", 2] -= module.STALE_INCARNATION_S  # that time has passed
-        with pytest.raises(wire.WireError, match="replaced by another"):
+        with pytest.raises(wire.WireError, match="a newer one has replaced"):
             a.links.met("b", 2)  # the replaced machine has booted again
         await a.links.close()
         await b.links.close()

@@ -177,7 +177,7 @@ def test_relay_fails_even_with_certificates_for_both_nodes(
 
     monkeypatch.setattr(tls, "_load", load_with_version)
     assert not pair.connects(relay=f"{HOST} a.example")
-    assert "a third party ends its TLS" in caplog.text
+    assert "a proxy in between terminates TLS" in caplog.text
 
 
 @pytest.mark.parametrize(

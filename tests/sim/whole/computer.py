@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 CREEP_MS = 0.05
 """Time that passes with each reading of the clock during a snapshot, so that its time slices end."""
-UNUSABLE_SNAPSHOT = ("but the snapshots held are", "cannot be used: the journal begins at")
+UNUSABLE_SNAPSHOT = ("but the available snapshots are", "cannot be used: the journal begins at")
 """Reasons for which a node may refuse the snapshot that an operator has chosen."""
 
 T = TypeVar("T")

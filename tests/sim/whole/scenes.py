@@ -29,7 +29,7 @@ TIGHT_SETTINGS: Final = {"limits.max_write_work_ms": 1}
 TIGHT_CONSTANTS: Final = {"features.memory.headroom.MARGIN_MIN": 3_000}
 TIGHT_MACHINE_BYTES: Final = 4 << 20
 """Free memory of the machines in runs with tight limits."""
-REFUSALS: Final = ("OOM", "Script killed", "this read was ended", "this write was ended", "BUSY", "LIMITED")
+REFUSALS: Final = ("OOM", "Script killed", "read aborted", "write aborted", "BUSY", "LIMITED")
 """Parts of the errors that scenes may cause for other clients. Nothing was done."""
 
 _CALL: Final = 'EVAL "return redis.call(unpack(ARGV))" 0'

@@ -13,7 +13,7 @@ from tests.sim.whole.clients import NOT_DONE, NOT_YET
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
 
-TOO_COSTLY: Final = ("limits.max_write_work_ms allows",)
+TOO_COSTLY: Final = ("limits.max_write_work_ms",)
 """Parts of the errors for an estimate beyond a tight limit. Later replies show that nothing was done."""
 
 

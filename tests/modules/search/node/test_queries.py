@@ -200,7 +200,7 @@ def test_a_query_that_is_ended_stops_between_two_documents(
 
     with monkeypatch.context() as patch:
         patch.setattr(IndexContents, "put", put_too_slowly)
-        assert "this read was ended" in leader.ask(COUNT)[0]
+        assert "read aborted" in leader.ask(COUNT)[0]
     index: LocalIndex = leader.node.parts.indexing.indexer.indexes[b"i"]
     assert (len(index.ensure_contents()), len(index.dirty)) == (1, 4)
     assert ask(cluster, leader, COUNT) == [[5]]
