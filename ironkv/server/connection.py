@@ -152,13 +152,11 @@ class Connection(Client, asyncio.Protocol):
         name = data[8:11]
         request = parser.single(data) if size < SINGLE else None
         if name in GETS and size <= CHUNK_MAX:
-            keys = (
-                parser.keys_of_gets(data)
-                if request is None
-                else request[1:]
-                if len(request) == 2 and request[0] == name
-                else None
-            )
+            keys = None
+            if request is None:  # perhaps a pipeline of GETs
+                keys = parser.keys_of_gets(data)
+            elif len(request) == 2 and request[0] == name:  # a single GET
+                keys = request[1:]
             if keys and (wire := self._loop.shortcut.run_gets(self, name, keys, size)) is not None:
                 self.clients.statistics.bytes_out += len(wire)
                 if len(wire) > self.largest_write:
