@@ -596,8 +596,8 @@ PLANTS: Final = (
     Plant(
         "a start forgets a configuration that is not committed",
         "replication/recovery.py",
-        "            if entry.kind is EntryKind.CONFIG:  # it is in force",
-        "            if entry.kind is EntryKind.CONFIG and entry.index <= known:  # it is in force",
+        "            if entry.kind is EntryKind.CONFIG:  # a configuration takes",
+        "            if entry.kind is EntryKind.CONFIG and entry.index <= known:  # a configuration takes",
         MEMBERS,
     ),
     Plant(
@@ -918,8 +918,8 @@ PLANTS: Final = (
     Plant(
         "a snapshot leaves a change of members that was never committed",
         "raft/core.py",
-        "        if replaced:\n            # A change",
-        "        if False:\n            # A change",
+        "        if replaced:\n            # An uncommitted",
+        "        if False:\n            # An uncommitted",
         ("stories",),
     ),
     Plant(
@@ -1744,8 +1744,8 @@ PLANTS: Final = (
     Plant(
         "a batch is proposed twice after the log was overloaded",
         "replication/proposals.py",
-        "self.closed.insert(0, batch)  # this is not an error",
-        "self.closed[:0] = [batch, batch]  # this is not an error",
+        "self.closed.insert(0, batch)  # temporary",
+        "self.closed[:0] = [batch, batch]  # temporary",
         WRITES,
     ),
     # -- long reads
