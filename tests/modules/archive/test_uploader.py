@@ -353,7 +353,7 @@ def test_empty_or_set_back_cluster_cannot_write_to_the_archive(url: str, tmp_pat
 
         def assert_refused(why: str) -> None:
             refused = once(url, node)
-            assert (refused.status, why in refused.err, "needs a new prefix" in refused.err) == (
+            assert (refused.status, why in refused.err, "a new prefix" in refused.err) == (
                 1,
                 True,
                 True,
