@@ -106,11 +106,14 @@ def commentary(options: argparse.Namespace) -> contextlib.AbstractContextManager
 def add_last_entry(parser: argparse.ArgumentParser) -> None:
     """Add the options that choose how much of a directory's log is applied."""
     up_to = parser.add_mutually_exclusive_group()
-    up_to.add_argument("--at", type=index, metavar="INDEX", help="the state as of this entry of the log")
+    up_to.add_argument(
+        "--at", type=index, metavar="INDEX", help="use the data as it was after this log entry"
+    )
     up_to.add_argument(
         "--certain",
         action="store_true",
-        help="only entries known to be committed: the last acknowledged writes may be missing",
+        help="use only log entries that are known to be committed; the last acknowledged writes may be "
+        "missing",
     )
 
 
@@ -120,7 +123,7 @@ def add_quiet(parser: argparse.ArgumentParser) -> None:
 
 def add_directory(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "directory", type=path, metavar="DIR", help="data directory of a stopped node; also as --dir DIR"
+        "directory", type=path, metavar="DIR", help="data directory of a stopped node; --dir DIR works too"
     )
 
 

@@ -15,7 +15,7 @@ examples:
   ironkv completion zsh > "${fpath[1]}/_ironkv"
   ironkv completion fish > ~/.config/fish/completions/ironkv.fish
 
-The script does not start Python, so completion is immediate. Write it again after an upgrade."""
+The script does not start Python, so completion is immediate. Generate it again after an upgrade."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

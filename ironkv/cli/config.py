@@ -22,12 +22,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(
         title="commands", metavar="COMMAND", required=True, parser_class=arguments.CommandLineParser
     )
-    shown = arguments.add_command(commands, "print", "Show the effective settings and their sources")
-    shown.epilog = (
-        "It takes the arguments and the environment of `ironkv serve`, and starts nothing. Passwords are "
-        "hidden. The exit status is 64 if a setting is invalid."
+    shown = arguments.add_command(
+        commands, "print", "Show the effective settings and where each value comes from"
     )
-    shown.add_argument("file", nargs="?", metavar="FILE", help="a redis.conf or a TOML file, and any flags")
+    shown.epilog = (
+        "This command takes the same arguments and environment variables as `ironkv serve`, but does not "
+        "start a node. Passwords are hidden. The exit status is 64 if a setting is invalid."
+    )
+    shown.add_argument(
+        "file",
+        nargs="?",
+        metavar="FILE",
+        help="a redis.conf or a TOML file, followed by any flags of `ironkv serve`",
+    )
     arguments.add_json(shown)
     converted = arguments.add_command(
         commands, "convert", "Write the settings of a redis.conf as TOML", _convert
@@ -42,7 +49,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="TOML",
         help="file to create (default: standard output)",
     )
-    converted.add_argument("--force", action="store_true", help="overwrite TOML if it exists")
+    converted.add_argument("--force", action="store_true", help="overwrite the TOML file if it exists")
 
 
 def run(options: argparse.Namespace) -> int:

@@ -95,11 +95,11 @@ def _describe(error: Exception) -> str:
         text = getattr(error, "strerror", None) or error
         return f"{text}: check that the node runs, that this is its client port, and whether it needs --tls"
     if "WRONG_VERSION_NUMBER" in str(error):
-        return "the server does not speak TLS on this port"
+        return "the server does not use TLS on this port"
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     if _is_other_server(str(error)):
-        return "this server is Redis, not an IronKV node: name a node with -h and -p"
+        return "this server is Redis, not an IronKV node: give the address of a node with -h and -p"
     if isinstance(error, InvalidReply):
         return f"{error}: is this the client port of a node?"
     if "NOAUTH" in str(error):

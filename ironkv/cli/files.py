@@ -28,7 +28,9 @@ def reading(path: Path | None) -> Iterator[BinaryIO]:
         with path.open("rb") as stream:
             yield stream
     elif sys.stdin.isatty():
-        raise WrongUsage("- reads a file from standard input: redirect it, or name the file")
+        raise WrongUsage(
+            "- means standard input, but that is a terminal: redirect the input, or give a file name"
+        )
     else:
         yield sys.stdin.buffer
 
@@ -44,12 +46,14 @@ class Destination:
         self.name = "standard output" if path is None else str(path)
         if path is None:
             if sys.stdout.isatty():
-                raise WrongUsage("- writes binary data to standard output: redirect it, or name a file")
+                raise WrongUsage(
+                    "- would write binary data to the terminal: redirect the output, or give a file name"
+                )
             self._stdout = sys.stdout.buffer
         elif not must_exist(path.parent).is_dir():
             raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(path.parent))
         elif path.exists() and not path.is_file():  # the new file would replace a device such as /dev/null
-            raise WrongUsage(f"{path} is not a regular file: name a file, or - for standard output")
+            raise WrongUsage(f"{path} is not a regular file: give a file name, or - for standard output")
         elif path.exists() and not force:
             raise Refused(f"{path} already exists (--force replaces it)")
         self.written = 0
@@ -64,7 +68,9 @@ class Destination:
                 yield self
                 out.flush()
         except BrokenPipeError:  # not a success, as it is for `| head`
-            raise Refused(f"{self.name} was closed before the end, so the data is incomplete") from None
+            raise Refused(
+                f"{self.name} was closed before everything was written, so the data is incomplete"
+            ) from None
 
     def write(self, data: bytes) -> int:
         self._out.write(data)

@@ -41,10 +41,13 @@ _OF_THE_CORE: Final = (
         parses_itself=True,
     ),
     Subcommand(
-        Heading.MANAGE, "status", "ironkv.cli.online.status", "Show the nodes, their roles and their lag"
+        Heading.MANAGE,
+        "status",
+        "ironkv.cli.online.status",
+        "Show the nodes, their roles and their replication lag",
     ),
     Subcommand(
-        Heading.MANAGE, "doctor", "ironkv.cli.online.doctor", "Find problems and say how to solve them"
+        Heading.MANAGE, "doctor", "ironkv.cli.online.doctor", "Diagnose problems and suggest how to fix them"
     ),
     Subcommand(
         Heading.MANAGE,
@@ -67,13 +70,16 @@ _OF_THE_CORE: Final = (
         "Create a new cluster after a majority of the nodes is lost",
     ),
     Subcommand(
-        Heading.REPAIR, "skip", "ironkv.cli.offline.skip", "Find and skip a log entry that stops every node"
+        Heading.REPAIR,
+        "skip",
+        "ironkv.cli.offline.skip",
+        "Find and skip a log entry that crashes or hangs every node",
     ),
     Subcommand(
         Heading.REPAIR,
         "relocate",
         "ironkv.cli.offline.relocate",
-        "Continue after the addresses of all nodes have changed",
+        "Update a node after most or all addresses of the cluster have changed",
         parses_itself=True,
     ),
     Subcommand(Heading.SHELL, "completion", "ironkv.cli.completion", "Print a completion script for a shell"),
@@ -85,9 +91,9 @@ SUBCOMMANDS: Final = {each.name: each for group in GROUPS.values() for each in g
 DESCRIPTION: Final = "A replicated, durable key-value store that any Redis client can use."
 EPILOG: Final = """\
 Commands that talk to a node accept its address as HOST:PORT or redis://..., or with -h, -p and -u as \
-redis-cli does. --dir names a cluster from `ironkv cluster start` instead. --json prints \
-the result as JSON, and - in place of a file means standard input or output. `ironkv COMMAND --help` \
-describes a command.
+redis-cli does. For a local cluster that `ironkv cluster start` has created, you can give its \
+directory with --dir instead. --json prints the result as JSON, and - in place of a file name means \
+standard input or output. `ironkv COMMAND --help` describes a command.
 
 exit status:
 """ + "\n".join(f"  {status:<5}{meaning}" for status, meaning in exit_status.MEANINGS.items())

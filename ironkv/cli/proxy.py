@@ -62,13 +62,17 @@ def _mode(text: str) -> int:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = (
-        "The proxy learns the other members from the nodes that it is given, and follows the leader. Clients "
-        "log in with their own users and passwords.\n\n"
+        "The proxy discovers the other members through the nodes that you list, and sends requests to the "
+        "current leader. Clients log in with their own users and passwords.\n\n"
         "example:\n  ironkv proxy --port 6379 10.0.0.1:6379 10.0.0.2:6379 10.0.0.3:6379"
     )
     port = arguments.integer(0, 65535)
     parser.add_argument(
-        "nodes", nargs="*", type=connection_options.address, metavar="HOST:PORT", help="client ports of nodes"
+        "nodes",
+        nargs="*",
+        type=connection_options.address,
+        metavar="HOST:PORT",
+        help="addresses of the nodes, with their client ports",
     )
     parser.add_argument("--dir", type=arguments.path, metavar="DIR", help=connection_options.DIR_HELP)
     parser.add_argument(
@@ -76,23 +80,31 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=arguments.seconds,
         default=10.0,
         metavar="SECONDS",
-        help="time for which requests wait for a leader (default: 10)",
+        help="how long a request waits for a leader before it fails (default: 10)",
     )
     parser.add_argument(
         "--ordered",
         action="store_true",
-        help="with shards, keep the order of a pipeline across shards, at one commit for each change",
+        help="with shards, run pipelined commands in order even across shards; each switch to another "
+        "shard then waits for a commit",
     )
     parser.add_argument(
         "--replace",
         action="store_true",
-        help="take over the ports of the proxy that runs with the same --bind and --port, which then ends",
+        help="take over the ports of a running proxy with the same --bind and --port; the old proxy "
+        "then exits",
     )
     option = parser.add_argument_group("clients").add_argument
     option("--bind", default="127.0.0.1 -::1", help="addresses to listen on (default: 127.0.0.1 -::1)")
     option("--port", type=port, default=6379, help="port for clients, 0 for none (default: 6379)")
     option("--unixsocket", default="", metavar="PATH", help="Unix socket for clients")
-    option("--unixsocketperm", type=_mode, default=0, metavar="MODE", help="its permissions (default: 700)")
+    option(
+        "--unixsocketperm",
+        type=_mode,
+        default=0,
+        metavar="MODE",
+        help="permissions of the Unix socket (default: 700)",
+    )
     option(
         "--protected-mode",
         choices=("yes", "no"),
@@ -111,13 +123,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=_memory,
         default=512 << 20,
         metavar="SIZE",
-        help="memory for the buffers of all clients; beyond, the largest are closed (default: 512mb)",
+        help="memory limit for the buffers of all clients; above it, the clients with the largest "
+        "buffers are disconnected (default: 512mb)",
     )
     option = parser.add_argument_group("TLS for clients").add_argument
     option("--tls-port", type=port, default=0, metavar="PORT", help="port for clients with TLS")
     option("--tls-cert-file", default="", metavar="FILE", help="certificate of the proxy")
-    option("--tls-key-file", default="", metavar="FILE", help="its private key")
-    option("--tls-ca-cert-file", default="", metavar="FILE", help="authorities of the clients' certificates")
+    option("--tls-key-file", default="", metavar="FILE", help="private key for that certificate")
+    option("--tls-ca-cert-file", default="", metavar="FILE", help="CA certificates for verifying clients")
     option(
         "--tls-auth-clients",
         choices=tuple(tls.CLIENT_CERTIFICATES),
@@ -129,12 +142,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         each.add_arguments(parser)
     option = parser.add_argument_group("monitoring").add_argument
     option("--http-port", type=port, default=0, metavar="PORT", help="port for /livez, /readyz and /metrics")
-    option("--http-bind", default="127.0.0.1", metavar="HOST", help="its address (default: 127.0.0.1)")
+    option(
+        "--http-bind",
+        default="127.0.0.1",
+        metavar="HOST",
+        help="address of the HTTP port (default: 127.0.0.1)",
+    )
     option(
         "--log-level",
         choices=("debug", "info", "warning", "error"),
         default="info",
-        help="least level that is logged (default: info)",
+        help="minimum level of log messages (default: info)",
     )
     option("--log-format", choices=("text", "json"), default="text", help="format of the log (default: text)")
 
@@ -171,7 +189,7 @@ def _nodes(options: argparse.Namespace) -> list[tuple[str, int, str]]:
     Only a directory tells the ids. A node's certificate may be valid for its id instead of its host.
     """
     if bool(options.nodes) == bool(options.dir):
-        raise WrongUsage("name the nodes either as HOST:PORT or by --dir")
+        raise WrongUsage("specify the nodes either as HOST:PORT or with --dir")
     if options.dir:
         directory = ClusterDirectory.find(options.dir)
         first_shard = directory.first_shard(directory.open())
@@ -196,7 +214,11 @@ def run(options: argparse.Namespace) -> int:
     log_format.begin(options.log_level, options.log_format)
     maxclients = clients_allowed(options.maxclients)
     if maxclients < options.maxclients:
-        log.warning("--maxclients is reduced to %d: raise `ulimit -n` for more", maxclients)
+        log.warning(
+            "--maxclients is reduced to %d because of the limit on open files: raise `ulimit -n` to allow "
+            "more clients",
+            maxclients,
+        )
     proxy = ProxyOptions(
         tuple(NodeAddress(*each) for each in nodes),
         options.failover_timeout,

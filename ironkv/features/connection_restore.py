@@ -46,7 +46,7 @@ SETUP_MAX: Final = 40
 FORMER_USERS_MAX: Final = 4
 PIECES_PER_TURN: Final = 4
 """Pieces after which other clients are served, so that a huge transaction does not stall the node."""
-_INVALID: Final = "ERR this is not the state of a connection"
+_INVALID: Final = "ERR invalid connection state in IRONKV RESTORE"
 
 RESTORES_CONNECTION: Final = OwnTrait("restores_connection")
 """LOCAL: whether IRONKV RESTORE accepts it, although it changes neither settings nor subscriptions."""

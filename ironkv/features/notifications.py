@@ -62,8 +62,9 @@ class Notifications(Feature, Observer):
         valid = event_classes(self.server)
         if own and set(own) != set(valid):
             log.warning(
-                'notify-keyspace-events is "%s", and not "%s" as in the settings: CONFIG SET has changed it '
-                "for the whole cluster, and only CONFIG SET changes it again",
+                'notify-keyspace-events is "%s", although the configuration of this node says "%s". The '
+                "value was set for the whole cluster with CONFIG SET, which takes precedence. Use CONFIG "
+                "SET to change it",
                 valid,
                 own,
             )

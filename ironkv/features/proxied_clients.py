@@ -103,7 +103,9 @@ class ProxiedClients(Feature):
             client.close_after_replies()  # the client's requests follow in the same pipeline
             raise CommandError("ERR this proxy is too old for this node: upgrade the proxy")
         if client.state(Attached) or client.state(Subscriptions) or not client.is_listed:
-            raise CommandError("ERR this connection cannot be attached")
+            raise CommandError(
+                "ERR this connection cannot be attached to a proxy client: use a new connection"
+            )
         digest = hashlib.sha256(args[2]).digest()
         id_ = FIRST_ID + int.from_bytes(digest[:8]) % FIRST_ID
         earlier = by_id.get(id_)

@@ -34,7 +34,7 @@ def free_ports(count: int) -> list[int]:
                 chosen.append(port)
             if len(chosen) == count:
                 return chosen
-    raise RuntimeError(f"not {count} free ports from {min(_ports)} to {max(_ports)}")
+    raise RuntimeError(f"cannot find {count} free ports between {min(_ports)} and {max(_ports)}")
 
 
 def _reserve_block() -> None:

@@ -45,7 +45,7 @@ class Proxy:
     def _listens(self) -> bool:
         if self.child.poll() is not None:
             raise RuntimeError(
-                f"the proxy ended with status {self.child.returncode}:\n{self.log_path.read_text()}"
+                f"the proxy exited with status {self.child.returncode}:\n{self.log_path.read_text()}"
             )
         return accepts_connections(self.port)
 

@@ -131,7 +131,7 @@ class ShardedCluster:
             nodes = (node for name, each in self.shards.items() if status.named(name) for node in each.nodes)
             return status.is_settled and all(_knows(node, status) for node in nodes if node.process())
 
-        wait_for(is_settled, "all moves have ended, and all nodes know it", timeout)
+        wait_for(is_settled, "all slot moves have finished, and all nodes know it", timeout)
 
     def _cluster(self) -> Cluster:
         given = self._settings

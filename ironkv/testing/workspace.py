@@ -39,7 +39,7 @@ def wait_until_loaded(node: Node) -> None:
 
     def is_loaded() -> bool:
         if node.process() is None:
-            raise RuntimeError(f"{node.id} ended with status {node.last_status}:\n{node.log_tail()}")
+            raise RuntimeError(f"{node.id} exited with status {node.last_status}:\n{node.log_tail()}")
         facts = node.facts()
         return facts is not None and facts.role != LOADING
 

@@ -113,7 +113,9 @@ def test_unconfirmed_entries_of_a_member_are_counted_and_can_be_left_out(
         keys, warnings = listed(capsys, path)
         assert keys == {"a", "b", "c"}
         (warning,) = warnings.splitlines()
-        assert warning.startswith("note: the last 2 entries are unconfirmed, which is normal after a crash")
+        assert warning.startswith(
+            "note: the last 2 entries are unconfirmed (not known to be committed), which is normal"
+        )
         assert "whose client got OK will take effect" in warning
         assert "--certain" in warning
         assert listed(capsys, path, "--certain") == ({"a"}, "")

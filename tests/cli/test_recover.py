@@ -78,7 +78,7 @@ def test_possibly_committed_entries_are_kept(tmp_path: Path, capsys: pytest.Capt
     assert main(["recover", *words, "--yes"]) == 0
     capsys.readouterr()
     assert main(["recover", *words, "--yes"]) == 1, "what is there is not touched"
-    assert "is not empty. It holds the data of a node: name a new directory" in capsys.readouterr().err
+    assert "is not empty. It holds the data of a node: choose a new directory" in capsys.readouterr().err
 
 
 @pytest.mark.system

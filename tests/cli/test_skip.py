@@ -95,8 +95,8 @@ def test_other_entries_are_not_skipped_without_force(
     with OfflineNode(path) as node:
         good = next(node.entries(3, 3))
     for wrong, why in (
-        ([*arguments(path, poison)[:-1], "00000000"], "another entry 6: of term 1, with checksum"),
-        ([*arguments(path, poison)[:4], "2", "--checksum", checksum_of(poison)], "another entry 6"),
+        ([*arguments(path, poison)[:-1], "00000000"], "different entry 6, with term 1 and checksum"),
+        ([*arguments(path, poison)[:4], "2", "--checksum", checksum_of(poison)], "different entry 6"),
         (arguments(path, good), "entry 6 fails first"),
     ):
         assert main(["skip", *wrong]) == 1
@@ -143,7 +143,7 @@ def test_applied_entry_is_not_skipped_and_missing_entry_needs_no_skip(
     assert main(["skip", *arguments(builder.path, covered)]) == 1
     assert "Do not skip it on any node" in " ".join(capsys.readouterr().err.split())
     assert main(["skip", *arguments(builder.path, Entry(9, 1, EntryKind.BATCH, b""))]) == 0
-    assert "it will receive the repaired entry" in capsys.readouterr().out
+    assert "the node will receive the repaired entry" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

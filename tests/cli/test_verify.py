@@ -118,7 +118,7 @@ def test_states_are_compared_with_one_load_of_each_directory(
     monkeypatch.setattr(SnapshotStore, "load", load)
     assert main(["verify", *paths, "--json"]) == 1
     differences = json.loads(capsys.readouterr().out)["disagreements"]
-    assert ["n3: their states at entry" in each for each in differences] == [True, True]
+    assert ["n3: their data at entry" in each for each in differences] == [True, True]
     assert load.call_count == 3
 
 

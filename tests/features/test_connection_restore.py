@@ -43,9 +43,9 @@ def test_it_gives_no_right(leader: VirtualNode, forbidden: str) -> None:
 
 def test_it_runs_no_other_command(leader: VirtualNode) -> None:
     for requests in (["SET k v"], ["RESET"], ["MULTI", "SET k v", "EXEC"], ["SELECT 1"] * 100):
-        assert restore(leader.client(), *requests) == "-ERR this is not the state of a connection"
+        assert restore(leader.client(), *requests) == "-ERR invalid connection state in IRONKV RESTORE"
     for pieces in ([b""], [b"*1\r\n"], [b"*x\r\n"], [b"SELECT 1\r\n" * 5000]):
-        assert leader.client().call(b"IRONKV", b"RESTORE", *pieces).startswith("-ERR this is not")
+        assert leader.client().call(b"IRONKV", b"RESTORE", *pieces).startswith("-ERR invalid")
     assert leader.client().ask("GET k") == [None]
 
 
@@ -80,7 +80,7 @@ def test_a_stranger_cannot_make_it_allocate_memory(leader: VirtualNode) -> None:
     reply = stranger.call(b"IRONKV", b"RESTORE", b"*9999\r\n$0\r\n\r\n" * 1000)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
-    assert reply == "-ERR this is not the state of a connection"
+    assert reply == "-ERR invalid connection state in IRONKV RESTORE"
     assert peak < 5_000_000
 
 

@@ -50,7 +50,7 @@ def relocate(node: Node, status: int = 0) -> str:
 
 def test_change_all_addresses(cluster: Cluster) -> None:
     cluster.kill_all()
-    assert "lacks node1, node2" in relocate(cluster["node3"], status=1)
+    assert "is missing node1, node2" in relocate(cluster["node3"], status=1)
     members = new_addresses(cluster)
     with ExitStack() as stack:
         old_ports = [

@@ -16,9 +16,10 @@ from tools.docs.markdown import code, escaped, table
 HEAD = """\
 # Command line
 
-The program `ironkv` runs a node and contains all tools. Every command accepts `--help` and `--version`,
-and `-` in place of a file means standard input or output. The programs `ironkv-server`, `ironkv-dump` and
-`ironkv-compact` are the same as `ironkv serve`, `ironkv dump` and `ironkv compact`."""
+The program `ironkv` contains the server, the proxy and all tools. Every command accepts `--help` and
+`--version`, and `-` in place of a file name means standard input or standard output. The programs
+`ironkv-server`, `ironkv-dump` and `ironkv-compact` are aliases for `ironkv serve`, `ironkv dump` and
+`ironkv compact`."""
 CONNECTION = "connection"
 """Title of the argument group that all commands which talk to a node share."""
 COMMON = frozenset({"print the result as JSON", "do not ask for confirmation", "do not show progress"})
@@ -35,14 +36,15 @@ def text() -> str:
         HEAD,
         table(("command", "purpose"), rows),
         "## Common options",
-        "A command accepts these options if its synopsis shows them.",
+        "A command accepts each of these options if the option appears in the command's synopsis.",
         _options(common.values()),
         "## Connection options",
-        "Commands with `[CONNECTION]` in their synopsis accept these options, as redis-cli does.",
+        "Commands with `[CONNECTION]` in their synopsis connect to a running node. They accept these "
+        "options, which work as in redis-cli.",
         _options(_connection(commands["status"])),
         "## Exit statuses",
-        "The same cause has the same status in every command, as in `sysexits.h`. After 64, 66 and 70, the "
-        "systemd unit does not restart a node, because it needs an operator.",
+        "All commands use the same exit statuses, which follow `sysexits.h`. The systemd unit does not "
+        "restart a node that exits with status 64, 66 or 70, because an operator must fix the cause first.",
         table(("status", "meaning"), ((str(status), why) for status, why in exit_status.MEANINGS.items())),
     ]
     for name, parser in commands.items():

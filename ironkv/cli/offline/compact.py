@@ -46,24 +46,32 @@ BATCH_BYTES: Final = 4 << 20
 """Bytes of entries that are copied in one transaction."""
 
 EPILOG = """\
-The state as of the last entry known to be committed becomes a snapshot. Entries after it stay in the journal,
-and so do those that an archive still needs. The node must be stopped. The disk needs space for the new files
-beside the old ones. The directory is not changed until the new files are complete.
+The tool writes a snapshot of the data as of the last entry that is known to be committed. Later entries
+stay in the journal (the node's copy of the Raft log), and so do entries that an archive has not uploaded
+yet. The node must be stopped. The old files are replaced only when the new files are complete, so the disk
+needs space for both.
 
-If the disk lacks that space, --into builds the new directory on another one. It is the same node, with its
-term, its vote and all other files. The old directory keeps its data, but can no longer be started."""
+If the disk is too full for that, use --into to build the new directory on another disk. The new directory
+is the same node, with the same term, vote and other files. The old directory keeps its data, but no node
+can start from it any more."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Replace a stopped node's journal by a snapshot, and rewrite both files without free pages."
+        "Shrink the data directory of a stopped node: replace old log entries with a snapshot, and return "
+        "unused space to the file system."
     )
     parser.epilog = EPILOG
     arguments.add_directory(parser)
     parser.add_argument(
-        "--into", type=arguments.path, metavar="NEW", help="move the node to this new or empty directory"
+        "--into",
+        type=arguments.path,
+        metavar="NEW",
+        help="write the result to this new or empty directory, and move the node there",
     )
-    parser.add_argument("--dry-run", action="store_true", help="show what would be done")
+    parser.add_argument(
+        "--dry-run", action="store_true", help="show what would be done, without changing anything"
+    )
     arguments.add_json(parser)
     arguments.add_quiet(parser)
 
@@ -106,20 +114,23 @@ def run(options: argparse.Namespace) -> int:
     elif not compacted:
         line(f"{path}: no entry is known to be committed here, so there is nothing to compact")
     elif options.dry_run:
-        line(f"{path}: {size(before)}, {size(free)} of it free pages")
-        line(f"would replace the log up to entry {compacted:,} by a snapshot, and keep {rest}")
+        line(f"{path}: {size(before)}, of which {size(free)} is unused")
+        line(f"would replace the log up to entry {compacted:,} with a snapshot, and keep {rest}")
     else:
         line(f"{path}: {size(before)} before, {size(after)} after")
-        line(f"compacted up to entry {compacted:,}, kept {rest}; state {digest}")
+        line(f"compacted up to entry {compacted:,}, kept {rest}; data digest {digest}")
         if after > before:
             line(
-                f"the directory has grown by {size(after - before)}, because the new snapshot takes more "
-                "space than the entries that it replaces. That is normal if the log was short"
+                f"the directory has grown by {size(after - before)}, because the new snapshot is larger "
+                "than the log entries that it replaces. This is normal if the log was short"
             )
     if wal and compacted and not options.json:
-        line(f"the write-ahead log takes {size(wal)} of the directory, and does not shrink")
+        line(f"the write-ahead log takes {size(wal)} of this total, and compaction does not shrink it")
     if backlog and not options.json:
-        line(f"an archive still needs {backlog:,} of these entries: compact again once it has them")
+        line(
+            f"an archive still needs {backlog:,} of the kept entries: run compact again after they are "
+            "uploaded"
+        )
     if into is not None and not options.json:
         line(f"would move the node to {into}" if options.dry_run else _next_step(path, into))
     return 0
@@ -127,8 +138,8 @@ def run(options: argparse.Namespace) -> int:
 
 def _next_step(old: Path, new: Path) -> str:
     return (
-        f"The node is now in {new}: start it with this directory as --dir or node.data_dir. "
-        f"{old} can no longer start, and may be deleted once the node runs"
+        f"The node is now in {new}: set --dir or node.data_dir to this directory, and start the node. No "
+        f"node can start from {old} any more, and you can delete it once the node is running"
     )
 
 
@@ -184,8 +195,8 @@ def compact(node: OfflineNode, report: Report, step: Callable[[str], None] = lam
         shutil.rmtree(temporary, ignore_errors=True)
         if lacks_space:
             raise Refused(
-                f"the disk of {node.path} has no space for the new files. Nothing was changed. "
-                "Build them on another disk with --into",
+                f"the disk of {node.path} has no space for the compacted files. Nothing was changed. Use "
+                "--into to write them to another disk",
                 exit_status.FAILED,
             ) from error
         raise

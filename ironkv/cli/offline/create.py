@@ -52,9 +52,10 @@ def must_be_empty(nodes: dict[str, Path]) -> None:
     for path in nodes.values():
         if path.exists() and any(each.name not in NOT_DATA for each in path.iterdir()):
             remedy = (
-                "It holds the data of a node: name a new directory, or stop that node and move this one away"
+                "It holds the data of a node: choose a new directory, or stop that node and move its "
+                "directory away"
                 if (path / "identity").exists()
-                else "Name a new directory, or move this one away"
+                else "Choose a new directory, or move this one away"
             )
             raise FileExistsError(f"{path} is not empty. {remedy}")
 
@@ -280,14 +281,20 @@ def verify_parts(path: Path, index: int, digest: bytes, report: Report, backlog:
     try:
         newest = snapshots.newest
         if newest is None or newest.index != index:
-            raise FatalError(f"{path}: the new snapshot is missing; nothing was changed")
+            raise FatalError(
+                f"{path}: verification failed, because the new snapshot is missing. Nothing was changed"
+            )
         for done in snapshots.verify_decoded(newest):
             report(f"verifying {path}", done)
         if newest.digest != digest:
-            raise FatalError(f"{path}: the new snapshot holds another state; nothing was changed")
+            raise FatalError(
+                f"{path}: verification failed, because the new snapshot does not match the original data. "
+                "Nothing was changed"
+            )
         if journal.first_index != index + 1 - backlog:
             raise FatalError(
-                f"{path}: the new journal begins at entry {journal.first_index}; nothing was changed"
+                f"{path}: verification failed, because the new journal begins at the wrong entry, "
+                f"{journal.first_index}. Nothing was changed"
             )
         for _ in journal.replay():
             pass

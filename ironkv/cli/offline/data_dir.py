@@ -166,7 +166,10 @@ class OfflineNode:
             return self.committed if certain else self.last
         first, last = self.reach
         if not first <= at <= last and all(each.index != at for each in self.manifests):
-            raise Refused(f"--at {at} is out of reach: {self.path} has the states from {first} to {last}")
+            raise Refused(
+                f"--at {at} is out of reach: {self.path} can only rebuild the data as of entries {first} to "
+                f"{last}"
+            )
         return at
 
     @property
@@ -178,8 +181,9 @@ class OfflineNode:
         """Raise Refused if the node is recovering."""
         if self.is_recovering:
             raise Refused(
-                f"{self.path} is recovering and lacks entries: use another node's directory. If none is "
-                "left, see docs/guides/repair.md#the-only-copy-is-damaged"
+                f"{self.path} is recovering: the node started without data and has not caught up yet. Use "
+                "the directory of another node. If there is none, see "
+                "docs/guides/repair.md#the-only-copy-is-damaged"
             )
 
     def warn_of_doubts(self, shown: StateMachine) -> None:
@@ -189,13 +193,17 @@ class OfflineNode:
         if unconfirmed > 0 and (self.first.voters or shown.membership[1].voters):
             entries = "entry is" if unconfirmed == 1 else f"{unconfirmed:,} entries are"
             note(
-                f"the last {entries} unconfirmed, which is normal after a crash. An entry whose client got "
-                "OK will take effect, but the cluster may discard any other. --certain omits such entries"
+                f"the last {entries} unconfirmed (not known to be committed), which is normal after a "
+                "crash. A write whose client got OK will take effect, but the cluster may discard the "
+                "others. Use --certain to leave out unconfirmed entries"
             )
         if self.is_recovering:
-            warn(f"{self.path} is recovering, and may lack entries that the other nodes have")
+            warn(
+                f"{self.path} is recovering: the node started without data, and may still be missing "
+                "entries that the other nodes have"
+            )
         if (self.path / REFETCH_FILE).exists():
-            warn(f"the state of {self.path} has differed from that of the other nodes")
+            warn(f"the data in {self.path} may be wrong: it did not match the data of the other nodes")
 
     def must_be_owner(self) -> None:
         """Raise Refused if root is about to change the directory of another user's node.
@@ -206,8 +214,8 @@ class OfflineNode:
         owner = (self.path / "identity").stat().st_uid
         if os.geteuid() == 0 and owner != 0:
             raise Refused(
-                f"{self.path} belongs to the user with id {owner}, whose node could not open files of root: "
-                f"run this command with `sudo -u '#{owner}'`",
+                f"{self.path} belongs to the user with id {owner}, and the node could not open files that "
+                f"root creates: run this command with `sudo -u '#{owner}'`",
                 exit_status.NO_PERMISSION,
             )
 
@@ -291,7 +299,9 @@ class OfflineNode:
                 raise CannotApply(entry.index, error) from error
             progress("replaying the journal", (entry.index + 1 - first) / max(index + 1 - first, 1))
         if machine.applied != index:
-            raise FatalError(f"{self.path} ends at entry {machine.applied}: entry {index} does not exist")
+            raise FatalError(
+                f"entry {index} does not exist: the last entry in {self.path} is {machine.applied}"
+            )
         return machine
 
     def _snapshot_before(self, index: int) -> Manifest | None:
@@ -304,7 +314,10 @@ class OfflineNode:
             return found[-1]
         if self.journal.first_index > 1:
             first, last = self.reach
-            raise FatalError(f"{self.path} can show entries {first} to {last}: entry {index} is out of reach")
+            raise FatalError(
+                f"entry {index} is out of reach: {self.path} can only rebuild the data as of entries "
+                f"{first} to {last}"
+            )
         return None
 
 
@@ -316,7 +329,9 @@ def _identity(file: Path) -> dict[str, Any]:
     if not isinstance(found, dict) or "node" not in found:
         raise FatalError(f"{file} is not an identity file of an IronKV node")
     if found.get("format") != FORMAT:
-        raise FatalError(f"{file} has format {found.get('format')!r}, this ironkv reads {FORMAT}")
+        raise FatalError(
+            f"{file} has format {found.get('format')!r}, but this version of IronKV reads format {FORMAT}"
+        )
     return found
 
 
@@ -324,6 +339,6 @@ def _taken(path: Path) -> list[int]:
     try:
         return locked(path, make=False)
     except BlockingIOError as error:
-        raise Refused(f"{path} is in use: stop its node first", exit_status.UNAVAILABLE) from error
+        raise Refused(f"{path} is in use: stop the node first", exit_status.UNAVAILABLE) from error
     except OSError as error:
         raise FatalError(f"{path}: {error.strerror}") from error

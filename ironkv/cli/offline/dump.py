@@ -51,9 +51,9 @@ examples:
   ironkv dump data/node1 --key user:7 --at 900  # the key as of entry 900
   ironkv dump data/node1 --format resp | redis-cli -p 6390 --pipe    # copy everything into another server
 
-The node must be stopped. The tool changes nothing. The state is that of the whole log, so it has every write
-that this node has acknowledged. In the log, `?` marks unconfirmed entries: only the running cluster knows
-whether they were committed."""
+The node must be stopped, and the tool changes nothing. By default, the tool applies the whole log, so the
+keys include every write that this node has acknowledged. In the output of --log, `?` marks an unconfirmed
+entry: this node has not recorded whether the entry was committed."""
 
 _LISTINGS: Final[list[StateListing]] = provided(lambda module: module.listings)
 _NOT_FOR_OTHERS: Final = {b"NOOP", b"TICK", b"MEMBERS"}.union(*(each.own_names for each in _LISTINGS))
@@ -62,22 +62,38 @@ _NOT_FOR_OTHERS: Final = {b"NOOP", b"TICK", b"MEMBERS"}.union(*(each.own_names f
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
     arguments.add_directory(parser)
-    parser.add_argument("--accept-loss", action="store_true", help="show what is left in a damaged directory")
-    what = parser.add_mutually_exclusive_group()
-    what.add_argument("--log", action="store_true", help="the journal's entries, one command per line")
-    what.add_argument("--keys", metavar="PATTERN", help="the keys that match a glob pattern")
-    what.add_argument("--key", metavar="KEY", help="one key: type, encoding, expiry time, value")
     parser.add_argument(
-        "--from", type=arguments.index, default=0, dest="first", metavar="I", help="first entry of --log"
+        "--accept-loss",
+        action="store_true",
+        help="read a damaged directory, and show the data that is still intact",
+    )
+    what = parser.add_mutually_exclusive_group()
+    what.add_argument("--log", action="store_true", help="list the log entries, one command per line")
+    what.add_argument("--keys", metavar="PATTERN", help="list the keys that match a glob pattern")
+    what.add_argument(
+        "--key", metavar="KEY", help="show one key with its type, encoding, expiry time and value"
     )
     parser.add_argument(
-        "--to", type=arguments.index, default=NO_LIMIT, dest="last", metavar="J", help="last entry of --log"
+        "--from",
+        type=arguments.index,
+        default=0,
+        dest="first",
+        metavar="I",
+        help="first entry to list with --log",
+    )
+    parser.add_argument(
+        "--to",
+        type=arguments.index,
+        default=NO_LIMIT,
+        dest="last",
+        metavar="J",
+        help="last entry to list with --log",
     )
     arguments.add_last_entry(parser)
     parser.add_argument(
-        "--db", type=arguments.integer(0, DATABASES - 1), metavar="N", help="only this database"
+        "--db", type=arguments.integer(0, DATABASES - 1), metavar="N", help="show only this database"
     )
-    parser.add_argument("--full", action="store_true", help="show whole values")
+    parser.add_argument("--full", action="store_true", help="do not truncate long values")
     parser.add_argument(
         "--format",
         choices=("table", "json", "resp", "csv"),
@@ -92,11 +108,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     if options.log and options.at is not None:
-        raise WrongUsage("--at chooses a state: use --from and --to with --log")
+        raise WrongUsage("--at cannot be combined with --log: use --from and --to to select entries")
     if not options.log and (options.first, options.last) != (0, NO_LIMIT):
         raise WrongUsage("--from and --to need --log")
     if options.first > options.last:
-        raise WrongUsage("--from must not be above --to")
+        raise WrongUsage("--from must not be greater than --to")
     with open_node(options.directory, accept_loss=options.accept_loss) as node:
         if options.log:
             _log(node, options)
@@ -199,8 +215,11 @@ def _chosen_state(node: OfflineNode, key: bytes | None, options: argparse.Namesp
         except CannotApply as failure:
             before = failure.index - 1
             if options.at is not None or failure.index <= node.committed:
-                raise FatalError(f"{failure}. --at {before} shows the state before it") from failure
-            output.warn(f"{failure}. The dump stops before it, although the log ends at entry {node.last}")
+                raise FatalError(f"{failure}. Use --at {before} to see the data before it") from failure
+            output.warn(
+                f"{failure}. The dump shows the data before it, although the log continues to entry "
+                f"{node.last}"
+            )
         return state_at(before, report)  # from the start, because the entry may be applied in part
 
 
@@ -214,7 +233,7 @@ def _state(node: OfflineNode, options: argparse.Namespace) -> None:
     if name is not None:
         found = [*key_listing.named(machine.keyspace, name, options.db)]
         if not found:
-            raise Refused(f"no key {shown(name)} at entry {machine.applied}")
+            raise Refused(f"no key {shown(name)} exists as of entry {machine.applied}")
         _values(found, options)
     elif options.format == "resp":
         if options.keys is None and options.db is None:
@@ -345,9 +364,7 @@ def _overview(node: OfflineNode, machine: StateMachine, options: argparse.Namesp
     state = facts["state"]
     where = f" at entry {state['index']:,}, {_time(state['stamp_ms'])}: {state['keys']:,} keys"
     out.print(styled("state", where, "bold"))
-    out.print(
-        f"{state['with_deadline']:,} with an expiry time, {state['dead']:,} expired but not purged yet\n"
-    )
+    out.print(f"{state['with_deadline']:,} with a TTL, {state['dead']:,} expired but not deleted yet\n")
     rows = table("keys by type", "db", "type", ">keys", ">elements", ">bytes")
     for each in state["types"]:
         output.row(

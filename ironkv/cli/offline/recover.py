@@ -18,26 +18,30 @@ from ironkv.state.keyspace.keyspace import Keyspace
 
 EPILOG = """\
 examples:
-  ironkv recover data/node3 --into data/node3-new --cluster shop2 --dry-run     # show what it would hold
+  ironkv recover data/node3 --into data/node3-new --cluster shop2 --dry-run     # only show the result
   ironkv recover data/node3 --into data/node3-new --cluster shop2
 
-Use this tool only when a majority of the nodes is lost permanently. If a majority can be brought back, bring
-it back: then nothing is lost. Of the remaining nodes, choose the one with the highest term in its last entry.
-If several have this term, choose the highest index (`ironkv dump DIR`). A longer log of an older term lacks
-the newer entries. Entries that only the lost nodes held are lost. Entries of this directory that were never
-acknowledged become committed.
+Use this tool only when a majority of the nodes is lost permanently. Writes that only the lost nodes had
+are lost, so bring a majority back instead if you can. Writes in this directory that were never
+acknowledged will take effect.
 
-A damaged directory is refused. If there is no better one, `--accept-loss` saves the snapshot without its
-damaged chunks, and the journal up to its first damaged entry. It names the slots and entries that are lost.
+If several nodes remain, compare them with `ironkv dump DIR`. Choose the one with the highest "last term",
+and among equal terms the one with the highest "last entry". Do not simply choose the longest log: if its
+last term is older, it can be missing acknowledged writes.
 
-The old directory is not changed. The new cluster needs another name, so that no node of the old cluster can
-join it. The tool prints the flags with which the node starts on its old settings. Then add new nodes with
-`--join`. The directory of a single server becomes that of a single server again.
+The tool refuses a damaged directory. If you have no better one, `--accept-loss` saves the intact parts of
+the snapshot, and the log up to the first damaged entry. The tool then lists the hash slots and entries
+that are lost.
 
-With `--reset-time`, the tool also repairs a cluster whose time is far ahead because its clocks once were.
-Stop all of its nodes first.
+The old directory is not changed. The new cluster needs a new name, so that no node of the old cluster can
+join it by mistake. The tool prints the flags that you must add to the node's `ironkv serve` command. Once
+the node is running, add new nodes with `--join`. If the directory belonged to a single server, the result
+is a single server again.
 
-A shard keeps its name, and needs `--rejoin` with the address of a node of another shard."""
+With `--reset-time`, the tool also repairs a cluster clock that is far ahead because the clocks of the
+machines were once wrong. Stop all nodes of the cluster first.
+
+To recover a shard, keep the shard's name, and add `--rejoin` with the address of a node of another shard."""
 
 
 class RecoveryStep(Protocol):
@@ -58,7 +62,8 @@ _STEPS: Final[list[RecoveryStep]] = provided(lambda module: module.recovery_step
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Create a new cluster of one node from one directory of a cluster that has lost its majority."
+        "Create a new single-node cluster from the data directory of a surviving node, after the old "
+        "cluster has lost its majority."
     )
     parser.epilog = EPILOG
     arguments.add_directory(parser)
@@ -68,10 +73,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--cluster", type=arguments.name, required=True, metavar="NAME", help="name of the new cluster"
     )
-    parser.add_argument("--accept-loss", action="store_true", help="save what is left in a damaged directory")
+    parser.add_argument(
+        "--accept-loss",
+        action="store_true",
+        help="read a damaged directory, and save the data that is still intact",
+    )
     reset_time.add_option(parser)
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
-    parser.add_argument("--dry-run", action="store_true", help="show what would be done")
+    parser.add_argument(
+        "--dry-run", action="store_true", help="show what would be done, without changing anything"
+    )
     arguments.add_json(parser)
     arguments.add_quiet(parser)
     for step in _STEPS:
@@ -90,7 +101,8 @@ def run(options: argparse.Namespace) -> int:
         is_member = bool(node.first.voters)
         if old == options.cluster and not options.rejoin:
             raise Refused(
-                f"the old data has the name {old!r} too, and could be mistaken for the new: choose another"
+                f"the old cluster is also named {old!r}, and the two clusters could be confused: choose "
+                "another name with --cluster"
             )
         node.must_be_complete()
         with output.progress(options.quiet) as report:
@@ -134,7 +146,7 @@ def run(options: argparse.Namespace) -> int:
     if options.json:
         as_json({**facts, "directory": str(into), "digest": manifest.digest.hex(), "flags": flags})
     else:
-        line(f"cluster {options.cluster}: {name} in {into}; state {manifest.digest.hex()}")
+        line(f"created cluster {options.cluster}: {name} in {into}; data digest {manifest.digest.hex()}")
         line(f"Next, start {name} with its usual `ironkv serve` command, and from now on add these flags:")
         line(f"  {shlex.join(flags)}")
     return 0
@@ -145,8 +157,9 @@ def _reset_time(keyspace: Keyspace) -> float:
     by_ms = reset_time.apply(keyspace)
     if not by_ms:
         raise Refused(
-            "the time of the last entry is not ahead of this machine's clock. If that clock is right, no new "
-            "cluster is needed: stop all nodes, and then start them again"
+            "the time of the last log entry is not ahead of this machine's clock, so there is nothing to "
+            "reset. If this machine's clock is correct, you need no new cluster: stop all nodes, and then "
+            "start them again"
         )
     return by_ms / 1000
 

@@ -19,21 +19,28 @@ EPILOG = """\
 example:
   ironkv relocate /etc/ironkv/node1.toml
 
-Run it for each node, with the arguments, the environment and the working directory of `ironkv serve`. \
-`cluster.nodes` must name every member at its new address. The node then dials only these addresses, until a \
-leader has logged them. No entry, member, term or vote changes.
+Run this command for each node, with the same arguments, environment and working directory as the node's
+`ironkv serve`. `cluster.nodes` must list every member at its new address. The node then connects only to
+these addresses, until a leader has stored them in the log. The command changes neither the data nor the
+set of members.
 
-With this command you declare that the nodes at the old addresses are stopped for good. Never run it on a \
-copy of a cluster that still runs: `ironkv recover` makes a cluster of its own from a copy."""
+By running this command, you declare that the nodes at the old addresses are stopped permanently. Never run
+it on a copy of a cluster that is still running. To turn a copy into a separate cluster, use `ironkv
+recover`."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.usage = "%(prog)s [FILE] [--DIRECTIVE VALUE ...] [--json]"
     parser.description = (
-        "Let a stopped node continue after most or all addresses of its cluster have changed."
+        "Tell a stopped node that most or all nodes of its cluster have moved to new addresses."
     )
     parser.epilog = EPILOG
-    parser.add_argument("file", nargs="?", metavar="FILE", help="the node's settings, and any flags")
+    parser.add_argument(
+        "file",
+        nargs="?",
+        metavar="FILE",
+        help="the node's configuration file, followed by any flags of `ironkv serve`",
+    )
     arguments.add_json(parser)
 
 
@@ -48,12 +55,15 @@ def run(options: argparse.Namespace) -> int:
     except ConfigError as error:
         return error.report(options.program)
     if not settings.cluster.enabled:
-        raise Refused("these are the settings of a single server, which can start at any address")
+        raise Refused(
+            "these settings belong to a single server, which can start at any address without `ironkv "
+            "relocate`"
+        )
     directory = Path(settings.node.data_dir)
     if not directory.exists():
         raise Refused(
-            f"{directory.absolute()} does not exist. Run this in the working directory of the node, or add "
-            "--dir. A node that has lost its data needs no relocation"
+            f"{directory.absolute()} does not exist. Run this command in the working directory of the node, "
+            "or add --dir. A node that has lost its data needs no relocation"
         )
     with OfflineNode(directory) as node:
         node.must_be_owner()
@@ -78,8 +88,9 @@ def declare(settings: Settings, members: Configuration) -> dict[str, Address]:
     new = {node.id: Address(node.host, node.port, node.cluster_port) for node in settings.cluster.nodes}
     if lacking := sorted(members.everybody - new.keys()):
         raise Refused(
-            f"cluster.nodes lacks {', '.join(lacking)}, so nothing was changed. Add every member with its "
-            "new address. Give an unused address to one that is dead, or was removed while this node was down"
+            f"cluster.nodes is missing {', '.join(lacking)}, so nothing was changed. List every member with "
+            "its new address. If a member is dead, or was removed while this node was down, give it an "
+            "unused address"
         )
     write_relocation(Path(settings.node.data_dir), RelocationRecord(new[settings.node.id], members.addresses))
     return {name: new[name] for name in sorted(members.everybody)}
@@ -88,7 +99,7 @@ def declare(settings: Settings, members: Configuration) -> dict[str, Address]:
 def _must_belong_to(node: OfflineNode, settings: Settings) -> None:
     for key, value in (("node", settings.node.id), ("cluster", settings.cluster.name)):
         if (found := node.identity.get(key)) != value:
-            raise Refused(f"{node.path} belongs to {key} {found!r}, but the settings are of {key} {value!r}")
+            raise Refused(f"{node.path} belongs to {key} {found!r}, but the settings are for {key} {value!r}")
 
 
 def _newest_members(node: OfflineNode) -> Configuration:

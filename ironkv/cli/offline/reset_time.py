@@ -14,9 +14,11 @@ from ironkv.system import clock
 
 def add_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--reset-time", action="store_true",
-        help="if the cluster's time is ahead, set it back to this machine's; keys keep their remaining time",
-    )  # fmt: skip
+        "--reset-time",
+        action="store_true",
+        help="if the cluster clock is ahead, set it back to this machine's time; keys keep their "
+        "remaining TTL",
+    )
 
 
 def apply(keyspace: Keyspace) -> int:

@@ -34,8 +34,9 @@ from ironkv.storage.snapshots.salvage import SnapshotLoss, load_intact_chunks
 from ironkv.storage.snapshots.store import SNAPSHOT_TABLES, Damaged, Manifest, SnapshotStore
 
 CONSEQUENCES: Final = (
-    "Writes that came after the lost data may have other results than their clients were told, also in other "
-    "keys. Users, passwords and rights that were revoked may be valid again: check ACL LIST."
+    "Later writes were applied without the lost data, so they may have other results than their clients "
+    "saw, even in keys that were not lost. Deleted users, revoked passwords and revoked permissions may be "
+    "valid again: check ACL LIST."
 )
 
 
@@ -88,14 +89,17 @@ class SalvagedNode(OfflineNode):
         try:
             copy_readable(self.path / part / DATA, tables, copy)
         except lmdb.Error as error:
-            raise Refused(f"{copy} cannot hold a copy of the {part}: {error}. Set TMPDIR") from error
+            raise Refused(
+                f"cannot write a temporary copy of the {part} to {copy}: {error}. Set TMPDIR to a directory "
+                "with more free space"
+            ) from error
         return copy
 
     def _find_loss(self) -> str | None:
         if self._journal_failure:
             return self._journal_failure
         if self.is_recovering:
-            return "the node had lost its journal, and has not caught up since"
+            return "the node lost its journal earlier, and has not caught up with the cluster since then"
         with suppress(DamagedEntry):  # the snapshot covers that entry
             return super()._find_loss()
         return self.journal.loss
@@ -141,8 +145,9 @@ class SalvagedNode(OfflineNode):
                 f"{each}. " for each in (self._snapshots_failure, self._journal_failure) if each
             )
             raise FatalError(
-                f"{reasons}{self.path} has no usable snapshot, and its journal lacks entry 1: restore a "
-                "backup. `ironkv dump --accept-loss --log` shows the writes that are left"
+                f"{reasons}{self.path} has no usable snapshot, and the journal does not reach back to entry "
+                "1, so the data cannot be rebuilt. Restore a backup. `ironkv dump --accept-loss --log` "
+                "shows the writes that are still readable"
             )
         index = min(self.committed if index is None else index, self.last)
         newest = self._snapshot_before(index)
@@ -187,7 +192,9 @@ class SalvagedNode(OfflineNode):
         loss = self._snapshot_loss
         slots = [f"{format_slots(bits)} of database {number}" for number, bits in sorted(loss.slots.items())]
         if loss.has_unknown_slots:
-            slots.append("unknown ones, whose keys may also have older values")
+            slots.append(
+                "further slots that cannot be identified, whose keys may be missing or have outdated values"
+            )
         if slots:
             found["lost slots"] = "; ".join(slots)
         if self.loss is not None:
@@ -213,7 +220,8 @@ class SalvagedNode(OfflineNode):
         """Raise Refused if the last result of `state` lacks the users and the other tables."""
         if self._snapshot_loss.has_lost_tables:
             raise Refused(
-                f"the users and the other tables in the snapshot of {self.path} are damaged, and a cluster "
-                "without them could admit anybody. Restore a backup, or copy the keys into a new server with "
-                f"`ironkv dump {self.path} --accept-loss --format resp | redis-cli --pipe`"
+                f"the part of the snapshot in {self.path} that holds the users, functions and indexes is "
+                "damaged, and a cluster without its users could let anybody log in. Restore a backup, or "
+                f"copy the keys into a new server with `ironkv dump {self.path} --accept-loss --format resp "
+                "| redis-cli --pipe`"
             )

@@ -39,16 +39,17 @@ SHOWN_BYTES: Final = 60
 
 EPILOG = """\
 examples:
-  ironkv skip data/node1                                                    # find it, change nothing
-  ironkv skip data/node1 --index 81 --item 3                                # show it, change nothing
+  ironkv skip data/node1                                                    # only find the failing entry
+  ironkv skip data/node1 --index 81 --item 3                                # only show this item
   ironkv skip data/node1 --index 81 --term 1 --checksum 54a1179e --item 3   # skip one item
   ironkv skip data/node1 --index 81 --term 1 --checksum 54a1179e            # skip the whole entry
 
-An item is one write, one transaction, or the effects of one script.
-Stop all nodes, and skip the same on every node: a replica that applied it would differ from the others.
-If any running node can apply the entry, do not skip it.
-Upgrade the other nodes to the version of that node instead.
-Skipped writes are lost, although a client may have received OK.
+A log entry consists of items. An item is one write command, one transaction, or the writes of one script.
+Skipped writes are lost, even if their clients received OK.
+
+Stop all nodes, and run the same skip on every node. Otherwise a node that applies the entry would have
+different data than the others. If any running node can apply the entry, do not skip the entry: upgrade the
+other nodes to the version of that node instead.
 
 Without --index, the exit status is 1 if an entry cannot be applied."""
 
@@ -81,17 +82,24 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="I",
         help="show this entry, or skip it with --term and --checksum",
     )
-    parser.add_argument("--term", type=arguments.index, metavar="T", help="its term")
-    parser.add_argument("--checksum", metavar="HEX", help="its checksum")
+    parser.add_argument("--term", type=arguments.index, metavar="T", help="term of the entry to skip")
+    parser.add_argument("--checksum", metavar="HEX", help="checksum of the entry to skip")
     parser.add_argument(
-        "--item", type=arguments.index, default=0, metavar="N", help="skip only this item of it, from 1"
+        "--item",
+        type=arguments.index,
+        default=0,
+        metavar="N",
+        help="skip only this item of the entry, counting from 1",
     )
     parser.add_argument(
-        "--force", action="store_true", help="skip it even if it can be applied or another entry fails first"
+        "--force",
+        action="store_true",
+        help="skip the entry even if it can be applied, or if another entry fails first",
     )
     parser.add_argument(
         "--timeout", type=arguments.seconds, default=TIMEOUT_S, metavar="S",
-        help="seconds after which an entry counts as impossible to apply (default: %(default)g)",
+        help="treat an entry as failed if applying it takes more seconds than this (default: "
+            "%(default)g)",
     )  # fmt: skip
     arguments.add_json(parser)
     arguments.add_quiet(parser)
@@ -125,8 +133,8 @@ def _find(options: argparse.Namespace) -> int:
     failure = first_failure(options.directory, options.timeout, options.quiet)
     if failure is None:
         text = (
-            "every entry can be applied: there is nothing to skip, unless the log says that one entry has "
-            "blocked the node. Then follow that message"
+            "every entry can be applied: there is nothing to skip. If the node has logged that an entry "
+            "has blocked it, run the command in that log message instead"
         )
         _print(options, text, found=None)
         return 0
@@ -172,11 +180,12 @@ def _print_entry(options: argparse.Namespace, heading: str, entry: Entry, item: 
     }  # fmt: skip
     text = [heading, *(f"  {each}" for each in contents)]
     if is_single_server(options.directory):
-        text.append("To lose these writes and continue, copy the directory and run this:")
+        text.append("To discard these writes and continue, make a copy of the directory and then run:")
     else:
-        text.append("Skip nothing if another node gets past this entry.")
+        text.append("Do not skip this entry if any other node can apply it.")
         text.append(
-            "To lose these writes and continue, stop all nodes, copy their directories and run this for each:"
+            "To discard these writes and continue, stop all nodes, copy their directories, and run this "
+            "for each node:"
         )
     text.append(f"  {command}")
     _print(options, "\n".join(text), found=found)
@@ -220,7 +229,9 @@ def _replay_in_child(directory: Path, timeout_s: float, quiet: bool, examined: i
     except EOFError:
         child.join()
         number = -(child.exitcode or 0)
-        why = f"the process ends by {signal.Signals(number).name}" if number > 0 else "the process ends"
+        why = (
+            f"the process was killed by {signal.Signals(number).name}" if number > 0 else "the process exited"
+        )
     child.join()
     if why is not None and not applying.index:
         raise FatalError(why)
@@ -333,18 +344,26 @@ def _repaired(node: OfflineNode, skip: Skip, options: argparse.Namespace) -> Ent
     newest = node.manifests[-1].index if node.manifests else 0
     if index <= max(newest, node.journal.first_index - 1):
         advice = (
-            "Do not skip it on any node. This node's version can apply it: run that version on the "
-            "other nodes"
+            "Do not skip it on any node. This node's version of IronKV can apply the entry, so run that "
+            "version on the other nodes"
         )
         if is_single_server(name):
             advice = "It can no longer be skipped"
-        raise Refused(f"{name} has applied entry {index}: its snapshot at {newest} includes it. {advice}")
+        raise Refused(
+            f"{name} has already applied entry {index}, which is included in the snapshot at entry "
+            f"{newest}. {advice}"
+        )
     if index > node.journal.last_index:
         last = node.journal.last_index
         if is_single_server(name):
-            raise Refused(f"{name} ends at entry {last}, so nothing was skipped")
+            raise Refused(f"the log in {name} ends at entry {last}, so nothing was skipped")
         record_skip(name, skip)  # the archive's uploader may ask this node
-        _print(options, f"{name} ends at entry {last}: it will receive the repaired entry", skipped=False)
+        _print(
+            options,
+            f"the log in {name} ends at entry {last}: the node will receive the repaired entry from the "
+            "leader",
+            skipped=False,
+        )
         return None
     (entry,) = node.entries(index, index)
     if not skip.fits(entry):
@@ -352,12 +371,15 @@ def _repaired(node: OfflineNode, skip: Skip, options: argparse.Namespace) -> Ent
         if entry.term == skip.term and is_recorded:
             _print(options, f"{name}: {skip} is already skipped", skipped=True)
             return None
-        why = f"{name} holds another entry {index}: of term {entry.term}, with checksum {checksum_of(entry)}"
+        why = (
+            f"{name} holds a different entry {index}, with term {entry.term} and checksum "
+            f"{checksum_of(entry)}"
+        )
         if entry.term != skip.term and not is_single_server(name):
             why += ". If --index and --term are right, this node needs no skip"
         raise Refused(why)
     if entry.kind is not EntryKind.BATCH:
-        raise Refused(f"entry {index} holds no commands: it belongs to Raft and cannot be skipped")
+        raise Refused(f"entry {index} holds no commands: it is internal to Raft and cannot be skipped")
     try:
         return skip.applied(entry)
     except (IndexError, FatalError):

@@ -23,12 +23,13 @@ from ironkv.storage.skips import read_skips
 
 EPILOG = """\
 examples:
-  ironkv verify data/node1                          # check checksums, order, snapshots and state
+  ironkv verify data/node1                          # check checksums, log order, snapshots and data
   ironkv verify data/node1 data/node2 data/node3    # also check that the three agree
 
-The tool reads every record. It compares each pair of directories up to the last entry that both know to be
-committed, and reports the first entry that differs. The nodes must be stopped. The tool changes nothing.
-The exit status is 1 if it finds damage or a difference, or if a directory is too far behind to compare."""
+The nodes must be stopped. The tool reads every record and changes nothing. It compares each pair of
+directories up to the last log entry that both know to be committed, and reports the first entry that
+differs. The exit status is 1 if the tool finds damage or a difference, or if a directory is too far behind
+to be compared."""
 
 
 @dataclass(slots=True)
@@ -89,7 +90,7 @@ def _print(found: Sequence[Findings], differences: Sequence[str], behind: Sequen
         upto = f"{snapshots}, committed up to {each.committed:,} of {each.last:,}"
         out.print(Text.assemble(f"{each.directory}: ", verdict, of + upto), soft_wrap=True)
         if each.digest:
-            out.print(f"  state at {each.committed:,}: {each.digest}")
+            out.print(f"  data digest at entry {each.committed:,}: {each.digest}")
         for problem in each.problems:
             out.print(styled("  problem:", f" {problem}", "red"), soft_wrap=True)
         for note in each.notes:
@@ -99,8 +100,8 @@ def _print(found: Sequence[Findings], differences: Sequence[str], behind: Sequen
             out.print(styled("the directories differ:", f" {difference}", "red"), soft_wrap=True)
         for directory in behind:
             why = (
-                f" {directory} is behind, and the later directories no longer have its state. "
-                "Let its node catch up, or leave it out"
+                f" {directory} is so far behind that the other directories cannot rebuild the data as of its "
+                "last committed entry. Let that node catch up, or leave it out"
             )
             out.print(styled("not compared:", why, "yellow"), soft_wrap=True)
         if not differences and not behind and not any(each.problems for each in found):
@@ -151,7 +152,7 @@ def _check_states(node: OfflineNode, found: Findings, report: Report, compared_a
             if index in expected:
                 found.checked_snapshots += 1
                 if digest != expected[index]:
-                    found.problems.append(f"snapshot {index}: its state does not match its digest")
+                    found.problems.append(f"snapshot {index}: the data does not match the stored digest")
     except FatalError as fault:
         found.problems.append(str(fault))
     if not found.problems:
@@ -164,8 +165,8 @@ def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
     if journal.first_index > (newest.index if newest else 0) + 1:
         end = f"the newest snapshot ends at {newest.index}" if newest else "there is no snapshot"
         found.problems.append(
-            f"{node.path / 'journal'} begins at entry {journal.first_index}, and {end}: "
-            "the entries between are missing"
+            f"{node.path / 'journal'} begins at entry {journal.first_index}, but {end}: the entries in "
+            "between are missing"
         )
     term = journal.term(journal.first_index - 1)
     count = max(journal.last_index + 1 - journal.first_index, 1)
@@ -189,7 +190,7 @@ def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
         found.notes.append("no term or vote is recorded: the node never took part in a cluster")
     elif journal.hard.recovering:
         found.notes.append(
-            "recovering: the node began with an empty directory and has not caught up; it does not vote yet"
+            "recovering: the node started with an empty directory, and does not vote until it has caught up"
         )
     if journal.last_index > node.committed:
         found.notes.append(f"entries after {node.committed} may not have been committed")
@@ -197,7 +198,8 @@ def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
         found.problems.append(node.loss)
     elif newest is not None and journal.last_index < newest.index:
         found.notes.append(
-            "the journal ends before the snapshot: at the next start it begins again after the snapshot"
+            "the snapshot is newer than the last journal entry: at the next start, the node will continue "
+            "the journal after the snapshot"
         )
 
 
@@ -218,7 +220,9 @@ def _check_older_snapshots(node: OfflineNode, found: Findings, report: Report) -
             found.problems.append(str(fault))
             return
         if left:
-            found.notes.append(f"{left} images of an unfinished snapshot: the next snapshot removes them")
+            found.notes.append(
+                f"an unfinished snapshot has left {left} pieces behind, which the next snapshot will remove"
+            )
 
 
 # -- several directories
@@ -228,7 +232,7 @@ def compare(found: Sequence[Findings]) -> list[str]:
     """Return the first difference of each pair of directories."""
     clusters = {each.cluster for each in found}
     if len(clusters) > 1:
-        return [f"they are of different clusters: {', '.join(sorted(clusters))}"]
+        return [f"they belong to different clusters: {', '.join(sorted(clusters))}"]
     differences: list[str] = []
     for first, other in combinations(found, 2):
         if (difference := _first_difference(first, other)) is not None:
@@ -258,5 +262,7 @@ def _first_difference(first: Findings, second: Findings) -> str | None:
     # compared only by the resulting state.
     for index in sorted(first.digests.keys() & second.digests.keys()):
         if first.digests[index] != second.digests[index]:
-            return f"their states at entry {index} differ, although all entries in both journals are equal"
+            return (
+                f"their data at entry {index} differs, although all entries that both journals hold are equal"
+            )
     return None

@@ -59,7 +59,7 @@ def _definitions(settings: Settings) -> Iterator[tuple[str, list[bytes]]]:
         if not words or words[0].startswith(b"#"):
             continue
         if words[0] != b"user" or len(words) < 2:
-            raise ConfigError(f"{name}:{number}: must begin with `user` and a name")
+            raise ConfigError(f"{name}:{number}: the line must begin with `user` and a user name")
         yield f"{name}:{number}", words[1:]
 
 
@@ -68,7 +68,9 @@ def _user(place: str, words: list[bytes]) -> User:
     try:
         check_setuser(request)  # joins the words of each selector
     except CommandError:
-        raise ConfigError(f"{place}: the name contains a space, or a parenthesis is not closed") from None
+        raise ConfigError(
+            f"{place}: the user name contains a space, or a parenthesis is not closed"
+        ) from None
     user = User(request[2])
     for number, rule in enumerate(request[3:], 1):
         try:

@@ -283,7 +283,7 @@ class Authorizer(Feature, Observer):
     def _disconnect(self, client: Client) -> None:
         """Close a connection after the reply that it is owed: the client may have deleted its own user."""
         log.info(
-            "closing %s: user %s was deleted or may no longer use its subscriptions",
+            "closing client %s: user %s was deleted, or no longer has access to a subscribed channel",
             client.address,
             decode_text(client.user),
         )

@@ -42,7 +42,8 @@ NO_FILE: Final = (
     "order to store users in the Redis configuration."
 )
 NOT_LOADED: Final = (
-    "ERR the ACL file gives only the first users of a cluster: change users with ACL SETUSER and ACL DELUSER"
+    "ERR ACL LOAD is not supported, because the ACL file only provides the initial users of a cluster. "
+    "Change users with ACL SETUSER and ACL DELUSER"
 )
 
 
@@ -118,7 +119,8 @@ class FirstUsers(Feature, Observer):
                     differing.append(decode_text(name))
         if differing and not self._differing:
             log.warning(
-                "the users in %s differ from those of the cluster, which apply: %s",
+                "the users in %s differ from those of the cluster, and the cluster's definitions are used: "
+                "%s. Change users with ACL SETUSER",
                 self.settings.server.aclfile or "the settings",
                 ", ".join(differing[:NAMES_SHOWN]),
             )

@@ -18,8 +18,8 @@ from ironkv.server.client import Client
 from ironkv.server.server import Server
 
 UNCONFIRMED: Final = (
-    "CLUSTERDOWN this node does not know that password or permission, and no leader confirms that its users "
-    "are current: check the credentials, or try again"
+    "CLUSTERDOWN this node does not know that password or permission, and cannot reach a leader to check "
+    "whether its users are up to date: check the credentials, or retry later"
 )
 
 

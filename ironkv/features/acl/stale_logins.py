@@ -155,7 +155,8 @@ class StaleLogins(Observer):
                 is_stale |= is_restricted_now or not _accepts(after, login)
             if is_stale or _watches_without_right(client, after):
                 log.info(
-                    "closing %s: user %s has lost a password or a right on which this connection relies",
+                    "closing client %s: a password or permission of user %s that this connection relies on "
+                    "was revoked",
                     client.address,
                     decode_text(client.user),
                 )

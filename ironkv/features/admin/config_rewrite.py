@@ -47,7 +47,7 @@ def rewrite(name: str, settings: Settings, keys: Iterable[str]) -> None:
     except OSError as error:
         raise CommandError(f"ERR Rewriting config file: {error.strerror}") from None
     except (TOMLKitError, tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise CommandError(f"ERR Rewriting config file: it is not valid TOML: {error}") from None
+        raise CommandError(f"ERR Rewriting config file: the file is not valid TOML: {error}") from None
 
 
 def rewritten(text: str, changes: Mapping[str, Any]) -> str:
@@ -100,7 +100,10 @@ def _line_for(key: str, settings: Settings, old: Directive | None) -> bytes:
         return redis_conf.line_of("tls-protocols", " ".join(dict.fromkeys((value, "TLSv1.3"))))
     name = old.name if old else next(name for name, each in PARAMETERS.items() if each.key == key)
     if old is None and ("." in name or name.startswith("commandlog-")):
-        raise ConfigError(f"Redis has no directive for {key}; change to TOML with `ironkv config convert`")
+        raise ConfigError(
+            f"{key} cannot be stored in a redis.conf file; convert the file to TOML with `ironkv config "
+            "convert`"
+        )
     text = PARAMETERS[canonical(name)].read(settings)
     return redis_conf.line_of(name, os.path.abspath(text) if text and name in PATHS else text)
 

@@ -36,7 +36,7 @@ HELP: Final = help_of(
     "DEBUG",
     """
 DIGEST
-    Output a digest of this node's whole state. Replicas that have applied the same entries agree.
+    Output a digest of this node's data. Nodes that have applied the same log entries have the same digest.
 ERROR <string>
     Return a Redis protocol error with <string> as message. Useful for clients
     unit tests to simulate Redis errors.
@@ -51,9 +51,9 @@ PROTOCOL <type>
 LOADAOF
     The same as RELOAD. A node has no append-only file.
 RELOAD
-    Encode all keys as for a snapshot, and load them again from there.
+    Serialize all keys in the snapshot format, and load them back.
 SET-ACTIVE-EXPIRE <0|1>
-    Setting it to 0 stops this node, while it leads, from expiring keys in the background.
+    Setting it to 0 disables the background expiry of keys while this node is the leader.
 SLEEP <seconds>
     Stop the server for <seconds>. Decimals allowed.
 STRINGMATCH-LEN <str> <pattern>

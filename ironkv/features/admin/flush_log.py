@@ -53,9 +53,9 @@ class FlushLog(Observer):
         index = self._group.machine.applied
         directory = shlex.quote(str(self._group.persistence.directory.path.absolute()))
         log.info(
-            "entry %d has flushed %s. To undo that, stop this node, run "
-            "`ironkv export %s before.rdb --at %d`, start the node, and run `ironkv import before.rdb` "
-            "with this node's --host and --port%s",
+            "entry %d has flushed %s. To undo the flush, stop this node, run `ironkv export %s before.rdb "
+            "--at %d`, start the node, and run `ironkv import before.rdb` with this node's --host and "
+            "--port%s",
             index,
             ", ".join(emptied),
             directory,

@@ -75,11 +75,11 @@ class LatencyMonitor(Feature):
         events = self._latencies.events
         if not min_ms:
             text = (
-                "Latency monitoring is off. To record everything that takes longer, send CONFIG SET "
-                "latency-monitor-threshold <milliseconds>."
+                "Latency monitoring is off. To record all events that take longer than a threshold, send "
+                "CONFIG SET latency-monitor-threshold <milliseconds>."
             )
         elif not events:
-            text = f"No spike of {min_ms} ms or more has been recorded."
+            text = f"No latency spike of {min_ms} ms or more has been recorded."
         else:
             text = "\n".join(_diagnosis(name, event) for name, event in sorted(events.items()))
         return Verbatim(f"{text}\n".encode())

@@ -42,7 +42,9 @@ SLOW_PAUSE_S: Final = 0.02
 KEEPALIVE_S: Final = 1.0
 """Interval in seconds of the empty lines that a client gets until the file begins, as from Redis."""
 MARK_BYTES: Final = 20
-INCOMPLETE: Final = "LOADING the cluster does not have all keys of the Redis server yet: see INFO migration"
+INCOMPLETE: Final = (
+    "LOADING the migration has not copied all keys from the Redis server yet: see INFO migration"
+)
 
 Work: TypeAlias = Callable[[], None]
 
@@ -102,7 +104,7 @@ class RdbTransfer:
 
     def begin(self) -> ReplyFuture:
         """Wait until this node's state is current, then send it."""
-        log.info("%s requests the state as an RDB file", self._client.address)
+        log.info("client %s has requested an RDB file", self._client.address)
         self._group.confirm(self._confirmed)
         self._scheduler.call_later(KEEPALIVE_S, self._keep_alive)
         return self.future
@@ -184,7 +186,7 @@ class RdbTransfer:
         self._rdb_version = self._version()
         for table in TABLES:
             if self._options.has_keys and (missing := table.missing_in_rdb(table.of(self._group.keyspace))):
-                log.warning("the file for %s lacks %s", self._client.address, missing)
+                log.warning("the RDB file for client %s does not include %s", self._client.address, missing)
         self._begin_pass()
 
     def _begin_pass(self) -> None:
@@ -205,8 +207,8 @@ class RdbTransfer:
         if not self._group.keyspace.has_field_deadlines():
             return version
         log.warning(
-            "hash fields have deadlines, so only Redis 7.4 and later can load the file for %s. For Valkey "
-            "9.0 and later, set snapshot.rdb_format to valkey",
+            "some hash fields have a TTL, so only Redis 7.4 and later can load the RDB file for client %s. "
+            "For Valkey 9.0 and later, set snapshot.rdb_format to valkey",
             self._client.address,
         )
         return VERSION_FIELDS
@@ -268,7 +270,7 @@ class RdbTransfer:
             return
         if self._length and not self._options.accepts_mark:
             raise IronKVError("the file does not have the length that was announced")
-        log.info("%s has received %d keys as an RDB file", self._client.address, self._writer.keys)
+        log.info("client %s has received %d keys as an RDB file", self._client.address, self._writer.keys)
         self._end()
         self._client.close()
 
@@ -323,7 +325,7 @@ class RdbTransfer:
 
     def _abort(self, error: BaseException) -> None:
         """Close the connection, because a file that has begun can end in no other way."""
-        log.error("the state could not be sent to %s: %s", self._client.address, error)
+        log.error("cannot send the RDB file to client %s: %s", self._client.address, error)
         self._end()
         self._client.kill()
 

@@ -70,7 +70,7 @@ class Shutdown(Feature):
         if abort:
             if not is_transferring(self.group):
                 raise CommandError("ERR No failover in progress.")
-            raise CommandError("ERR a failover cannot be aborted; it soon ends by itself")
+            raise CommandError("ERR a failover cannot be aborted; it will soon complete or time out")
         if not is_master(self.group):
             raise CommandError("ERR FAILOVER is not valid when server is a replica.")
         if is_transferring(self.group):

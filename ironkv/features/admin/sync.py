@@ -19,8 +19,8 @@ from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args
 
 NO_STREAM: Final = (
-    "ERR IronKV sends its state as an RDB file, but no changes after it, so a Redis server cannot be a "
-    "replica. Use redis-cli --rdb, or send REPLCONF rdb-only 1"
+    "ERR IronKV can send an RDB file, but no replication stream, so a Redis server cannot be a replica of "
+    "this node. Use redis-cli --rdb, or send REPLCONF rdb-only 1"
 )
 
 

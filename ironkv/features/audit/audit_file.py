@@ -72,7 +72,11 @@ class AuditFile:
             self._append(json.dumps({"time": now, **record}).encode() + b"\n")
         except OSError as error:  # a full disk must not prevent the FLUSHALL that would free it
             if not self._is_failing:
-                log.error("audit records are lost: %s (audit.file): %s", self._path, error.strerror)
+                log.error(
+                    "audit records are lost, because %s (audit.file) cannot be written: %s",
+                    self._path,
+                    error.strerror,
+                )
             self._is_failing = True
         else:
             self._is_failing = False

@@ -103,7 +103,10 @@ def evict(clients: Iterable[Client], maximum: int) -> tuple[int, int]:
     evicted = 0
     for client in sorted(sizes, key=sizes.__getitem__, reverse=True) if used > maximum else ():
         if used > maximum and sizes[client] and not client.no_evict:
-            log.warning("%s evicted: the clients' buffers exceed maxmemory-clients", client.address)
+            log.warning(
+                "closing client %s: the buffers of all clients together exceed maxmemory-clients",
+                client.address,
+            )
             client.kill()
             used -= sizes[client]
             evicted += 1

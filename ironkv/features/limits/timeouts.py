@@ -71,7 +71,7 @@ def close_idle(clients: Iterable[Client], now_s: float, timeout_s: int, *, is_sh
         if client.takes_replies():
             client.last_active = now_s
             continue
-        log.debug("%s idled for %d s", client.address, timeout_s)
+        log.debug("closing client %s: idle for %d s", client.address, timeout_s)
         if is_shard and is_routed(client) and not (client.busy or any(client.buffer_sizes())):
             # The application may be busy at other shards. Without the notice, this looks like CLIENT KILL.
             client.close_instead(STOP_NOTICE)
@@ -87,5 +87,5 @@ def close_slow(clients: Iterable[Client], maximum: int) -> None:
         if client.state(Subscriptions) is None and client.buffer_sizes()[1] > maximum
     ]
     for client in slow:
-        log.warning("%s does not read its replies: closed", client.address)
+        log.warning("closing client %s: its unread replies exceed client-output-buffer-limit", client.address)
         client.kill()

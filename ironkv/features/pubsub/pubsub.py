@@ -81,7 +81,7 @@ class PubSub(Feature, Observer):
         self.counts = SubscriberCounts(self.group)
         self.exchange = MessageExchange(self.group, self.deliver)
         self.exchange.missed.subscribe(
-            lambda: self.close_direct_subscribers("missed messages of another node")
+            lambda: self.close_direct_subscribers("missed Pub/Sub messages from another node")
         )
         self.throttle = PublisherThrottle(server.clients)
         self._last_logged: Position = (LOG, 0, 0)
@@ -189,7 +189,7 @@ class PubSub(Feature, Observer):
 
     def keys_replaced(self, replacement: Replacement) -> None:
         if replacement.cause in (Cause.SNAPSHOT, Cause.REFETCH):
-            self.close_direct_subscribers("skipped entries by a snapshot")
+            self.close_direct_subscribers("loaded a snapshot, and may have missed Pub/Sub messages")
 
     def close_direct_subscribers(self, reason: str) -> None:
         """Close the subscribers that no proxy stands behind, because this node may have missed a message."""
@@ -202,7 +202,9 @@ class PubSub(Feature, Observer):
         }
         if subscribers:
             log.warning(
-                "this node has %s: closing the connections of %d subscribers", reason, len(subscribers)
+                "this node has %s: disconnecting %d subscribers, so that they notice the loss",
+                reason,
+                len(subscribers),
             )
         for client in subscribers:
             client.close_after_replies()

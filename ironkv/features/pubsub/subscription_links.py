@@ -42,9 +42,11 @@ class SubscriptionLinkCommands(Feature, Observer):
     def __init__(self, server: Server, pubsub: PubSub) -> None:
         super().__init__(server)
         self._pubsub = pubsub
-        pubsub.exchange.missed.subscribe(lambda: self._close_all("missed messages of another node"))
+        pubsub.exchange.missed.subscribe(lambda: self._close_all("missed Pub/Sub messages from another node"))
         self.keyspace.observers.add(self)
-        self.group.events.state_suspect.subscribe(lambda: self._close_all("a state that may be wrong"))
+        self.group.events.state_suspect.subscribe(
+            lambda: self._close_all("data that may differ from the other nodes")
+        )
 
     @serves("IRONKV|FEED")
     def report_progress(self, client: Client, args: Args) -> Reply:
@@ -59,7 +61,7 @@ class SubscriptionLinkCommands(Feature, Observer):
             if not client.authenticated:
                 raise CommandError(NOAUTH)
             if client.proto != 3 or client.state(Subscriptions) is not None:
-                raise CommandError("ERR a feed needs RESP3 and a connection without subscriptions")
+                raise CommandError("ERR IRONKV FEED requires RESP3 and a connection without subscriptions")
             if self.group.is_replay(applied + 1):
                 # A node delivers no messages while it replays its log, so the link would begin with a gap.
                 return LOADING
@@ -78,7 +80,10 @@ class SubscriptionLinkCommands(Feature, Observer):
         """
         subscriber = args[2]
         if client.state(SubscriptionLinkState) is None or len(subscriber) > NAME_MAX:
-            raise CommandError(f"ERR this needs IRONKV FEED first, and a name of at most {NAME_MAX} bytes")
+            raise CommandError(
+                f"ERR IRONKV FEED-COUNT requires an earlier IRONKV FEED, and a name of at most {NAME_MAX} "
+                "bytes"
+            )
         subscriptions = client.state(Subscriptions)
         if subscriptions is not None:
             for kind, name in subscriptions.assign_uncounted(subscriber):
@@ -88,13 +93,13 @@ class SubscriptionLinkCommands(Feature, Observer):
 
     def keys_replaced(self, replacement: Replacement) -> None:
         if replacement.cause in (Cause.SNAPSHOT, Cause.REFETCH):
-            self._close_all("skipped entries by a snapshot")
+            self._close_all("loaded a snapshot, and may have missed Pub/Sub messages")
 
     def _close_all(self, reason: str) -> None:
         """Close all subscription links, because this node may have failed to deliver a message."""
         clients = self.server.clients.by_id.values()
         links = [client for client in clients if client.state(SubscriptionLinkState) is not None]
         if links:
-            log.warning("this node has %s: closing %d subscribed connections of proxies", reason, len(links))
+            log.warning("this node has %s: closing %d Pub/Sub connections from proxies", reason, len(links))
         for client in links:
             client.close_after_replies()

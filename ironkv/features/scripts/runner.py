@@ -73,7 +73,9 @@ LONG_ARGUMENTS: Final = 1 << 20
 ARGUMENT_COPIES: Final = 8
 """Copies of an argument that a script passes to a write: in Lua, back from it, on the draft, as an effect."""
 
-_LONG_REPLY: Final = "OOM this reply exceeds maxmemory-clients, and nothing was done: raise the setting"
+_LONG_REPLY: Final = (
+    "OOM this reply exceeds maxmemory-clients, and nothing was done: return less data, or raise the setting"
+)
 
 
 class TakesLong(ScriptInterrupt):

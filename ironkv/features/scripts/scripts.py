@@ -39,7 +39,10 @@ NO_DEBUGGER: Final = (
     "ERR the script was not run, because SCRIPT DEBUG is not supported. Send SCRIPT DEBUG NO to run scripts "
     "without a debugger"
 )
-_NO_ROOM: Final = "OOM this machine has too little free memory for the replies of this transaction: split it"
+_NO_ROOM: Final = (
+    "OOM this machine has too little free memory for the replies of this transaction: split it into "
+    "smaller transactions"
+)
 
 
 class WantsDebugger(Gate):

@@ -42,7 +42,7 @@ from ironkv.state.machine.receipts import CopiedReplies, Recorder
 from ironkv.state.tables.sessions import GROUP_MAX, LANES, Ticket, names_in
 
 NO_SESSION: Final = CommandError("NOSESSION the session has ended")
-FORGOTTEN: Final = CommandError("ERR the outcome of the run is no longer known")
+FORGOTTEN: Final = CommandError("ERR the outcome of this request group is no longer known")
 IDLE_MS: Final = 60_000
 """Time without activity after which the leader ends a session, on top of `server.failover_timeout_ms`."""
 CHECK_S: Final = 1.0
@@ -260,7 +260,10 @@ class SessionManager(Feature):
         # For example, a group for term 7 waits in a socket while this node loses the lead, and wins it again
         # in term 9. The leader of term 8 may have told the sender that nothing has happened.
         if term != group.driver.core.term:
-            return NotAvailable(f"NOTLEADER the run is for term {term}, and this is {group.driver.core.term}")
+            return NotAvailable(
+                f"NOTLEADER the request group was sent for Raft term {term}, but the current term is "
+                f"{group.driver.core.term}"
+            )
         reply_limit = self.keyspace.tables.sessions.reply_limits.get(ticket.session)
         if reply_limit is None:
             return NO_SESSION if self.has_applied_earlier_terms else group.redirects.no_quorum()
@@ -272,7 +275,7 @@ class SessionManager(Feature):
             newest = max(newest, recorded.ticket.number)
         is_valid = 0 <= ticket.lane < LANES and count > 0 and not client.in_session
         if ticket.number <= newest or not is_valid:
-            return CommandError("ERR the run is invalid, or was resumed already")
+            return CommandError("ERR the request group is invalid, or has already been resumed")
         # The sender has reused the lane, so it no longer waits for the earlier groups there.
         for recorded in earlier:
             recorded.interrupt()
@@ -335,7 +338,7 @@ class SessionManager(Feature):
         if newest.number > ticket.number:  # a later group has replaced its replies
             return NO_SESSION
         if names_in(newest.user)[0] != user:
-            return CommandError("NOPERM the run belongs to another user")
+            return CommandError("NOPERM the request group belongs to another user")
         return [*newest.kept]
 
     # -- groups that cannot finish at this node

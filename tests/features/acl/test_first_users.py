@@ -76,8 +76,8 @@ def test_then_the_log_decides(make_cluster: Maker, aclfile: Path, caplog: pytest
     users, info, refused = as_app(leader, "ACL USERS", "INFO health", "ACL LOAD")
     assert users == [b"app", b"default"]
     assert b"users_differing_from_file:late" in info
-    assert "only the first users" in str(refused)
-    assert "differ from those of the cluster, which apply: late" in caplog.text
+    assert "only provides the initial users" in str(refused)
+    assert "differ from those of the cluster, and the cluster's definitions are used: late" in caplog.text
     assert b"users_" not in as_app(leader, "ACL SAVE", "INFO health")[1]
     assert read_users(leader.server.settings) == leader.keyspace.tables.users
 
@@ -109,7 +109,7 @@ def test_user_lines_add_up(tmp_path: Path) -> None:
         ("user a >hunter2 +gett", ":1: +gett: Unknown command"),
         ("user a >hunter2 db=1", ":1: db=1: Syntax error"),
         ("user a\nuser a >hunter2", ":2: the user a is defined twice"),
-        ("hunter2", ":1: must begin with `user`"),
+        ("hunter2", ":1: the line must begin with `user`"),
         ("user a (>hunter2", "not closed"),
     ],
 )

@@ -163,7 +163,9 @@ def test_user_who_holds_most_replies_loses_first(cluster: Cluster, monkeypatch: 
     assert not blocked.transport.closed
     cluster.elect("node2")
     assert [resume(cluster, "app", session, number) for number in (1, 2)] == [[b":1\r\n"], []]
-    assert resume(cluster, "greedy", session, 3) == "-ERR the outcome of the run is no longer known"
+    assert (
+        resume(cluster, "greedy", session, 3) == "-ERR the outcome of this request group is no longer known"
+    )
     assert resume(cluster, "greedy", session, 39)[0].startswith(b"$200")
     assert resume(cluster, "greedy", session, 40) == []
 
