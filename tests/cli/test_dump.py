@@ -16,8 +16,9 @@ from ironkv.admin.client.connection import encode
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.state.commands.scripting.effects import LIBRARIES
+from ironkv.state.commands.scripting.effects import CHECK, EFFECTS, LIBRARIES, SESSION_END, SESSION_OPEN
 from ironkv.state.keyspace import slot_codec
+from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.tables.libraries import Function, Library
 from tests.cli.conftest import Builder, fill
 from tests.state.commands.oracle import running_oracle
@@ -80,6 +81,22 @@ def test_log_shows_commands_and_marks_uncommitted_entries(
     assert not records[-1]["committed"]
     one = told(capsys, path, "--log", "--from", "33", "--to", "33", "--format", "csv")
     assert next(csv.reader(io.StringIO(one)))[0] == "33"
+
+
+def test_log_names_internal_entries(builder: Builder, capsys: pytest.CaptureFixture[str]) -> None:
+    builder.write("SET a 1")
+    builder.write([EFFECTS, [[SESSION_OPEN, b"secret", 1000]]], CHECK)
+    builder.write([EFFECTS, [[SESSION_END, b"secret"]]])
+    path = str(builder.stop())
+    assert [line.partition("Z ")[2] for line in told(capsys, path, "--log").splitlines()] == [
+        f'- FEATURE-LEVEL "{LEVEL}"',
+        'db0 SET "a" "1"',
+        "- SESSION-OPEN",
+        "- COMPARE-REPLICAS",
+        "- SESSION-END",
+    ]
+    commands = encode([b"SELECT", b"0"]) + encode([b"SET", b"a", b"1"])
+    assert told(capsys, path, "--log", "--format", "resp").encode() == commands
 
 
 def test_keys_are_shown_at_the_requested_index(builder: Builder, capsys: pytest.CaptureFixture[str]) -> None:

@@ -29,7 +29,7 @@ from ironkv.modules.registry import provided
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.commands.admin.slowlog import without_secrets
-from ironkv.state.commands.scripting.effects import EFFECTS, as_redis_commands
+from ironkv.state.commands.scripting.effects import EFFECTS, FEATURE_LEVEL, as_redis_commands
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
@@ -56,7 +56,7 @@ keys include every write that this node has acknowledged. In the output of --log
 entry: this node has not recorded whether the entry was committed."""
 
 _LISTINGS: Final[list[StateListing]] = provided(lambda module: module.listings)
-_NOT_FOR_OTHERS: Final = {b"NOOP", b"TICK", b"MEMBERS"}.union(*(each.own_names for each in _LISTINGS))
+_NOT_FOR_OTHERS: Final = {name for each in _LISTINGS for name in each.own_names}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -141,8 +141,8 @@ def _log(node: OfflineNode, options: argparse.Namespace) -> None:
                 }  # fmt: skip
                 print(json.dumps(record))
             elif options.format == "resp":
-                if words and words[0] not in _NOT_FOR_OTHERS:
-                    sys.stdout.buffer.write(encode([b"SELECT", b"%d" % (database or 0)]) + encode(words))
+                if database is not None and words[0] not in _NOT_FOR_OTHERS:
+                    sys.stdout.buffer.write(encode([b"SELECT", b"%d" % database]) + encode(words))
             elif writer is not None:
                 writer.writerow([entry.index, entry.term, stamp_ms, int(sure), database, *map(shown, words)])
             else:
@@ -173,13 +173,7 @@ def commands_in(items: Iterable[Any]) -> Iterator[tuple[int | None, list[bytes]]
         elif words := next(filter(None, (each.words_for(item) for each in _LISTINGS)), None):
             yield None if item[0] == EFFECTS else database, words
         elif item[0] == EFFECTS and len(item) == 2:
-            effects = list(as_redis_commands(item[1]))
-            is_one = sum(type(each) is list for each in effects) == 1
-            if not is_one:
-                yield database, [b"MULTI"]
-            yield from commands_in([database, *effects])
-            if not is_one:
-                yield database, [b"EXEC"]
+            yield from _commands_of_effects(item[1], database)
         elif item[0] == b"EXEC" and len(item) == 3 and isinstance(item[2], list):
             yield database, [b"MULTI"]
             yield from commands_in([database, *item[2]])
@@ -188,6 +182,33 @@ def commands_in(items: Iterable[Any]) -> Iterator[tuple[int | None, list[bytes]]
             yield database, without_secrets(item)
         else:
             yield database, item
+
+
+def _commands_of_effects(effects: list[Any], database: int) -> Iterator[tuple[int | None, list[bytes]]]:
+    """Yield (database, command) for the effects of a script, or for effects that the leader has logged.
+
+    Several commands are wrapped in MULTI and EXEC, because they were applied atomically. Internal effects
+    have no Redis command, so they are shown by name, with None as the database.
+    """
+    if not effects:  # this is `effects.CHECK`
+        yield None, [b"COMPARE-REPLICAS"]
+        return
+    commands = list(as_redis_commands(effects))
+    count = sum(type(each) is list for each in commands)
+    if count == 0:
+        for effect in effects:
+            if isinstance(effect, int):
+                continue
+            if effect[0] == FEATURE_LEVEL:
+                yield None, [FEATURE_LEVEL, b"%d" % effect[1]]
+            else:  # no arguments, because the id of a session is a secret
+                yield None, [effect[0]]
+    elif count == 1:
+        yield from commands_in([database, *commands])
+    else:
+        yield database, [b"MULTI"]
+        yield from commands_in([database, *commands])
+        yield database, [b"EXEC"]
 
 
 def _db(database: int | None) -> str:
