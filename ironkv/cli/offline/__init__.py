@@ -1,10 +1,22 @@
-"""Subcommands that read or write the data directories of stopped nodes.
+"""The offline tools: subcommands that read or write the data directories of stopped nodes.
 
-data_dir        a directory, locked and opened for reading
-create          new directories, which are either complete or rejected
-dump, verify    show and check a directory (`key_listing`, `state_listing`, `one_key`)
-compact, skip   the two subcommands that change the log
-relocate        the declaration that all nodes have new addresses
-recover         a new directory from a survivor of a lost cluster
-reset_time      the option that sets the time of a new cluster back
+A data directory holds an `identity` file, a journal (the node's copy of the Raft log) and snapshots. The
+tools rebuild the keys as a restarting node does: they load a snapshot, and apply the later journal entries
+with the same state machine. For example:
+
+    with OfflineNode(Path("data/node1")) as node:
+        machine = node.state()  # the keys as of the last entry that is known to be committed
+
+Read `data_dir` first. docs/guides/offline-tools.md shows the tools from the outside.
+
+    data_dir       opens and locks a directory, and rebuilds its state
+    dump           `ironkv dump`, with the helpers `key_listing`, `state_listing` and `one_key`
+    verify         `ironkv verify`: checks directories, and compares them
+    compact        `ironkv compact`: replaces old entries with a snapshot, and shrinks the files
+    create         writes the directories of a new cluster, for recover, restore and import
+    recover        `ironkv recover`: creates a new cluster from one surviving node
+    salvage        the option `--accept-loss`: reads what is intact in a damaged directory
+    reset_time     the option `--reset-time`: sets the clock of a new cluster back
+    skip           `ironkv skip`: removes an entry that no node can apply
+    relocate       `ironkv relocate`: records that the nodes have new addresses
 """

@@ -1,14 +1,22 @@
-"""`ironkv compact`: replace a stopped node's journal by a new snapshot, and return free disk space.
+"""`ironkv compact`: replace a stopped node's old log entries with a snapshot, and shrink its files.
 
-The tool writes both LMDB environments to `compact.new` and flushes them. It opens them again and compares the
-state. Then one rename replaces each old data file, the snapshots first. Between the two renames, a new
-snapshot stands beside the old journal. That is a valid directory: its journal only reaches back further than
-necessary. So an interruption at any point loses nothing. The next run removes `compact.new`.
+LMDB reuses free pages, but never returns them to the file system. So the tool writes a new snapshot database
+and a new journal database into the folder `compact.new`, flushes them, and reads them back to verify them. It
+then renames each new file over the old one, first the snapshots and then the journal.
 
-With `--into`, the new files form another directory, which is the same node. If both directories could start,
-that node could vote twice, or forget acknowledged writes. So the old one loses its identity file before the
-new one gets it. Both steps are renames, which work on a full disk. After an interruption between them neither
-directory starts, and the next run does the second rename. After an earlier interruption, it begins again.
+A crash at any point loses nothing. Before the first rename, the old files are untouched, and the next run
+removes `compact.new`. Between the two renames, the directory has the new snapshot and the old journal. That
+is a valid directory, in which the journal merely reaches back further than necessary.
+
+With `--into NEW`, the files go into another directory, which takes over the node's identity. If a node could
+start from both directories, it could vote twice in one term, or forget acknowledged writes. So the identity
+file changes hands in two renames, which also work on a full disk:
+
+    1. The old directory's `identity` is renamed to a `MOVED` marker. Now neither directory can start.
+    2. The new directory's `ARRIVING` file, a copy of the identity, is renamed to `identity`.
+
+If the tool crashes between these two renames, the next run performs the second one. If it crashes earlier,
+the next run starts over.
 """
 
 from __future__ import annotations
@@ -43,7 +51,7 @@ from ironkv.storage.journal import WAL_FILE, Journal
 TEMPORARY: Final = "compact.new"
 DATA: Final = "data.mdb"
 BATCH_BYTES: Final = 4 << 20
-"""Bytes of entries that are copied in one transaction."""
+"""Maximum bytes of log entries to copy in one LMDB transaction."""
 
 EPILOG = """\
 The tool writes a snapshot of the data as of the last entry that is known to be committed. Later entries
@@ -77,6 +85,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
+    """Run `ironkv compact`, print the sizes before and after, and return the exit status."""
     path: Path = options.directory
     into: Path | None = options.into
     if into is not None:
@@ -152,7 +161,7 @@ def _check_target(old: Path, new: Path) -> None:
 
 
 def _is_unfinished_copy(old: Path, new: Path) -> bool:
-    """Return whether `new` holds nothing but the files of an interrupted move of this node."""
+    """Return whether `new` contains only files that an interrupted move of this node has left there."""
     arriving = next(new.glob(f"{ARRIVING}*"), None)
     identity = old / "identity"
     if arriving is None or not identity.exists() or (new / "identity").exists():
@@ -162,26 +171,29 @@ def _is_unfinished_copy(old: Path, new: Path) -> bool:
 
 
 def _free(node: OfflineNode) -> int:
+    """Return the bytes of free pages in the two LMDB files."""
     snapshots = node.snapshots.view()["bytes_free"] if node.snapshots is not None else 0
     return int(node.journal.view()["bytes_free"]) + snapshots
 
 
 def _backlog(node: OfflineNode) -> int:
-    """Return how many of the committed entries the journal must keep for archives."""
+    """Return how many committed entries must stay in the journal because an archive still needs them."""
     journal = node.journal
     index = node.committed
     needed = needed_entries(read_marks(node.path).values(), journal.first_index)
     if not needed or not journal.first_index <= index <= journal.last_index:
         return 0
-    if journal.term(index) != _term(node, index):  # a received snapshot has made these entries obsolete
+    if journal.term(index) != _term(node, index):  # obsolete since a snapshot from the leader
         return 0
     return max(0, index + 1 - max(needed[0], journal.first_index))
 
 
 def compact(node: OfflineNode, report: Report, step: Callable[[str], None] = lambda name: None) -> str:
-    """Compact the directory, and return the state's digest in hexadecimal.
+    """Compact the directory in place, and return the digest of the state in hexadecimal.
 
-    Tests pass `step`, which is called with the name of each step before it begins.
+    `step` is called with the name of each stage before that stage begins, so that tests can simulate a crash
+    there. Raises Refused if the disk is too full or root runs the tool on another user's directory. Raises
+    FatalError if the directory is damaged, and OSError or lmdb.Error for other failures of the disk.
     """
     node.must_be_owner()
     temporary = node.path / TEMPORARY
@@ -214,16 +226,23 @@ def compact(node: OfflineNode, report: Report, step: Callable[[str], None] = lam
 def compact_into(
     node: OfflineNode, new: Path, report: Report, step: Callable[[str], None] = lambda name: None
 ) -> str:
-    """Do the same in an empty directory, which then replaces that of the node. Raises FatalError, OSError."""
+    """Write the compacted files to the empty directory `new`, and move the node's identity there.
+
+    Returns the digest of the state in hexadecimal, or an empty string if no entry is known to be committed.
+    `step` and the errors are as for `compact`, except that a full disk raises no Refused. Also raises
+    WrongUsage or FileExistsError if `new` is not a suitable target.
+    """
     node.must_be_owner()
     new.mkdir(parents=True, exist_ok=True)
     locks = locked(new, make=False)
     try:
-        _check_target(node.path, new)  # again under the lock, because the directory is emptied
+        # Check again while holding the lock, because the next line deletes what is in the directory.
+        _check_target(node.path, new)
         _empty(new)
         number = secrets.token_hex(8)
         try:
-            _copy(node.path / "identity", new / f"{ARRIVING}{number}")  # first, to mark the files as ours
+            # This file comes first. After a crash, it tells the next run that the other files may be deleted.
+            _copy(node.path / "identity", new / f"{ARRIVING}{number}")
             digest = _build(node, new, report, step) if node.committed else ""
             step("copy")
             for file in node.path.iterdir():
@@ -244,7 +263,11 @@ def compact_into(
 
 
 def _finish_move(old: Path, new: Path) -> bool:
-    """Give `new` its identity file if `old` has given up its own for it. Return whether it has."""
+    """Perform the second rename of a move, which gives `new` its identity file.
+
+    Returns False and does nothing unless `old` has already given up its identity in favor of `new`. The
+    random number in the names of both marker files shows that they belong to the same move.
+    """
     for moved in old.glob(f"{MOVED}*"):
         arriving = new / moved.name.replace(MOVED, ARRIVING)
         if arriving.exists():
@@ -256,7 +279,7 @@ def _finish_move(old: Path, new: Path) -> bool:
 
 
 def _copy(source: Path, target: Path) -> None:
-    """Copy a file or a folder durably. Files keep their times, and sockets are left out."""
+    """Copy a file or a folder, and fsync the copy. Modification times are kept, and sockets are skipped."""
     if source.is_symlink():
         target.symlink_to(source.resolve())
     elif source.is_dir():
@@ -271,7 +294,11 @@ def _copy(source: Path, target: Path) -> None:
 
 
 def _empty(path: Path) -> None:
-    """Remove what a failed run has written. The directory itself may be a mount point."""
+    """Delete the files that a failed run has written, but keep the directory, which may be a mount point.
+
+    The `ARRIVING` file goes last, so that the next run still recognizes the directory if this one is
+    interrupted.
+    """
     for file in sorted(path.iterdir(), key=lambda file: file.name.startswith(ARRIVING)):
         if file.name not in NOT_DATA:
             shutil.rmtree(file, ignore_errors=True)
@@ -281,7 +308,7 @@ def _empty(path: Path) -> None:
 
 @contextmanager
 def _without_collector() -> Iterator[None]:
-    """Pause the garbage collector, which would search the growing state again and again for nothing."""
+    """Disable the garbage collector, which would scan the growing state repeatedly and find no garbage."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:
@@ -293,7 +320,7 @@ def _without_collector() -> Iterator[None]:
 
 @_without_collector()
 def _build(node: OfflineNode, folder: Path, report: Report, step: Callable[[str], None]) -> str:
-    """Write and verify the new snapshot and journal. Return the state's digest in hexadecimal."""
+    """Write a new snapshot and journal into `folder`, and verify them. Return the digest in hexadecimal."""
     machine = node.state(progress=report)
     step("snapshots")
     term = _term(node, machine.applied)
@@ -308,6 +335,7 @@ def _build(node: OfflineNode, folder: Path, report: Report, step: Callable[[str]
 
 
 def _term(node: OfflineNode, index: int) -> int:
+    """Return the term of an entry. A snapshot may know it even if the journal no longer has the entry."""
     for manifest in node.manifests:
         if manifest.index == index:
             return manifest.term
@@ -315,7 +343,7 @@ def _term(node: OfflineNode, index: int) -> int:
 
 
 def _write_journal(path: Path, node: OfflineNode, index: int) -> None:
-    """Write a journal with the node's entries after `index`."""
+    """Write a new journal with the node's term, its vote, and its entries after `index`."""
     path.mkdir(parents=True)
     journal = Journal(path)
     try:

@@ -1,10 +1,11 @@
-"""Data directories for a new cluster: complete, or rejected by every node and tool.
+"""Creation of the data directories of a new cluster, for `ironkv recover`, `restore` and `import`.
 
-The snapshot and the journal are written first, then read again and compared. The identity file comes last.
-Nodes and tools reject a directory without one. So an unfinished directory, left by a crash or a full disk, is
-never taken for an empty node.
+A crash or a full disk can leave a directory unfinished, and a node must not mistake that directory for a
+valid one with less data. So the snapshot and the journal are written first, then read back and verified, and
+the identity file is written last. Nodes and tools reject a directory that has data but no identity file.
 
-Nothing is written outside the directories, because each may be a mount point with a read-only parent.
+Even temporary files are written inside the directories, because a directory may be a mount point whose parent
+is read-only.
 """
 
 from __future__ import annotations
@@ -36,19 +37,19 @@ from ironkv.storage.snapshots.chunks import Chunker, Digests, extras
 from ironkv.storage.snapshots.store import Chunk, Manifest, Record, SnapshotStore
 
 BATCH: Final = 32
-"""Snapshot chunks in one transaction."""
+"""Number of snapshot chunks to write in one LMDB transaction."""
 COPY_BYTES: Final = 4 << 20
-"""Bytes of a snapshot that are copied in one transaction. Each transaction waits for the disk."""
+"""Bytes of a snapshot to copy in one LMDB transaction. Each transaction costs an fsync."""
 PARTS: Final = ("identity", "origins", "journal.mark", "journal", "snapshots")
-"""Files and folders with a node's data."""
+"""Names of the files and folders that hold a node's data."""
 SCRATCH: Final = "create.new"
-"""Folder for temporary files in the first directory. The next run removes one that a crash has left."""
+"""Folder for temporary files, inside the first node's directory. After a crash, the next run removes it."""
 NOT_DATA: Final = ("lost+found", SCRATCH)
-"""Names that an empty directory may contain. A new ext4 volume has the first."""
+"""Names that a directory may contain and still count as empty. Every new ext4 volume has `lost+found`."""
 
 
 def must_be_empty(nodes: dict[str, Path]) -> None:
-    """Raise FileExistsError if a directory is not empty."""
+    """Raise FileExistsError unless each directory is empty or missing. `nodes` maps node ids to paths."""
     for path in nodes.values():
         if path.exists() and any(each.name not in NOT_DATA for each in path.iterdir()):
             remedy = (
@@ -61,7 +62,7 @@ def must_be_empty(nodes: dict[str, Path]) -> None:
 
 
 def _must_lack_parts(path: Path) -> None:
-    """Raise FileExistsError if a directory has any data of a node."""
+    """Raise FileExistsError if the directory contains any of `PARTS`. Other files are allowed."""
     if taken := [part for part in PARTS if os.path.lexists(path / part)]:
         raise FileExistsError(f"{path} already holds data of a node: {', '.join(taken)}")
 
@@ -69,12 +70,16 @@ def _must_lack_parts(path: Path) -> None:
 def founders(
     nodes: dict[str, Path], ownership: SlotOwnership | None = None, *, joinable: bool = False
 ) -> Configuration:
-    """Return the members and the id of the new cluster. A single node gets none, unless it is `joinable`.
+    """Return the Raft configuration of the new cluster: its members and its cluster id.
 
-    The id is the name of the shard's history, or else a new one. Without an id from the start, the new nodes
-    could elect a node of the same cluster name that is left over from the source or from an earlier restore,
-    and its data would replace theirs. A digest of the state would not do as the id, because two restores of
-    one point differ after their first writes.
+    A single node becomes a standalone server without members or id, unless `joinable` is set so that other
+    nodes can join it later. A shard uses the history id from `ownership` as its cluster id. Any other cluster
+    gets a random id.
+
+    The cluster needs an id from the start. Suppose that a node of the original cluster, or of an earlier
+    restore, is still running under the same cluster name. Without an id, the new nodes could elect that node,
+    and its data would replace theirs. A digest of the state would not work as the id: two restores of the
+    same backup would get the same id, although they diverge with their first writes.
     """
     if len(nodes) == 1 and not joinable:
         return ALONE
@@ -83,20 +88,27 @@ def founders(
 
 
 def new_history_id() -> int:
-    """Return a random name for the history of a cluster or a shard."""
+    """Return a random, nonzero id for the log of a new cluster or shard."""
     return 1 + secrets.randbits(62)
 
 
 def origins_after(source: Ancestry, manifest: Manifest) -> tuple[Origin, ...]:
-    """Return the origins of a new cluster that begins with a snapshot of the cluster `source`."""
-    if cluster_id := manifest.membership[1].cluster_id:  # a node that runs alone has none there
+    """Return the origins of a new cluster that starts from a snapshot of the cluster `source`.
+
+    The origins list the earlier clusters from which the data comes, and up to which entry
+    (`storage.origins`).
+    """
+    if cluster_id := manifest.membership[1].cluster_id:  # 0 for a standalone server
         source = Ancestry(shown_id(cluster_id), source.origins)
     return source.continued_at(manifest.index, manifest.stamp_ms)
 
 
 @contextlib.contextmanager
 def scratch_in(nodes: dict[str, Path]) -> Iterator[Path]:
-    """Provide an empty folder for temporary files in the first data directory. Raises OSError."""
+    """Yield an empty folder for temporary files inside the first node's directory, and delete it afterwards.
+
+    Raises FileExistsError if another process is using that folder, and OSError.
+    """
     home = next(iter(nodes.values()))
     existed = home.exists()
     scratch = home / SCRATCH
@@ -114,7 +126,7 @@ def scratch_in(nodes: dict[str, Path]) -> Iterator[Path]:
         release(held)
         if not existed:
             with contextlib.suppress(OSError):
-                home.rmdir()  # succeeds only after a failure, which leaves it empty
+                home.rmdir()  # succeeds only if the run has failed and left the directory empty
 
 
 def build(
@@ -127,10 +139,14 @@ def build(
     beside: Path | None = None,
     source: Ancestry | None = None,
 ) -> Manifest:
-    """Make the directories of a new cluster whose state is that of `machine`. Raises OSError, FatalError.
+    """Create the data directories of a new cluster that starts with the state of `machine`.
 
-    The directory of the file `beside` need not be empty: a node may take over the `dir` of Redis. `source` is
-    the cluster that had the state, if any had it.
+    `nodes` maps each node id to its directory, `cluster` is the new cluster's name, and `term` is the term of
+    the last applied entry. `source` describes the cluster that the state comes from, if there is one. Returns
+    the manifest of the snapshot that all directories start with. Raises OSError and FatalError.
+
+    The directories must be empty, with one exception: the directory that contains the file `beside` may have
+    other files. This lets a node take over the `dir` of a Redis server, in which the imported RDB file lies.
     """
     home = beside and os.path.realpath(beside.absolute().parent)
     shared = [path for path in nodes.values() if os.path.realpath(path) == home]
@@ -154,9 +170,10 @@ def lay_out(
     report: Report,
     origins: tuple[Origin, ...] = (),
 ) -> None:
-    """Make the directories from the snapshot in the LMDB environment `source`.
+    """Create each node's directory from a copy of the snapshot in the LMDB environment `source`.
 
-    If one fails, all of them are removed. Raises FatalError, OSError, lmdb.Error.
+    If writing one directory fails, the data is removed from all of them. Raises FatalError, OSError and
+    lmdb.Error.
     """
     held: list[int] = []
     begun: list[Path] = []
@@ -164,11 +181,11 @@ def lay_out(
         for path in nodes.values():
             path.mkdir(parents=True, exist_ok=True)
             held += locked(path, make=True)
-            # Another run or a node may have filled the directory while this run made its snapshot. The
-            # cleanup below would delete that data.
+            # Another run or a node may have filled the directory while this run wrote its snapshot. Check
+            # before the directory joins `begun`, or the cleanup below would delete that data.
             _must_lack_parts(path)
             begun.append(path)
-            (path / "snapshots").mkdir()  # from here on the directory is not empty
+            (path / "snapshots").mkdir()  # from now on, nobody takes the directory for empty
         for path in begun:
             _write_parts(path, members, source, manifest)
             verify_parts(path, manifest.index, manifest.digest, report)
@@ -186,7 +203,7 @@ def lay_out(
 
 
 def remove_parts(path: Path) -> None:
-    """Remove what `lay_out` has written, and the directory unless it has other files."""
+    """Delete the files that `lay_out` has written. Delete the directory too if it is empty then."""
     for part in (path / name for name in (*PARTS, "LOCK")):
         with contextlib.suppress(OSError):
             shutil.rmtree(part) if part.is_dir() else part.unlink()
@@ -195,7 +212,7 @@ def remove_parts(path: Path) -> None:
 
 
 def _write_parts(path: Path, members: Configuration, source: Path, manifest: Manifest) -> None:
-    """Write the snapshot, and an empty journal that continues it."""
+    """Copy the snapshot into `path`, and write an empty journal that continues after the snapshot."""
     old = SnapshotStore(source, readonly=True)
     new = SnapshotStore(path / "snapshots")
     try:
@@ -209,7 +226,8 @@ def _write_parts(path: Path, members: Configuration, source: Path, manifest: Man
                 records = []
                 size = 0
         new.put_records(records)
-        # A node takes members with the index 0 from its identity file, which has no cluster id.
+        # The index 0 tells a node to read the members from its identity file. That file has no cluster id,
+        # so a cluster with an id needs a real index here.
         index = manifest.index if members.cluster_id else 0
         new.finish(replace(manifest, membership=(index, members)))
     finally:
@@ -217,14 +235,15 @@ def _write_parts(path: Path, members: Configuration, source: Path, manifest: Man
         new.close()
     journal = Journal(path / "journal")
     try:
-        # All members begin with the same committed entries, and none has voted: they are not recovering.
+        # A node with an empty journal normally may not vote until it has caught up. That is unnecessary
+        # here, because all members start with the same committed state, and none of them has voted before.
         journal.reset(manifest.index, manifest.term, recovering=False)
     finally:
         journal.close()
 
 
 def load_libraries(machine: StateMachine, texts: Iterable[bytes]) -> None:
-    """Load function libraries, as the leader of a cluster does. Raises CommandError."""
+    """Load the source code of function libraries, as FUNCTION LOAD does. Raises CommandError."""
     for text in texts:
         function_load(machine.keyspace.database(0), [b"FUNCTION", b"LOAD", text], 0, Context())
 
@@ -232,9 +251,10 @@ def load_libraries(machine: StateMachine, texts: Iterable[bytes]) -> None:
 def write_snapshot(
     path: Path, machine: StateMachine, term: int, report: Report, *, received: bool = False
 ) -> Manifest:
-    """Write the machine's whole state as the only snapshot of a new environment in `path`.
+    """Create an LMDB environment at `path` with one snapshot of the whole state, and return its manifest.
 
-    Raises FatalError.
+    `term` is the term of the last applied entry. `received` marks the snapshot as one that came from a
+    leader, which allows the journal to end before the snapshot. Raises FatalError.
     """
     path.mkdir(parents=True)
     snapshots = SnapshotStore(path)
@@ -270,11 +290,10 @@ def write_snapshot(
 
 
 def verify_parts(path: Path, index: int, digest: bytes, report: Report, backlog: int = 0) -> None:
-    """Open the new snapshot and journal in `path`, and compare them with the expected state.
+    """Read the new snapshot and journal in `path` back from disk, and raise FatalError if they are wrong.
 
-    Raises FatalError.
-
-    `backlog` is the number of entries up to `index` that the journal must hold.
+    The snapshot must be at entry `index` and have this `digest`. `backlog` is the number of entries up to and
+    including `index` that the journal must hold for an archive.
     """
     snapshots = SnapshotStore(path / "snapshots", readonly=True)
     journal = Journal(path / "journal", readonly=True)

@@ -1,10 +1,12 @@
-"""Data directory of a stopped node, opened read-only and locked.
+"""Access to the data directory of a stopped node, on which all offline tools build.
 
-Only a tool that asks for a writable journal changes it. The lock keeps a node from starting meanwhile.
+`OfflineNode` locks the directory, so that no node can start while a tool is working. It opens the files
+read-only, unless the tool asks for a writable journal.
 
-Every committed entry is visible here, but only a running cluster knows which entries are committed. The
-journal holds a commit hint, which the node updates every few writes, and when writes pause. Entries after the
-hint are *unconfirmed*: they may or may not have been acknowledged.
+A stopped node does not know exactly which of its entries are committed. The journal stores a commit index,
+but the node updates that index only every few writes, and when writes pause. For example, after a crash the
+journal may hold entries 1 to 10 and the commit index 8. Entries 9 and 10 are then *unconfirmed*: their
+clients may have received OK, or the next leader may discard them. Here, `committed` is 8 and `last` is 10.
 """
 
 from __future__ import annotations
@@ -36,11 +38,11 @@ from ironkv.storage.snapshots.store import Damaged, Manifest, SnapshotStore
 
 
 def silent(doing: str, done: float | None) -> None:
-    pass
+    """Ignore a progress report. This is the default `Report`."""
 
 
 class CannotApply(FatalError):
-    """Error: the entry with this `index` is intact, but the state machine fails on it."""
+    """The entry at `index` is intact on disk, but the state machine fails when it applies the entry."""
 
     def __init__(self, index: int, reason: Exception) -> None:
         super().__init__(f"entry {index} cannot be applied: {str(reason) or repr(reason)}")
@@ -48,10 +50,11 @@ class CannotApply(FatalError):
 
 
 class OfflineNode:
-    """Data directory of a stopped node: journal, snapshots and identity.
+    """The journal, the snapshots and the identity of a stopped node. Use it as a context manager.
 
-    The constructor raises Refused if the path is not a data directory or is in use, and FatalError for
-    damage. With `accept_loss`, a journal that has lost its last writes is opened all the same (`loss`).
+    The constructor raises Refused if the path is not a data directory or is in use, and FatalError if the
+    directory is damaged. A journal that has lost its latest writes counts as damaged, unless `accept_loss` is
+    set. In that case the directory is opened anyway, and `loss` describes the problem.
     """
 
     def __init__(self, path: Path, *, writable: bool = False, accept_loss: bool = False) -> None:
@@ -75,7 +78,7 @@ class OfflineNode:
             if self.snapshots is not None:
                 opened.callback(self.snapshots.close)
             self.loss = self._find_loss()
-            """Reason why the directory may lack acknowledged writes, or None."""
+            """Reason why acknowledged writes may be missing from the directory, or None."""
             self._opened = opened.pop_all()
         if self.loss is not None and not accept_loss:
             self.close()
@@ -91,7 +94,7 @@ class OfflineNode:
         self._opened.close()
 
     def _open_journal(self, opened: ExitStack, *, writable: bool) -> Journal:
-        """Open the journal. `opened` takes whatever else must be released with the directory."""
+        """Open the journal. A subclass can register temporary files for cleanup in `opened`."""
         check_files(self.path, ["journal"])
         return Journal(self.path / "journal", readonly=not writable, accept_loss=True)
 
@@ -102,11 +105,16 @@ class OfflineNode:
         return SnapshotStore(self.path / "snapshots", readonly=True)
 
     def _find_loss(self) -> str | None:
+        """Return the evidence that the journal has lost writes, or None if there is none."""
         mismatch = find_mismatch(self.journal, self.snapshots) if self.snapshots is not None else None
         return mismatch or self.journal.loss
 
     def ancestry(self) -> Ancestry:
-        """Return the origins, and the id of a node that ran alone. The id of a cluster is in its state."""
+        """Return the earlier clusters from which this directory's data comes (`storage.origins`).
+
+        The result includes the node's own id only for a standalone server. The id of a cluster is stored in
+        the replicated state instead: see `cluster_id`.
+        """
         incarnation = self.identity.get("birth")
         if type(incarnation) is not int:
             return Ancestry()
@@ -114,7 +122,10 @@ class OfflineNode:
         return Ancestry(cluster_id, read_origins(self.path, incarnation))
 
     def cluster_id(self, index: int) -> int:
-        """Return the Raft cluster id from a snapshot, or else as of entry `index`; 0 if there is none."""
+        """Return the Raft cluster id, or 0 if there is none.
+
+        If no snapshot has the id, this replays the committed entries up to `index` to find it.
+        """
         for manifest in self.manifests:
             if manifest.membership[1].cluster_id:
                 return manifest.membership[1].cluster_id
@@ -127,7 +138,7 @@ class OfflineNode:
 
     @property
     def committed(self) -> int:
-        """Last index known to be committed. A restarted node applies entries up to here by itself."""
+        """Index of the last entry known to be committed. A restart applies up to here without a leader."""
         newest = self.manifests[-1].index if self.manifests else 0
         return max(newest, min(self.journal.commit, self.journal.last_index))
 
@@ -137,30 +148,32 @@ class OfflineNode:
         if self.manifests:
             newest = self.manifests[-1]
             is_held = self._joins(newest) and newest.index <= self.journal.last_index
-            # The node has ended after it received this snapshot, and before it emptied its journal.
+            # If the terms differ, the node crashed after it had received this snapshot from a leader, and
+            # before it had emptied its journal. The entries in the journal are obsolete then.
             if is_held and self.journal.term(newest.index) != newest.term:
                 return newest.index
         return max(self.committed, self.journal.last_index)
 
     @property
     def last_term(self) -> int:
-        """Term of the last entry. §5.4.1: the log with the higher last term is newer, even if shorter."""
+        """Term of the last entry. A log with a higher last term is newer, even if shorter (Raft §5.4.1)."""
         if self.manifests and self.manifests[-1].index == self.last:
             return self.manifests[-1].term
         return self.journal.term(self.last)
 
     @property
     def reach(self) -> tuple[int, int]:
-        """First and last index at which the state can be rebuilt."""
+        """Lowest and highest entry index as of which the state can be rebuilt from this directory."""
         joined = [manifest.index for manifest in self.manifests if self._joins(manifest)]
         if not joined or self.journal.first_index == 1:  # replay can begin with an empty state
             return self.journal.first_index - 1, self.last
         return min(joined), self.last
 
     def chosen_index(self, at: int | None, *, certain: bool) -> int:
-        """Return the last entry to apply for `--at` and `--certain`; without them, that of the whole log.
+        """Return the index of the last entry to apply, given the options `--at` and `--certain`.
 
-        Raises Refused if the state at the named entry cannot be rebuilt.
+        Without either option, that is the last entry of the log. Raises Refused if the state as of entry `at`
+        cannot be rebuilt.
         """
         if at is None:
             return self.committed if certain else self.last
@@ -174,11 +187,11 @@ class OfflineNode:
 
     @property
     def is_recovering(self) -> bool:
-        """Whether the node has lost its data, and has not fetched all of it again."""
+        """Whether the node started with an empty directory, and has not caught up with the leader yet."""
         return self.journal.hard is not None and self.journal.hard.recovering
 
     def must_be_complete(self) -> None:
-        """Raise Refused if the node is recovering."""
+        """Raise Refused if the node is recovering, because acknowledged writes may then be missing."""
         if self.is_recovering:
             raise Refused(
                 f"{self.path} is recovering: the node started without data and has not caught up yet. Use "
@@ -187,9 +200,9 @@ class OfflineNode:
             )
 
     def warn_of_doubts(self, shown: StateMachine) -> None:
-        """Say on standard error why the cluster may serve something else than this state of the directory."""
+        """Print to stderr each reason why the cluster's real data may differ from the state `shown`."""
         unconfirmed = shown.applied - self.committed
-        # A single server commits its whole log when it starts.
+        # A single server commits its whole log when it starts, so none of its entries is in doubt.
         if unconfirmed > 0 and (self.first.voters or shown.membership[1].voters):
             entries = "entry is" if unconfirmed == 1 else f"{unconfirmed:,} entries are"
             note(
@@ -206,10 +219,10 @@ class OfflineNode:
             warn(f"the data in {self.path} may be wrong: it did not match the data of the other nodes")
 
     def must_be_owner(self) -> None:
-        """Raise Refused if root is about to change the directory of another user's node.
+        """Raise Refused if the tool runs as root, but the directory belongs to another user.
 
-        The node could not open the new files, which only their owner may read. Any other user is stopped by
-        the permissions of the old files.
+        New files would belong to root and be readable only by root, so the node could not start afterwards.
+        Users other than root need no check, because the permissions of the existing files already stop them.
         """
         owner = (self.path / "identity").stat().st_uid
         if os.geteuid() == 0 and owner != 0:
@@ -220,25 +233,30 @@ class OfflineNode:
             )
 
     def _joins(self, manifest: Manifest) -> bool:
-        """Return True if the journal continues the snapshot without a gap."""
+        """Return whether no entry is missing between this snapshot and the start of the journal."""
         return self.journal.first_index <= manifest.index + 1
 
     def entries(self, first: int = 0, last: int = 1 << 62) -> Iterator[Entry]:
-        """Yield the journal's entries from `first` to `last`, each verified as it is read."""
+        """Yield the entries from `first` to `last`, inclusive. Raises DamagedEntry for a wrong checksum."""
         last = min(last, self.last)
-        # No entry behind the last one is read, because it may be damaged.
+        # Stop without reading the entry after `last`, which may be damaged.
         count = max(last + 1 - max(first, self.journal.first_index), 0)
         yield from islice(self.journal.replay(first), count)
 
     def state(self, index: int | None = None, progress: Report = silent) -> StateMachine:
-        """Return the state machine as of entry `index` (default: `committed`). Raises FatalError."""
+        """Return a state machine that has applied all entries up to `index`, by default up to `committed`.
+
+        This loads the newest suitable snapshot, and replays the journal from there. Raises CannotApply if an
+        entry fails, and FatalError if the files are damaged or `index` is out of reach.
+        """
         index = self.committed if index is None else index
         return self._replay(self._load(self._snapshot_before(index), progress), index, progress)
 
     def states(self, indexes: Iterable[int], progress: Report = silent) -> Iterator[StateMachine]:
-        """Yield the states as of these entries in ascending order. Each is valid only until the next one.
+        """Yield the state as of each of these entries, in ascending order. Raises FatalError.
 
-        No snapshot is loaded twice. Raises FatalError.
+        To avoid loading a snapshot twice, the same state machine is advanced from one index to the next. So
+        the caller must finish with each state before it asks for the next one.
         """
         for begin, following in groupby(sorted(indexes), self._snapshot_before):
             machine = self._load(begin, progress)
@@ -247,7 +265,10 @@ class OfflineNode:
                     yield self._replay(machine, index, progress)
 
     def state_of_key(self, key: bytes, index: int, progress: Report = silent) -> StateMachine:
-        """Return a state as `state` does, but one that may lack all keys with other names (`one_key`)."""
+        """Return the state as of entry `index`, in which only the keys named `key` are sure to be present.
+
+        This is much faster than `state`, unless an entry makes the key depend on other keys (see `one_key`).
+        """
         machine = self._load(self._snapshot_before(index), progress, key)
         try:
             return self._replay(machine, index, progress, key)
@@ -256,7 +277,7 @@ class OfflineNode:
         return self.state(index, progress)
 
     def _machine_at(self, begin: Manifest | None) -> StateMachine:
-        """Return a state machine without data that continues after a snapshot, or begins with entry 1."""
+        """Return a state machine without keys, positioned at the snapshot `begin`, or before entry 1."""
         machine = StateMachine()
         machine.membership = 0, self.first
         if begin is not None:
@@ -266,6 +287,7 @@ class OfflineNode:
         return machine
 
     def _load(self, begin: Manifest | None, progress: Report, key: bytes | None = None) -> StateMachine:
+        """Return a state machine with the data of the snapshot `begin`: all keys, or only `key`."""
         machine = self._machine_at(begin)
         if begin is not None:
             assert self.snapshots is not None
@@ -305,6 +327,7 @@ class OfflineNode:
         return machine
 
     def _snapshot_before(self, index: int) -> Manifest | None:
+        """Return the newest snapshot from which entry `index` can be reached; None to replay from entry 1."""
         found = [
             each
             for each in self.manifests
@@ -322,6 +345,7 @@ class OfflineNode:
 
 
 def _identity(file: Path) -> dict[str, Any]:
+    """Read and check an identity file. Raises FatalError."""
     try:
         found = json.loads(file.read_bytes())
     except (OSError, ValueError) as error:
@@ -336,6 +360,7 @@ def _identity(file: Path) -> dict[str, Any]:
 
 
 def _taken(path: Path) -> list[int]:
+    """Lock a data directory, and return the file descriptors that hold the lock."""
     try:
         return locked(path, make=False)
     except BlockingIOError as error:

@@ -1,4 +1,9 @@
-"""`ironkv dump`: show the contents of a stopped node's directory, now or at an earlier journal index."""
+"""`ironkv dump`: show the log or the keys in a stopped node's data directory.
+
+`--log` only decodes the journal's entries. All other modes first rebuild the state as of one entry
+(`OfflineNode.state`), and then print an overview, a list of keys, one key, or commands that recreate the
+keys.
+"""
 
 from __future__ import annotations
 
@@ -38,10 +43,11 @@ from ironkv.storage.journal import WAL_FILE
 
 NO_LIMIT = 1 << 62
 BIGGEST = 10
+"""Number of biggest keys in the overview."""
 VALUE_SHOWN = 200
-"""Maximum bytes or elements of a value that are shown without --full."""
+"""Number of bytes or elements after which a value is truncated, unless --full is given."""
 YEAR_10000_MS = 253_402_300_800_000
-"""First Unix time in ms that `datetime` cannot show."""
+"""Start of the year 10000 in Unix ms. `datetime` cannot represent this time or a later one."""
 
 EPILOG = """\
 examples:
@@ -57,6 +63,7 @@ entry: this node has not recorded whether the entry was committed."""
 
 _LISTINGS: Final[list[StateListing]] = provided(lambda module: module.listings)
 _NOT_FOR_OTHERS: Final = {name for each in _LISTINGS for name in each.own_names}
+"""Names of commands that only IronKV understands, which `--log --format resp` leaves out."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -107,6 +114,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
+    """Run `ironkv dump`, and return the exit status."""
     if options.log and options.at is not None:
         raise WrongUsage("--at cannot be combined with --log: use --from and --to to select entries")
     if not options.log and (options.first, options.last) != (0, NO_LIMIT):
@@ -125,6 +133,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _log(node: OfflineNode, options: argparse.Namespace) -> None:
+    """Print the entries that the options select, with one line or record for each command."""
     writer = csv.writer(sys.stdout) if options.format == "csv" else None
     last = min(options.last, node.committed) if options.certain else options.last
     read = node.intact_entries if isinstance(node, SalvagedNode) else node.entries
@@ -152,9 +161,11 @@ def _log(node: OfflineNode, options: argparse.Namespace) -> None:
 
 
 def lines_of(entry: Entry) -> tuple[int, list[tuple[int | None, list[bytes]]]]:
-    """Return (stamp_ms, [(database, command)]).
+    """Return the entry's time in Unix ms (0 if it has none), and a (database, command) pair for each line.
 
-    An entry without commands gives one pseudo-command: MEMBERS, NOOP, TICK, or one that a module names.
+    An internal line has None as its database, and a pseudo-command: MEMBERS for a membership change, NOOP for
+    the first entry of a leader or a skipped entry, and TICK for an entry that only advances the time.
+    `commands_in` and the modules add further ones.
     """
     if entry.kind is EntryKind.CONFIG:
         return 0, [(None, [b"MEMBERS", entry.data])]
@@ -165,7 +176,11 @@ def lines_of(entry: Entry) -> tuple[int, list[tuple[int | None, list[bytes]]]]:
 
 
 def commands_in(items: Iterable[Any]) -> Iterator[tuple[int | None, list[bytes]]]:
-    """Yield (database, command) for the items of an entry."""
+    """Yield (database, command) for the decoded items of an entry (see `state.machine.items`).
+
+    An integer item selects the database for the following items. A transaction is shown between MULTI and
+    EXEC. The database is None for an internal line that is not a command.
+    """
     database = 0
     for item in items:
         if isinstance(item, int):
@@ -218,7 +233,7 @@ def _db(database: int | None) -> str:
 def _time(ms: int) -> str:
     if not ms:
         return "-"
-    if ms >= YEAR_10000_MS:  # as after EXPIREAT with milliseconds
+    if ms >= YEAR_10000_MS:  # for example, after EXPIREAT was given milliseconds instead of seconds
         return f"{ms} (Unix ms)"
     return datetime.fromtimestamp(ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-3] + "Z"
 
@@ -227,7 +242,11 @@ def _time(ms: int) -> str:
 
 
 def _chosen_state(node: OfflineNode, key: bytes | None, options: argparse.Namespace) -> StateMachine:
-    """Return the state to show. By default, it ends before an unconfirmed entry that cannot be applied."""
+    """Rebuild the state that the options ask for. Raises FatalError and Refused.
+
+    If an unconfirmed entry cannot be applied and --at was not given, print a warning and return the state
+    before that entry.
+    """
     state_at: Callable[[int, output.Report], StateMachine]
     state_at = node.state if key is None else partial(node.state_of_key, key)
     with output.progress(options.quiet) as report:
@@ -241,12 +260,14 @@ def _chosen_state(node: OfflineNode, key: bytes | None, options: argparse.Namesp
                 f"{failure}. The dump shows the data before it, although the log continues to entry "
                 f"{node.last}"
             )
-        return state_at(before, report)  # from the start, because the entry may be applied in part
+        # Rebuild from the snapshot, because the failed entry may have been partly applied.
+        return state_at(before, report)
 
 
 def _state(node: OfflineNode, options: argparse.Namespace) -> None:
+    """Rebuild the state, and print one key, commands for another server, a key list or the overview."""
     if options.format == "resp" and options.key is None:
-        node.must_be_complete()  # this is an export, and not a look at the directory
+        node.must_be_complete()  # an export must not silently omit acknowledged writes
     name = None if options.key is None else options.key.encode("utf-8", "surrogateescape")
     machine = _chosen_state(node, name, options)
     node.warn_of_doubts(machine)
@@ -269,6 +290,7 @@ def _state(node: OfflineNode, options: argparse.Namespace) -> None:
 
 
 def _as_commands(keys: Iterable[Key]) -> None:
+    """Write the RESP commands that recreate these keys to stdout, for `redis-cli --pipe`."""
     write = sys.stdout.buffer.write
     database = None
     for key in keys:
@@ -334,7 +356,7 @@ def _values(keys: Sequence[Key], options: argparse.Namespace) -> None:
 
 
 def _field_deadlines(key: Key) -> dict[str, dict[str, int]]:
-    """Return the deadlines of a hash's fields as an entry for JSON, or nothing if there are none."""
+    """Return `{"field_deadlines_ms": {field: Unix ms}}`, or `{}` if no field of the key has a TTL."""
     found = key.field_deadlines
     return {"field_deadlines_ms": {shown(field): at for field, at in found.items()}} if found else {}
 
@@ -350,7 +372,7 @@ def _value(value: Any, maximum: int) -> None:
 
 
 def _parts(value: Any, maximum: int) -> Iterator[list[str]]:
-    """Yield the cells of one line per element: the element, or its name and its value."""
+    """Yield the cells of one output line for each element, such as `[member]` or `[field, value]`."""
     if isinstance(value, bytes):
         yield [shown(value, maximum)]
         return
@@ -361,7 +383,7 @@ def _parts(value: Any, maximum: int) -> Iterator[list[str]]:
         yield [shown(part, maximum) if isinstance(part, bytes) else str(part) for part in flat]
 
 
-# -- the whole
+# -- the overview
 
 
 def _overview(node: OfflineNode, machine: StateMachine, options: argparse.Namespace) -> None:
@@ -411,7 +433,7 @@ def _overview(node: OfflineNode, machine: StateMachine, options: argparse.Namesp
 
 
 def _members(configuration: Configuration) -> str:
-    """Return the members as text, with learners and leaving members marked."""
+    """Return the members as text, such as `node1, node2, node3 (learner)`."""
     leaving = configuration.outgoing - configuration.voters
     kinds = dict.fromkeys(configuration.learners, "learner") | dict.fromkeys(
         configuration.standbys, "standby"
@@ -421,7 +443,7 @@ def _members(configuration: Configuration) -> str:
 
 
 def overview(node: OfflineNode, machine: StateMachine) -> dict[str, Any]:
-    """Return facts about node, journal, snapshots and state, ready for JSON."""
+    """Return the sections of the overview (node, journal, snapshots and state), ready for JSON."""
     journal = node.journal
     view = journal.view()
     hard = journal.hard
@@ -460,6 +482,7 @@ def overview(node: OfflineNode, machine: StateMachine) -> dict[str, Any]:
 
 
 def _census(machine: StateMachine) -> dict[str, Any]:
+    """Count the keys by database and type, and find the biggest keys, in one pass."""
     counts: Counter[tuple[int, str]] = Counter()
     elements: Counter[tuple[int, str]] = Counter()
     sizes: Counter[tuple[int, str]] = Counter()

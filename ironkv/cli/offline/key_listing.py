@@ -1,4 +1,4 @@
-"""Key listing for tools: keys with type, size and expiry time, and the commands that recreate them."""
+"""Listing of keys for the tools: type, size and expiry time, and the commands that recreate a key."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from ironkv.state.types.values import Value, encoding, type_name
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """Key with its value. `deadline_ms` is the expiry time, or None if the key does not expire."""
+    """A key with its value. `deadline_ms` is the expiry time in Unix ms, or None without a TTL."""
 
     database: int
     name: bytes
@@ -42,17 +42,17 @@ class Key:
 
     @property
     def unit(self) -> str:
-        """What `elements` counts: `elements` for a collection, `bytes` for a string."""
+        """Unit of `elements`: "elements" for a collection, and "bytes" for a string."""
         return type_of(self.value).length_unit
 
     @property
     def field_deadlines(self) -> dict[bytes, int]:
-        """Deadlines in ms of those fields of a hash that have one."""
+        """Expiry times in Unix ms of the hash fields that have a TTL, by field name."""
         return type_of(self.value).field_deadlines(self.value)
 
     @property
     def bytes(self) -> int:
-        """Size of the name and the value, in bytes."""
+        """Bytes in the name and the value, without the overhead in memory. A number counts as 8 bytes."""
         return len(self.name) + (len(self.value) if type(self.value) is bytes else _weight(self.value))
 
 
@@ -67,7 +67,10 @@ def _item_weight(item: Any) -> int:
 
 
 def keys(keyspace: Keyspace, database: int | None = None, pattern: bytes = b"*") -> Iterator[Key]:
-    """Yield the live keys, database by database, in the order of SCAN. A shard has those of its own slots."""
+    """Yield the keys that match a glob pattern and have not expired, by database and in the order of SCAN.
+
+    On a shard, keys in slots that the shard does not own are left out.
+    """
     matches = matcher(pattern)
     for db in keyspace.used():
         if database is not None and db.index != database:
@@ -79,14 +82,14 @@ def keys(keyspace: Keyspace, database: int | None = None, pattern: bytes = b"*")
 
 
 def named(keyspace: Keyspace, name: bytes, database: int | None = None) -> Iterator[Key]:
-    """Yield those of `keys` that have this name."""
+    """Yield the key with exactly this name from each database that has it, or only from `database`."""
     for db in keyspace.used():
         if database in (None, db.index) and db.owned[slot_of(name)] and (value := db.find(name)) is not None:
             yield Key(db.index, name, value, db.deadline(name))
 
 
 def plain(value: Value) -> Any:
-    """Return the value for JSON: bytes, list or dict. `output.as_json` quotes the bytes."""
+    """Return the value as bytes, a list or a dict, for `output.as_json`, which quotes the bytes."""
     listed = type_of(value).listed(value)
     if not isinstance(listed, dict):
         return listed
@@ -94,7 +97,7 @@ def plain(value: Value) -> Any:
 
 
 def _text(name: bytes) -> str:
-    """Return the name as text. A name that is not UTF-8 is quoted, so that no two names look the same."""
+    """Return a field name as text. Invalid UTF-8 is quoted, so that different names stay different."""
     try:
         return name.decode()
     except UnicodeDecodeError:
@@ -102,14 +105,14 @@ def _text(name: bytes) -> str:
 
 
 def _number(score: float) -> float | str:
-    """Return an infinite score as text, because JSON has no infinity."""
+    """Return a score for JSON. An infinite score becomes text, because JSON has no infinity."""
     return score if isfinite(score) else format_float(score).decode()
 
 
 def commands(key: Key) -> Iterator[list[bytes]]:
-    """Yield commands that recreate the key in any Redis.
+    """Yield the commands that recreate the key in a Redis server.
 
-    Streams need Redis 7.0, and deadlines of hash fields Redis 7.4.
+    Streams need Redis 7.0 or later, and hash fields with a TTL need Redis 7.4 or later.
     """
     rebuilding = type_of(key.value).export_commands(key.name, key.value)
     if rebuilding is None:

@@ -1,12 +1,16 @@
-"""Replay for one key: lets `ironkv dump --key` follow the log without loading the other keys.
+"""Replay of the log for a single key, so that `ironkv dump --key` need not load all other keys.
 
-The state holds the tables, and the keys of one name in all databases. Each entry is reduced to the writes
-that concern these, and then applied like any other. For the key `a`:
+The state contains only the keys with the requested name, in all databases, and the tables (users, functions
+and the other state outside the keys). Each entry is reduced to the writes that affect these, and is then
+applied as usual. For example, if the requested key is `a`:
 
-    SET b 1          is left out, because a write with keys changes no others
-    INCR a           stays, because it depends only on `a` and on the time
+    SET b 1          is dropped, because a write changes only the keys that it names
+    INCR a           is kept, because the result depends only on `a` and on the entry's time
     MSET a 1 b 2     becomes MSET a 1
-    RENAME b a       needs all keys, and so does every item that this module does not know
+    RENAME b a       raises NeedsAllKeys, because the result depends on `b`
+
+Any item that this module does not recognize raises NeedsAllKeys too. The caller then starts over with all
+keys, which is slower but always correct.
 """
 
 from __future__ import annotations
@@ -34,23 +38,25 @@ _EFFECTS_WITHOUT_KEYS: Final = {
     effects.SESSION_END,
     effects.SESSION_OPEN,
 }
-"""Effects that neither read nor change a key. One that is missing here only forces the full load."""
+"""Effects that neither read nor change a key. Forgetting one here is safe: all keys are loaded then."""
 
 
 class NeedsAllKeys(Exception):
-    """The effect of an entry on the key may depend on other keys. The state must not be used any more."""
+    """What an entry does to the key may depend on other keys. The caller must discard the state."""
 
 
 def apply_to_key(machine: StateMachine, entry: Entry, key: bytes) -> None:
-    """Apply what the next entry does to the keys with this name. Raises NeedsAllKeys, FatalError."""
+    """Apply the next entry, reduced to its writes to `key`. Raises NeedsAllKeys and FatalError."""
     if entry.kind is not BATCH:
         machine.apply(entry)
         return
     keyspace = machine.keyspace
+    # A change feed writes to its stream when other keys change, and a migration has effects of its own.
     if keyspace.tables.recording is not None or keyspace.upstream is not None:
         raise NeedsAllKeys
     stamp_ms, items = entry_codec.decode(entry.data)
-    # All keys share the limit of a purge, and the time of a field's purge affects the order of its hash.
+    # An entry deletes only a limited number of expired hash fields, and all keys share that limit. So other
+    # keys decide when a field of this key is deleted, which in turn affects the order of the hash's fields.
     if any(db.field_deadlines.from_ms <= max(stamp_ms, keyspace.stamp_ms) for db in keyspace.used()):
         raise NeedsAllKeys
     try:
@@ -58,12 +64,14 @@ def apply_to_key(machine: StateMachine, entry: Entry, key: bytes) -> None:
     except CommandError as error:  # an unknown or malformed write
         raise NeedsAllKeys from error
     machine.apply(Entry(entry.index, entry.term, BATCH, entry_codec.encode(stamp_ms, reduced)))
-    if keyspace.has_used_rng():  # the writes of an entry share one sequence of random numbers
+    # The writes of an entry share one sequence of random numbers. A dropped write, such as an SPOP on another
+    # key, would have advanced that sequence.
+    if keyspace.has_used_rng():
         raise NeedsAllKeys
 
 
 def _reduce(items: list[Any], key: bytes, ownership: SlotOwnership | None) -> Iterator[object]:
-    """Yield what concerns the key or the tables among the items of an entry, a transaction or a script."""
+    """Yield the items that affect the key or the tables. Transactions and scripts are reduced in turn."""
     for item in items:
         match item:
             case int():
@@ -84,14 +92,18 @@ def _reduce(items: list[Any], key: bytes, ownership: SlotOwnership | None) -> It
 
 
 def _reduce_write(args: Args, key: bytes, ownership: SlotOwnership | None) -> list[Args]:
-    """Return the writes that do the same to the key. Raises NeedsAllKeys, CommandError."""
+    """Return writes that affect only `key`, and in the same way as `args`.
+
+    Raises NeedsAllKeys if there are no such writes, and CommandError if `args` is malformed.
+    """
     command = find(args)
-    if command.for_all_shards:  # it changes only users, functions or settings
+    if command.for_all_shards:  # such a command changes only users, functions or settings
         return [args]
     keys = command.key_args(args)
     if not keys or command.ends_entry:
         raise NeedsAllKeys
-    # A shard refuses a whole transaction because of any one of its keys.
+    # A shard refuses a whole transaction if it does not serve one of the keys. Dropping the write to that
+    # key would let the rest of the transaction succeed.
     if ownership is not None and not all(ownership.served[slot_of(each)] for each in keys):
         raise NeedsAllKeys
     if key not in keys:

@@ -1,4 +1,10 @@
-"""`ironkv recover`: make a new single-node cluster from one directory after permanent loss of the quorum."""
+"""`ironkv recover`: create a new single-node cluster after the old cluster has lost its majority for good.
+
+The tool applies the whole log of a surviving node, including the unconfirmed entries, because their clients
+may have received OK. It writes the result as a snapshot into a new directory (`create`). The old directory
+stays unchanged. The new cluster has another identity, so that nodes of the old cluster cannot join it with
+their old data.
+"""
 
 from __future__ import annotations
 
@@ -45,16 +51,16 @@ To recover a shard, keep the shard's name, and add `--rejoin` with the address o
 
 
 class RecoveryStep(Protocol):
-    """What a module does when one node's state becomes that of a new cluster (`Module.recovery_steps`)."""
+    """The hook through which a module, such as shards, takes part in a recovery (`Module.recovery_steps`)."""
 
     def add_options(self, parser: argparse.ArgumentParser) -> None:
         """Add the module's options to those of `ironkv recover`."""
 
     def adapt(self, keyspace: Keyspace, options: argparse.Namespace) -> None:
-        """Change the state in memory, before the operator confirms. Raises Refused."""
+        """Adjust the state in memory. This also runs in a dry run, before confirmation. Raises Refused."""
 
     def begin_history(self, keyspace: Keyspace, options: argparse.Namespace) -> None:
-        """Do what cannot be undone, such as telling other nodes. The operator has confirmed."""
+        """Do the work that cannot be undone, such as telling other shards. This runs after confirmation."""
 
 
 _STEPS: Final[list[RecoveryStep]] = provided(lambda module: module.recovery_steps)
@@ -90,6 +96,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
+    """Run `ironkv recover`: show what the new cluster would hold, ask for confirmation, and create it."""
     if options.json and not (options.yes or options.dry_run):
         raise WrongUsage("--json cannot ask for confirmation: add --yes or --dry-run")
     into: Path = options.into
@@ -153,7 +160,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _reset_time(keyspace: Keyspace) -> float:
-    """Set the time of the state back, and return by how many seconds. Raises Refused."""
+    """Set the cluster clock back, and return the change in seconds. Raises Refused if it is not ahead."""
     by_ms = reset_time.apply(keyspace)
     if not by_ms:
         raise Refused(
@@ -177,7 +184,7 @@ def _print(options: argparse.Namespace, facts: dict[str, object]) -> None:
 
 
 def _agreed(cluster: str) -> bool:
-    """Return True if the user confirms by typing the new name."""
+    """Return whether the user confirms by typing the new cluster's name."""
     try:
         return input(f"Type the new cluster's name ({cluster}) to continue: ").strip() == cluster
     except EOFError:

@@ -1,4 +1,11 @@
-"""`ironkv relocate`: declares that a stopped node's cluster has moved to the addresses of its settings."""
+"""`ironkv relocate`: record in a stopped node's directory that its cluster has moved to new addresses.
+
+The addresses of the members are stored in the Raft log, and changing them needs a leader. If most nodes move
+at the same time, no leader can be elected at the old addresses. A node does not simply trust the new
+addresses in its settings, because the node might be a copy of a cluster that is still running. With this
+command, the operator confirms that the old nodes are gone. `replication.relocation` does the rest at the next
+start.
+"""
 
 from __future__ import annotations
 
@@ -45,6 +52,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
+    """Run `ironkv relocate` with the unparsed `options.words`, and return the exit status."""
     words: list[str] = options.words
     if {"--help", "-h", "--version"} & {*words}:
         parser = arguments.CommandLineParser(options.program)
@@ -81,9 +89,10 @@ def run(options: argparse.Namespace) -> int:
 
 
 def declare(settings: Settings, members: Configuration) -> dict[str, Address]:
-    """Write the declaration for a node whose log has `members`, and return their new addresses.
+    """Write the relocation record into the node's directory, and return the new address of each member.
 
-    Raises Refused if the settings lack a member, and OSError.
+    `members` is the latest configuration in the node's log. Raises Refused if `cluster.nodes` does not list
+    one of these members, and OSError.
     """
     new = {node.id: Address(node.host, node.port, node.cluster_port) for node in settings.cluster.nodes}
     if lacking := sorted(members.everybody - new.keys()):
@@ -97,13 +106,14 @@ def declare(settings: Settings, members: Configuration) -> dict[str, Address]:
 
 
 def _must_belong_to(node: OfflineNode, settings: Settings) -> None:
+    """Raise Refused unless the directory has the node id and the cluster name of the settings."""
     for key, value in (("node", settings.node.id), ("cluster", settings.cluster.name)):
         if (found := node.identity.get(key)) != value:
             raise Refused(f"{node.path} belongs to {key} {found!r}, but the settings are for {key} {value!r}")
 
 
 def _newest_members(node: OfflineNode) -> Configuration:
-    """Return the configuration in force, which need not be committed. This loads no keys."""
+    """Return the latest configuration in the log, which Raft uses even if it is not committed yet."""
     members = node.first
     after = 0
     if node.manifests:

@@ -1,7 +1,8 @@
-"""The option `--reset-time`: set the time of a state back when it becomes that of a new cluster.
+"""The option `--reset-time`, which sets the cluster clock back while a tool creates a new cluster.
 
-Within one log, the time never goes back: replicas, reads and archives rely on that. So only the tools that
-begin a new history can undo what a clock far ahead has done.
+If the clocks of the machines were once far ahead, the timestamps in the log are ahead too. Within one log,
+time never goes backwards, because replicas, reads and archives rely on that. So only the tools that start a
+new log, `ironkv recover` and `ironkv restore`, can correct the cluster clock.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ def add_option(parser: argparse.ArgumentParser) -> None:
 
 
 def apply(keyspace: Keyspace) -> int:
-    """Set the time of a state back to that of this machine. Return by how many ms; 0 if it is not ahead."""
+    """Set the keyspace's time back to this machine's. Return the change in ms, or 0 if it was not ahead."""
     ahead_ms = keyspace.stamp_ms - int(clock.wall_ms())
     if ahead_ms <= 0:
         return 0

@@ -1,11 +1,15 @@
-"""Salvage: what `--accept-loss` reads from a damaged directory, and the statement of what is lost.
+"""The option `--accept-loss`: read what is intact in a damaged directory, and report what is lost.
 
-The state is that of the newest snapshot and of the entries behind it, up to the first damaged one. If that
-snapshot is damaged, the journal may still rebuild it without a loss: from an older snapshot, or from entry 1.
-Otherwise its intact chunks are loaded (`storage.snapshots.salvage`). If LMDB cannot read a file because of a
-damaged page, it gets a temporary copy of the records in the other pages (`storage.lmdb_pages`).
+The salvaged state is the newest snapshot plus the following journal entries, up to the first damaged entry.
+If the newest snapshot is damaged, the tool first tries to rebuild it without loss, by replaying the journal
+from an older snapshot or from entry 1. If that is impossible, the tool loads only the intact chunks of the
+snapshot (`storage.snapshots.salvage`).
 
-Such a state may lack acknowledged writes. So it can only begin a new cluster, and never rejoins its own.
+A damaged page can make LMDB fail on a whole file. In that case, the records in the intact pages are first
+copied into a temporary LMDB file (`storage.lmdb_pages`).
+
+Acknowledged writes may be missing from a salvaged state. So the state can only start a new cluster, and never
+rejoins the cluster that it came from.
 """
 
 from __future__ import annotations
@@ -41,28 +45,28 @@ CONSEQUENCES: Final = (
 
 
 def open_node(path: Path, *, accept_loss: bool) -> OfflineNode:
-    """Open a directory for a tool that has the option `--accept-loss`."""
+    """Open a data directory. With `accept_loss`, tolerate damage, and read as much as possible."""
     return SalvagedNode(path) if accept_loss else OfflineNode(path)
 
 
 class SalvagedNode(OfflineNode):
-    """Data directory that is read as far as it is intact."""
+    """A data directory that may be damaged. After `state`, call `losses` to learn what is missing."""
 
     def __init__(self, path: Path) -> None:
         self._journal_failure = ""
-        """Reason why the journal cannot be read at all; empty if it can."""
+        """Reason why the journal cannot be opened at all, or an empty string."""
         self._snapshots_failure = ""
-        """Reason why the snapshots cannot be read at all; empty if they can."""
+        """Reason why the snapshot database cannot be opened at all, or an empty string."""
         self._snapshot_loss = SnapshotLoss()
         super().__init__(path, accept_loss=True)
         self._stored_last = self.journal.last_index
-        """Index of the last entry, damaged or not."""
+        """Index of the last entry in the journal, even if that entry or an earlier one is damaged."""
         with suppress(DamagedEntry):
             self._stored_last = super().last
         self._last = self._last_intact()
 
     def _open_journal(self, opened: ExitStack, *, writable: bool) -> Journal:
-        """Open the journal, or an empty one in its place, so that the snapshot can still be saved."""
+        """Open the journal. If that fails, substitute an empty one, so that the snapshot can be saved."""
         try:
             return DamagedJournal(self.path / "journal", self._readable("journal", JOURNAL_TABLES, opened))
         except TooOld:
@@ -72,7 +76,7 @@ class SalvagedNode(OfflineNode):
         return Journal(Path(opened.enter_context(TemporaryDirectory())) / "journal")
 
     def _open_snapshots(self, opened: ExitStack) -> SnapshotStore | None:
-        """Open the snapshots if possible. The journal can be read without them."""
+        """Open the snapshots. If that fails, return None, so that the journal can still be read."""
         try:
             path = self._readable("snapshots", SNAPSHOT_TABLES, opened)
             return SnapshotStore(path, readonly=True, accept_loss=True)
@@ -81,7 +85,7 @@ class SalvagedNode(OfflineNode):
             return None
 
     def _readable(self, part: str, tables: tuple[bytes, ...], opened: ExitStack) -> Path:
-        """Return the path of an LMDB environment, or of a temporary copy without its damaged pages."""
+        """Return the path of the LMDB database `part`, or of a temporary copy without its damaged pages."""
         with suppress(FatalError):
             check_files(self.path, [part])
             return self.path / part
@@ -100,7 +104,7 @@ class SalvagedNode(OfflineNode):
             return self._journal_failure
         if self.is_recovering:
             return "the node lost its journal earlier, and has not caught up with the cluster since then"
-        with suppress(DamagedEntry):  # the snapshot covers that entry
+        with suppress(DamagedEntry):  # harmless: the snapshot already includes the damaged entry
             return super()._find_loss()
         return self.journal.loss
 
@@ -108,11 +112,11 @@ class SalvagedNode(OfflineNode):
 
     @property
     def last(self) -> int:
-        """Index of the last entry that can be applied."""
+        """Index of the last entry that can be applied, which is before any damaged entry."""
         return self._last
 
     def _last_intact(self) -> int:
-        """Return the last entry up to which the journal continues the newest snapshot without damage."""
+        """Return the index of the last entry in the unbroken run of intact entries after the snapshot."""
         last = self.manifests[-1].index if self.manifests else 0
         if self.journal.first_index <= last + 1:
             with suppress(DamagedEntry):
@@ -121,7 +125,7 @@ class SalvagedNode(OfflineNode):
         return min(last, self._stored_last)
 
     def intact_entries(self, first: int, last: int) -> Iterator[Entry]:
-        """Yield all intact entries, also those behind damage, so that an operator can repeat their writes."""
+        """Yield all intact entries, even those after a damaged one, so that an operator can redo them."""
         index = max(first, self.journal.first_index)
         last = min(last, self._stored_last, self.journal.last_index)
         while index <= last:
@@ -139,7 +143,10 @@ class SalvagedNode(OfflineNode):
     # -- the state
 
     def state(self, index: int | None = None, progress: Report = silent) -> StateMachine:
-        """Return what is left of the state as of an entry. `losses` then says what it lacks."""
+        """Return as much of the state as of entry `index` as can be rebuilt. `losses` reports the rest.
+
+        Raises FatalError if there is neither a usable snapshot nor a journal that starts at entry 1.
+        """
         if not self.last:
             reasons = "".join(
                 f"{each}. " for each in (self._snapshots_failure, self._journal_failure) if each
@@ -158,19 +165,22 @@ class SalvagedNode(OfflineNode):
                 return self._replay(self._load(begin, progress), index, progress)
         try:
             return self._replay(self._load_intact(newest), index, progress)
-        except CannotApply as failure:  # the entry needs something that is lost
+        except CannotApply as failure:  # the entry depends on lost data, so stop before it
             self._last = failure.index - 1
         return self._replay(self._load_intact(newest), self.last, progress)
 
     def state_of_key(self, key: bytes, index: int, progress: Report = silent) -> StateMachine:
-        """Return the whole state, because only that shows what is lost."""
+        """Return the state with all keys, because only a full load detects everything that is lost."""
         return self.state(index, progress)
 
     def _ways_to(self, manifest: Manifest) -> Iterator[Manifest | None]:
-        """Yield the older snapshots from which the journal leads to this one. None is the empty state."""
+        """Yield each older snapshot from which a replay of the journal can rebuild this snapshot's state.
+
+        None stands for a replay from entry 1.
+        """
         try:
             if self.journal.term(manifest.index) != manifest.term:
-                return  # the snapshot was received, and has replaced this log
+                return  # the snapshot came from a leader, and this journal holds obsolete entries
         except (KeyError, DamagedEntry):
             return
         yield from (
@@ -187,7 +197,10 @@ class SalvagedNode(OfflineNode):
     # -- the loss
 
     def losses(self) -> dict[str, str]:
-        """Return what the directory and the last result of `state` lack, by its kind."""
+        """Describe what is missing from the latest result of `state`. The result is empty if nothing is lost.
+
+        For example: `{"lost slots": "5056-5063 of database 0", "lost entries": "812 to 840"}`.
+        """
         found = {}
         loss = self._snapshot_loss
         slots = [f"{format_slots(bits)} of database {number}" for number, bits in sorted(loss.slots.items())]
@@ -214,10 +227,10 @@ class SalvagedNode(OfflineNode):
             warn(CONSEQUENCES)
 
     def must_be_complete(self) -> None:
-        """Accept a recovering node, which may be the last one. `losses` says what it lacks."""
+        """Accept even a recovering node, which may hold the last copy. `losses` reports what is missing."""
 
     def must_have_tables(self) -> None:
-        """Raise Refused if the last result of `state` lacks the users and the other tables."""
+        """Raise Refused if the users and the other tables are missing from the latest result of `state`."""
         if self._snapshot_loss.has_lost_tables:
             raise Refused(
                 f"the part of the snapshot in {self.path} that holds the users, functions and indexes is "

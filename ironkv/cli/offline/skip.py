@@ -1,7 +1,13 @@
-"""`ironkv skip`: find the entry or the item that a node cannot apply, and remove it from the log.
+"""`ironkv skip`: find the log entry that a node cannot apply, and remove the entry or one of its items.
 
-An entry that stops one replica stops all of them, at each start again. `storage.skips` describes what takes
-its place.
+All replicas apply the same log. So an entry that crashes one node usually crashes all of them, and does so
+again at every restart. The operator uses this tool in two passes:
+
+    ironkv skip DIR                                    replays the log, and prints the failing entry
+    ironkv skip DIR --index I --term T --checksum C    replaces that entry in the journal
+
+The term and the checksum ensure that the operator skips the same entry on every node. The replacement keeps
+the index and the term of the entry, so Raft does not notice the change (see `storage.skips`).
 """
 
 from __future__ import annotations
@@ -33,9 +39,9 @@ from ironkv.storage.skips import SKIPPED, Skip, read_skips, record_skip
 
 TIMEOUT_S: Final = 60.0
 SHOWN: Final = 20
-"""Maximum commands of the entry that are listed."""
+"""Maximum number of commands to print for one entry."""
 SHOWN_BYTES: Final = 60
-"""Maximum bytes of an argument that are shown."""
+"""Maximum number of bytes to print for one argument."""
 
 EPILOG = """\
 examples:
@@ -56,11 +62,11 @@ Without --index, the exit status is 1 if an entry cannot be applied."""
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """First entry that cannot be applied, and the reason."""
+    """The first entry that cannot be applied, and the reason."""
 
     index: int
     item: int
-    """Number of the item that fails, as in `Skip`; 0 if the entry fails outside of its items."""
+    """Number of the failing item, counting from 1 as in `Skip`; 0 if no single item is to blame."""
     why: str
 
     def __str__(self) -> str:
@@ -68,7 +74,7 @@ class Failure:
 
 
 class _Position(ctypes.Structure):
-    """Entry and item that the child process is applying, in shared memory."""
+    """The entry and item that the child process is applying. Shared memory keeps them after a crash."""
 
     _fields_ = [("index", ctypes.c_uint64), ("item", ctypes.c_uint64)]
 
@@ -98,14 +104,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--timeout", type=arguments.seconds, default=TIMEOUT_S, metavar="S",
-        help="treat an entry as failed if applying it takes more seconds than this (default: "
-            "%(default)g)",
+        help="treat an entry as failed if applying it takes more seconds than this (default: %(default)g)",
     )  # fmt: skip
     arguments.add_json(parser)
     arguments.add_quiet(parser)
 
 
 def run(options: argparse.Namespace) -> int:
+    """Run `ironkv skip`, which finds, shows or skips an entry. Return the exit status."""
     if options.term is None and options.checksum is None:
         if options.index is not None:
             return _show(options)
@@ -118,7 +124,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def skipped_checksum(entry: Entry) -> str | None:
-    """Return the checksum of the entry that this no-op replaces, or None for any other entry."""
+    """If this no-op stands in for a skipped entry, return the checksum of that entry. Otherwise None."""
     if entry.kind is EntryKind.NOOP and entry.data.startswith(SKIPPED):
         return entry.data.removeprefix(SKIPPED).decode("ascii", "replace")
     return None
@@ -128,6 +134,7 @@ def skipped_checksum(entry: Entry) -> str | None:
 
 
 def _find(options: argparse.Namespace) -> int:
+    """Replay the log, and print the first entry that fails. Return 1 if there is one, and otherwise 0."""
     with OfflineNode(options.directory):
         pass  # raises if a node uses the directory
     failure = first_failure(options.directory, options.timeout, options.quiet)
@@ -146,10 +153,11 @@ def _find(options: argparse.Namespace) -> int:
 
 
 def _show(options: argparse.Namespace) -> int:
-    """Show the entry that a stalled node has named, and the command that skips it.
+    """Print the entry that `--index` names, and the command that would skip it.
 
-    A replay may not find that entry. It lacks all that only a running node does for a write, such as updating
-    indexes and waking clients.
+    A node that hangs logs the index of the entry that it is applying. An offline replay may not hang at that
+    entry, because the replay omits work that only a running node does, such as updating search indexes and
+    waking blocked clients. So the printed command includes `--force`.
     """
     with OfflineNode(options.directory) as node:
         if not node.journal.first_index <= options.index <= node.journal.last_index:
@@ -164,7 +172,10 @@ def _show(options: argparse.Namespace) -> int:
 
 
 def _print_entry(options: argparse.Namespace, heading: str, entry: Entry, item: int, why: str | None) -> None:
-    """Print an entry or one of its items, and the command that skips it. `why` is the error of the replay."""
+    """Print an entry, or only one item of it, and the command that skips it.
+
+    `why` is the error from the replay, or None if the operator has chosen the entry.
+    """
     command = (
         f"ironkv skip {shlex.quote(str(options.directory))} --index {entry.index} --term {entry.term} "
         f"--checksum {checksum_of(entry)}"
@@ -192,9 +203,10 @@ def _print_entry(options: argparse.Namespace, heading: str, entry: Entry, item: 
 
 
 def first_failure(directory: Path, timeout_s: float, quiet: bool = True) -> Failure | None:
-    """Return the first entry that cannot be applied, or None. Raises FatalError.
+    """Return the first entry that fails, crashes or takes more than `timeout_s`, or None if there is none.
 
-    The first replay applies the log as a node does. If an entry fails, a second replay finds the item.
+    The first replay applies whole entries, as a node does. If an entry fails, a second replay tracks the
+    items of that entry to find the failing one. Raises FatalError if the directory is damaged.
     """
     failure = _replay_in_child(directory, timeout_s, quiet, 0)
     if failure is None:
@@ -204,7 +216,7 @@ def first_failure(directory: Path, timeout_s: float, quiet: bool = True) -> Fail
 
 
 def _replay_in_child(directory: Path, timeout_s: float, quiet: bool, examined: int) -> Failure | None:
-    """Run `_replay` in a child process, because it may crash or hang as the node does."""
+    """Run `_replay` in a child process, because the replay may crash or hang just as the node did."""
     context = multiprocessing.get_context("fork")
     applying: Any = context.Value(_Position, lock=False)
     receiver, sender = context.Pipe(duplex=False)
@@ -213,7 +225,7 @@ def _replay_in_child(directory: Path, timeout_s: float, quiet: bool, examined: i
     sender.close()
     index = 0
     since = time.monotonic()
-    with output.progress(quiet) as report:  # after the fork, because it has a thread
+    with output.progress(quiet) as report:  # after the fork, because the progress bar starts a thread
         while not receiver.poll(0.05):
             if index:
                 report(f"replaying the journal: entry {index:,}", None)
@@ -239,10 +251,10 @@ def _replay_in_child(directory: Path, timeout_s: float, quiet: bool, examined: i
 
 
 def _replay(directory: Path, examined: int, applying: _Position, sender: Connection) -> None:
-    """Apply the entries one by one, and send the first error, or None.
+    """Apply the entries after the newest snapshot. Send the first error message to the parent, or None.
 
-    `applying` shows the current entry. If that has the index `examined`, it also shows the item, and the
-    replay ends behind that entry.
+    Before each entry, its index is stored in `applying`, where the parent can read it. For the entry with the
+    index `examined`, the number of each item is stored too, and the replay stops after that entry.
     """
     try:
         with OfflineNode(directory) as node:
@@ -254,7 +266,7 @@ def _replay(directory: Path, examined: int, applying: _Position, sender: Connect
                     machine.run(entry.index, stamp_ms, _with_markers(items, applying), receipts)
                     break
                 machine.apply(entry)
-                applying.index = 0  # if the next entry cannot be read, that is no failure of this one
+                applying.index = 0  # do not blame this entry if the next one cannot be read
     except Exception as error:
         sender.send(str(error) or repr(error))
     else:
@@ -262,7 +274,7 @@ def _replay(directory: Path, examined: int, applying: _Position, sender: Connect
 
 
 def _with_markers(items: list[Any], applying: _Position) -> list[object]:
-    """Return items with a marker in front of each, which notes its number. A marker is not logged."""
+    """Return the items with a marker before each, which stores the item number in `applying`."""
 
     def marker(number: int) -> Deferred:
         return Deferred([], partial(setattr, applying, "item", number), reads=False)
@@ -277,9 +289,9 @@ def _with_markers(items: list[Any], applying: _Position) -> list[object]:
 
 
 def _contents(entry: Entry, only: int) -> list[str]:
-    """Return the commands of item `only`, or of all items for 0, one per line.
+    """Return printable lines for the commands of item number `only`, or of all items if `only` is 0.
 
-    If the entry cannot be decoded, return its first bytes.
+    If the entry cannot be decoded, return one line with its first bytes.
     """
     try:
         _, items = entry_codec.decode(entry.data)
@@ -306,6 +318,7 @@ def _contents(entry: Entry, only: int) -> list[str]:
 
 
 def _skip(options: argparse.Namespace) -> int:
+    """Replace the entry in the journal, after checking that it is the right one and that it fails."""
     name = options.directory
     skip = Skip(options.index, options.term, options.checksum, options.item)
     with OfflineNode(name) as node:
@@ -316,14 +329,16 @@ def _skip(options: argparse.Namespace) -> int:
     if not options.force:
         _require_failure(skip, options)
     with OfflineNode(name, writable=True) as node:
-        record_skip(name, skip)  # first, so that no crash leaves a skip of which the archive never hears
+        # Record the skip first. In the other order, a crash could leave a skipped entry that the archive
+        # never learns about, and a restore would bring the write back.
+        record_skip(name, skip)
         node.journal.replace(repaired)
     _print(options, f"{name}: {skip} is skipped; its writes are lost", skipped=True)
     return 0
 
 
 def _require_failure(skip: Skip, options: argparse.Namespace) -> None:
-    """Raise Refused unless what the operator wants to skip is the first thing that fails."""
+    """Raise Refused unless the entry or item to skip is the first one that fails in a replay."""
     failure = first_failure(options.directory, options.timeout, options.quiet)
     if failure is None:
         what = "every entry can be applied"
@@ -335,9 +350,10 @@ def _require_failure(skip: Skip, options: argparse.Namespace) -> None:
 
 
 def _repaired(node: OfflineNode, skip: Skip, options: argparse.Namespace) -> Entry | None:
-    """Return the entry as it is after the skip, or None if this node's log needs no change.
+    """Return the replacement for the entry, or None if this node's log needs no change.
 
-    Raises Refused if the entry must not be skipped.
+    No change is needed if the entry is already skipped, or if the log ends before the entry. Raises Refused
+    if the entry must not be skipped, for example because a snapshot already includes it.
     """
     index = skip.entry
     name = options.directory
@@ -357,7 +373,7 @@ def _repaired(node: OfflineNode, skip: Skip, options: argparse.Namespace) -> Ent
         last = node.journal.last_index
         if is_single_server(name):
             raise Refused(f"the log in {name} ends at entry {last}, so nothing was skipped")
-        record_skip(name, skip)  # the archive's uploader may ask this node
+        record_skip(name, skip)  # the archive's uploader may ask this node for the list of skips
         _print(
             options,
             f"the log in {name} ends at entry {last}: the node will receive the repaired entry from the "

@@ -1,4 +1,4 @@
-"""State listing: what a module adds to the output of `ironkv dump`."""
+"""The hook through which an optional module, such as shards, extends the output of `ironkv dump`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from ironkv.state.keyspace.keyspace import Keyspace
 
 
 class StateListing(NamedTuple):
-    """A module names one such object in `Module.listings`."""
+    """A module's additions to `ironkv dump`. The module registers this object in `Module.listings`."""
 
     overview: Callable[[Keyspace], Mapping[str, Mapping[str, object]]]
-    """Returns sections of the overview, such as `{"counters": {"total": 7}}`; none while there is no data."""
+    """Returns extra sections for the overview, such as `{"counters": {"total": 7}}`, or `{}` for none."""
     words_for: Callable[[list[Any]], list[bytes]] = lambda item: []
-    """Returns the words that show an item of the log in place of its own; none for other items."""
+    """Returns readable words for a log item that the module has encoded, or `[]` for any other item."""
     own_names: Collection[bytes] = ()
-    """First words of the lines that `--format resp` leaves out, because no other server could run them."""
+    """Names of the commands that `--format resp` leaves out, because no other server could run them."""

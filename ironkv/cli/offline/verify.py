@@ -1,4 +1,9 @@
-"""`ironkv verify`: check the data directories of stopped nodes, and compare them with each other."""
+"""`ironkv verify`: check the data directories of stopped nodes, and compare them with each other.
+
+Each directory is first checked alone: the checksums and terms of all journal entries, and the digest of each
+snapshot. Directories without problems are then compared in pairs, entry by entry where both journals have the
+entries, and by the digest of the rebuilt state.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +39,7 @@ to be compared."""
 
 @dataclass(slots=True)
 class Findings:
-    """Result of checking one directory: its problems and its contents."""
+    """The result of checking one directory. `problems` make the check fail, and `notes` only inform."""
 
     directory: str
     problems: list[str] = field(default_factory=list)
@@ -48,7 +53,7 @@ class Findings:
     checked_entries: int = 0
     checked_snapshots: int = 0
     digests: dict[int, str] = field(default_factory=dict)
-    """Digests of the states that were built, in hexadecimal, by the index of their last entry."""
+    """Hexadecimal digest of each state that was rebuilt, by the index of the last applied entry."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -61,6 +66,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
+    """Run `ironkv verify`. Return 0 if all directories are intact and agree, and otherwise 1."""
     directories: list[Path] = options.directories
     if len({os.path.realpath(each) for each in directories}) < len(directories):
         raise WrongUsage("a directory is named twice")
@@ -110,16 +116,18 @@ def _print(found: Sequence[Findings], differences: Sequence[str], behind: Sequen
 
 
 def _committed(directory: Path) -> int:
-    """Return the last entry that a directory knows to be committed; -1 if it is damaged."""
+    """Return the index of the last entry known to be committed, or -1 if the directory is damaged."""
     with suppress(FatalError), OfflineNode(directory, accept_loss=True) as node:
         return node.committed
     return -1
 
 
 def check(directory: Path, report: Report, compared_at: Iterable[int] = ()) -> Findings:
-    """Read and check the whole directory. Raises Refused if it is in use or is not a data directory.
+    """Read and check a whole directory. Raises Refused if it is in use or is not a data directory.
 
-    The result also has the digests at those entries of `compared_at` that are committed and within reach.
+    `compared_at` has the commit indexes of the directories that this one will be compared with. The result
+    includes the digest of the state at each of these indexes, if this directory knows the entry to be
+    committed and can rebuild that state.
     """
     found = Findings(str(directory))
     try:
@@ -138,7 +146,7 @@ def check(directory: Path, report: Report, compared_at: Iterable[int] = ()) -> F
 
 
 def _check_states(node: OfflineNode, found: Findings, report: Report, compared_at: Iterable[int]) -> None:
-    """Load the newest snapshot. Unless there is damage, replay the journal, and note the digests."""
+    """Check the newest snapshot against its digest. If all is intact, compute the further digests."""
     expected = {manifest.index: manifest.digest for manifest in node.manifests[-1:]}
     indexes = {*expected}
     if not found.problems:
@@ -160,6 +168,7 @@ def _check_states(node: OfflineNode, found: Findings, report: Report, compared_a
 
 
 def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
+    """Check that no entry is missing or damaged, and that the terms never decrease."""
     journal = node.journal
     newest = node.manifests[-1] if node.manifests else None
     if journal.first_index > (newest.index if newest else 0) + 1:
@@ -171,7 +180,7 @@ def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
     term = journal.term(journal.first_index - 1)
     count = max(journal.last_index + 1 - journal.first_index, 1)
     for skip in read_skips(node.path):
-        if skip.item:  # a whole entry shows in the journal itself
+        if skip.item:  # the loop below reports entries that were skipped as a whole
             found.notes.append(f"{skip} was skipped by ironkv skip (checksum {skip.checksum})")
     try:
         for entry in journal.replay():
@@ -204,6 +213,7 @@ def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
 
 
 def _check_older_snapshots(node: OfflineNode, found: Findings, report: Report) -> None:
+    """Verify all snapshots but the newest, and note any leftovers of an unfinished snapshot."""
     for manifest in node.manifests[:-1]:
         assert node.snapshots is not None
         try:
@@ -229,7 +239,7 @@ def _check_older_snapshots(node: OfflineNode, found: Findings, report: Report) -
 
 
 def compare(found: Sequence[Findings]) -> list[str]:
-    """Return the first difference of each pair of directories."""
+    """Return a description of the first difference for each pair of directories that differ."""
     clusters = {each.cluster for each in found}
     if len(clusters) > 1:
         return [f"they belong to different clusters: {', '.join(sorted(clusters))}"]
@@ -241,11 +251,16 @@ def compare(found: Sequence[Findings]) -> list[str]:
 
 
 def _too_far_behind(found: Sequence[Findings]) -> list[str]:
-    """Return the directories whose last committed state none of the later ones of their cluster has."""
+    """Return the directories that lag too far to be compared.
+
+    A directory lags too far if no directory with a higher commit index can rebuild the state at the lagging
+    directory's commit index, because all of them have already trimmed their journals.
+    """
     behind = []
     for one in found:
         later = [each for each in found if each.cluster == one.cluster and each.committed > one.committed]
-        # After an orderly stop, a later directory may be ahead only by the empty entry of a new leader.
+        # Equal digests at different indexes count too. After a clean shutdown, one directory may be ahead
+        # only by the empty entry of a new leader, which does not change the state.
         if later and not any(one.committed in each.digests or one.digest == each.digest for each in later):
             behind.append(one.directory)
     return behind
@@ -258,8 +273,8 @@ def _first_difference(first: Findings, second: Findings) -> str | None:
         for mine, its in zip(one.entries(low, common), other.entries(low, common), strict=False):
             if (mine.index, mine.term, mine.kind, mine.data) != (its.index, its.term, its.kind, its.data):
                 return f"entry {mine.index} differs (terms {mine.term} and {its.term})"
-    # The entries that both journals hold are equal. Entries that one node holds only within a snapshot can be
-    # compared only by the resulting state.
+    # All entries that both journals hold are equal. Older entries survive only in a snapshot on at least one
+    # node, so they can be compared only through the digest of the resulting state.
     for index in sorted(first.digests.keys() & second.digests.keys()):
         if first.digests[index] != second.digests[index]:
             return (
