@@ -14,7 +14,7 @@
     online/     subcommands that talk to a running node
     offline/    subcommands that read or write data directories
 
-A subcommand is a row of `parser.SUBCOMMANDS` and a module with two functions: `add_arguments(parser)`, and
+A subcommand is listed in `parser.SUBCOMMANDS`. Its module has two functions: `add_arguments(parser)`, and
 `run(options)`, which returns the exit status or raises an error. Only the chosen module is imported, so
 `ironkv --help` is fast, and `ironkv cluster` needs nothing but the standard library.
 """

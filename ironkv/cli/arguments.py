@@ -133,7 +133,7 @@ def one_line(message: str) -> str:
 
 
 def suggestion(word: str, known: Iterable[str]) -> str:
-    """Return the end of a message about a misspelled word; empty if no known word is similar."""
+    """Return ": did you mean …?" for a misspelled word, or an empty string if no known word is similar."""
     similar = difflib.get_close_matches(word, known, 1)
     return f": did you mean {similar[0]!r}?" if similar else ""
 

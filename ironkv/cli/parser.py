@@ -100,7 +100,7 @@ exit status:
 
 
 class _Program(CommandLineParser):
-    """Parser of the whole program, whose help lists the subcommands in groups."""
+    """Parser of the whole program, whose help lists the subcommands under headings."""
 
     def format_help(self) -> str:
         formatter = self.formatter_class(prog=self.prog)
@@ -148,7 +148,7 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
     if chosen is None:
         parser = build_parser(only=())
         if words[0].startswith("-"):
-            parser.parse_args(words[:1])  # --help and --version end here
+            parser.parse_args(words[:1])  # --help and --version exit here
         parser.error(f"unknown command {without_secrets(words[0])!r}{suggestion(words[0], SUBCOMMANDS)}")
     if chosen.parses_itself:
         return argparse.Namespace(program=f"ironkv {chosen.name}", run=chosen.load().run, words=words[1:])

@@ -1,4 +1,4 @@
-"""Subcommand: a row in the table of the program `ironkv`. The core and the modules each list theirs."""
+"""Description of a subcommand of `ironkv`. The core and each module list their own subcommands."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 
 class Heading(StrEnum):
-    """Group under which `ironkv --help` lists a subcommand."""
+    """Heading under which `ironkv --help` lists a subcommand."""
 
     RUN = "Run"
     MANAGE = "Manage a running cluster"

@@ -12,7 +12,8 @@ SELECT, writes would go to another database, and behind a refused MULTI, the que
 
 The command gives no further rights. Each request passes the client's gates and runs its usual handler.
 A client may have set something up as one user, and then logged in as another. So the first AUTH is the login,
-and further ones name such *former users*. A request that the login may not send is tried as each of these.
+and further ones name such *former users*. A request that the login may not send is checked against the
+permissions of each of these.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ RESTORES_CONNECTION: Final = OwnTrait("restores_connection")
 
 
 class Restoring(State):
-    """Progress of a client's IRONKV RESTORE. The request stays first in the client's queue until it ends."""
+    """Progress of a client's IRONKV RESTORE. The request stays first in the client's queue until done."""
 
     def __init__(self, args: Args, parser: Exact) -> None:
         self.args = args
@@ -117,7 +118,7 @@ class ConnectionRestore(Feature):
         return True
 
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
-        """End an IRONKV RESTORE that has failed, or that a gate has refused between two turns."""
+        """Abort an IRONKV RESTORE that has failed, or that a gate has refused between two turns."""
         if command is not None and command.name == RESTORE:
             restoring = client.leave(Restoring)
             if restoring is not None and restoring.has_changed:
@@ -294,7 +295,7 @@ def _ask_other_gates(client: Client, command: Command, args: Args) -> ReplyError
             continue
         if type(gate) is BusyScript and command.changes_connection and not command.after_pending:
             # A setting such as SELECT or CLIENT SETINFO does not concern the script. With shards, a client
-            # may need a new link for the very SCRIPT KILL that ends it.
+            # may need a new link for the very SCRIPT KILL that aborts the script.
             continue
         verdict = gate.admit(client, command, args)
         if verdict is None:

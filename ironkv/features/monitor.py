@@ -62,7 +62,7 @@ class Monitors(Feature):
         database = sender.db_index
         lines: list[str] = []
         heard = None
-        """Number of lines that a client sees of its own requests. RESET ends its MONITOR."""
+        """Number of lines that a client sees of its own requests. RESET stops its MONITOR."""
         for args in requests:
             name = args[0].upper()
             if name == b"RESET" and heard is None:

@@ -109,7 +109,7 @@ class Pause(Feature):
         self._transferring = PausedForTransfer(self.group)
         self._awaiting_successor = PausedForSuccessor(self.group)
         self._ends_ms: dict[Gate, float] = {}
-        """Time of the steady clock at which each closed gate opens."""
+        """Time of the monotonic clock at which each closed gate opens."""
         self.group.events.transfer_changed.subscribe(self._on_transfer)
         self.group.events.successor_wanted.subscribe(self._on_successor_wanted)
         feature_level.changed.subscribe(self._follow_level)
@@ -140,7 +140,7 @@ class Pause(Feature):
 
     @serves("CLIENT|PAUSE")
     def client_pause(self, client: Client, args: Args) -> Reply:
-        """CLIENT PAUSE timeout [WRITE | ALL]: it never shortens or weakens a pause, but 0 ends it."""
+        """CLIENT PAUSE timeout [WRITE | ALL]: it never shortens or weakens a pause, but 0 lifts it."""
         if len(args) > 4:
             raise wrong_subcommand(args)
         mode = args[3].upper() if len(args) == 4 else b"ALL"
@@ -192,7 +192,7 @@ class Pause(Feature):
         left_ms = self._ends_ms.get(gate, 0.0) - self.group.scheduler.monotonic_ms()
         if left_ms <= 0:
             self._open(gate)
-        else:  # a shorter pause has ended, or the timer used another clock and fired early
+        else:  # a shorter pause has expired, or the timer used another clock and fired early
             self.group.scheduler.call_later(max(left_ms, 1.0) / 1000, lambda: self._open_if_due(gate))
 
     def _open(self, gate: Gate) -> None:

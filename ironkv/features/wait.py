@@ -37,7 +37,7 @@ class Wait(NamedTuple):
     """Whether the proxy continues the wait at the next leader."""
     client: Client
     began_ms: float
-    """Steady time at which the wait began."""
+    """Monotonic time at which the wait began."""
 
     def holding(self, driver: Driver) -> tuple[int, int]:
         """Return (1 if this node has the entry on disk else 0, number of followers that have it on disk)."""

@@ -16,9 +16,9 @@ from ironkv.testing.workspace import Workspace, wait_until_loaded
 class Cluster(NodeSet):
     """Real nodes in child processes, on free ports and in a temporary directory.
 
-    `with Cluster(3) as cluster:` starts them and waits for a leader. At the end it kills them and deletes
-    their data. `start` brings stopped nodes back. The other arguments are those of `Server`, and hold for
-    every node.
+    `with Cluster(3) as cluster:` starts them and waits for a leader. When the block exits, it kills them and
+    deletes their data. `start` brings stopped nodes back. The other arguments are those of `Server`, and hold
+    for every node.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class Cluster(NodeSet):
         return [(node.host, node.port) for node in self.nodes]
 
     def kill_leader(self) -> Node:
-        """Kill the leader with SIGKILL, and return it at once: the election is still to come.
+        """Kill the leader with SIGKILL, and return it immediately, without waiting for the election.
 
         Raises NeverHappened if there is no leader.
         """

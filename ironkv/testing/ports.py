@@ -40,7 +40,7 @@ def free_ports(count: int) -> list[int]:
 def _reserve_block() -> None:
     """Reserve a block of ports for this process.
 
-    The first port of the block is the lock: it stays bound until this process ends. If other processes hold
+    The first port of the block is the lock: it stays bound until this process exits. If other processes hold
     all blocks, the system chooses the ports, and may give one to another process while its node is stopped.
     """
     blocks = list(range(LOWEST_PORT, 32_600, PORTS_IN_A_BLOCK))
@@ -61,7 +61,7 @@ def _reserve_block() -> None:
 
 
 def _forget_block() -> None:
-    """Give up the reserved ports: at the end of this process, or in a fork, whose parent keeps them."""
+    """Give up the reserved ports: when this process exits, or in a fork, whose parent keeps them."""
     _ports.clear()
     while _locks:
         _locks.pop().close()

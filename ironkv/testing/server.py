@@ -16,9 +16,9 @@ from ironkv.testing.workspace import Workspace, wait_until_loaded
 class Server(Node):
     """A real node in a child process, on a free port and in a temporary directory.
 
-    `with Server() as server:` starts it, and at the end kills it and deletes its data. Clients connect to
-    `url`, or to `host` and `port`. After `kill` or `stop`, `start` brings it back with the same port and
-    data.
+    `with Server() as server:` starts the node. Leaving the block kills it and deletes its data. Clients
+    connect to `url`, or to `host` and `port`. After `kill` or `stop`, `start` brings it back with the same
+    port and data.
 
     `settings` has the sections of a TOML file: `{"limits": {"maxmemory": "64mb"}}`. The HTTP port is off
     unless they contain `{"http": {"enabled": True}}`. The directory is created in `parent`, by default in the

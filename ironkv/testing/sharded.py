@@ -20,9 +20,9 @@ from ironkv.testing.proxy import Proxy
 class ShardedCluster:
     """Several clusters that share the slots evenly, for clients of Redis Cluster or, with `proxy`, for any.
 
-    `with ShardedCluster(3) as cluster:` starts the shards `shard1` to `shard3`, with `size` nodes each. At
-    the end it kills them and deletes their data. The other arguments are those of `Server`, and hold for
-    every node.
+    `with ShardedCluster(3) as cluster:` starts the shards `shard1` to `shard3`, with `size` nodes each.
+    Leaving the block kills them and deletes their data. The other arguments are those of `Server`, and hold
+    for every node.
     """
 
     def __init__(
@@ -106,7 +106,7 @@ class ShardedCluster:
         return status
 
     def spare(self) -> Cluster:
-        """Start an empty cluster that can become a shard, and return it. It ends with this cluster."""
+        """Start an empty cluster that can become a shard, and return it. `close` kills it too."""
         return self._start(self._cluster())
 
     def add_shard(self) -> str:

@@ -1,8 +1,8 @@
 """Watchdog: a small process that kills the nodes of a killed test run, and deletes their directories.
 
 The nodes run in the watchdog's process group. The watchdog reads a pipe from the test process, which the
-kernel closes however that process ends. This also works for a paused node, for one that is still starting,
-and on systems without PR_SET_PDEATHSIG, which would moreover fire when the starting *thread* ends.
+kernel closes even if that process crashes. This also works for a paused node, for one that is still starting,
+and on systems without PR_SET_PDEATHSIG, which would moreover fire when the starting *thread* exits.
 
 The watchdog runs this file as a script, so it imports only the standard library.
 """
@@ -25,7 +25,7 @@ _watchdogs: list[_Watchdog] = []
 
 
 def guard(directory: str) -> int:
-    """Have a directory deleted when this process ends. Return the process group that is killed before."""
+    """Have a directory deleted when this process exits. Return the process group that is killed first."""
     if _watchdogs:
         with contextlib.suppress(BrokenPipeError):  # the watchdog itself was killed
             return _watchdogs[-1].guard(directory)
@@ -46,7 +46,7 @@ class _Watchdog:
             (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
             (os.POSIX_SPAWN_DUP2, 1, 2),
         ]
-        # The kernel sends SIGHUP to a group with a paused node when the group loses its parent.
+        # The kernel sends SIGHUP to a process group with a paused node when the group loses its parent.
         self._pid = os.posix_spawn(
             sys.executable, [sys.executable, "-I", "-S", __file__], os.environ,
             file_actions=files, setpgroup=0, setsigmask=(signal.SIGHUP, signal.SIGINT, signal.SIGTERM),
@@ -59,7 +59,7 @@ class _Watchdog:
         return self._pid
 
     def finish(self) -> None:
-        """Do the watchdog's work here, so that nothing outlives a process that ends normally."""
+        """Do the watchdog's work here, so that nothing outlives a process that exits normally."""
         with contextlib.suppress(OSError):
             os.killpg(self._pid, signal.SIGKILL)
             while True:
@@ -78,7 +78,7 @@ def _finish_all() -> None:
 
 
 def _forget_all() -> None:
-    """Close the pipes in a fork of the test process, which must neither end the nodes nor keep them alive."""
+    """Close the pipes in a forked test process, which must neither kill the nodes nor keep them alive."""
     while _watchdogs:
         os.close(_watchdogs.pop().pipe)
 
@@ -89,7 +89,7 @@ def _watch() -> None:
     if os.fork():
         os.wait()
         return
-    os.setsid()  # the leader of a group cannot do this, and so cannot survive the signal
+    os.setsid()  # a process group's leader cannot do this, and so could not survive the signal
     deadline = time.monotonic() + END_S
     with contextlib.suppress(OSError):
         while time.monotonic() < deadline:

@@ -16,7 +16,7 @@ from ironkv.testing import watchdog
 
 
 class Workspace:
-    """A new directory below `parent`. It and its nodes end with this process at the latest."""
+    """A new directory below `parent`. When this process exits, its nodes are killed and it is deleted."""
 
     def __init__(self, parent: Path | None, environment: Mapping[str, str] | None) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="ironkv-", dir=parent)).absolute()
@@ -35,7 +35,7 @@ class Workspace:
 
 
 def wait_until_loaded(node: Node) -> None:
-    """Wait until a starting node has loaded its data. Raises RuntimeError with its log if it ends instead."""
+    """Wait until a starting node has loaded its data. Raises RuntimeError with its log if it exits."""
 
     def is_loaded() -> bool:
         if node.process() is None:

@@ -110,7 +110,7 @@ class _GavePassword(State):
 
 
 class _FailureLogged(State):
-    """State of a client whose login has failed, and is tried again once the users are known to be current."""
+    """State of a client whose login has failed, and is retried once the users are known to be current."""
 
 
 class Authorizer(Feature, Observer):

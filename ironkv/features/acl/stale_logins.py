@@ -10,10 +10,10 @@ A node forwards no request of a provisional login. But an older login may belong
 and created again, and a forwarded request names only the user. So the leader believes that name only from a
 node that has applied the user's last revocation (`believes`).
 
-A node that gets the current users in one step, from a snapshot or from the first shard, never sees that a
+A node that gets the current users all together, from a snapshot or from the first shard, never sees that a
 user was deleted and created again. Such a node closes all connections of each user that has lost a password.
 
-New rules apply to every further request, but do not end a MONITOR or CLIENT TRACKING, which the client may
+New rules apply to every further request, but do not stop a MONITOR or CLIENT TRACKING, which the client may
 have begun under rules that were already out of date. So a change of users also closes each connection that
 watches others without the right to do so.
 """

@@ -101,7 +101,7 @@ class Debug(Feature):
     def debug(self, client: Client, args: Args) -> Reply:
         """Run a DEBUG subcommand.
 
-        As in Redis, the subcommands have no rows in the command table and no documentation.
+        As in Redis, the subcommands are not in the command table and have no documentation.
         """
         if not self._is_allowed(client):
             raise CommandError(REFUSED)

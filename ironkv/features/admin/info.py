@@ -77,7 +77,7 @@ class Info(Feature):
     def info(self, client: Client, args: Args) -> Reply:
         """Return some or all sections: INFO [section [section ...]].
 
-        `default`, `all` and `everything` name groups of sections. Unknown names are ignored.
+        `default`, `all` and `everything` name sets of sections. Unknown names are ignored.
         """
         wanted = set(DEFAULT if len(args) == 1 else ())
         for arg in args[1:]:

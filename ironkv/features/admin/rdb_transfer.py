@@ -308,7 +308,7 @@ class RdbTransfer:
                 if encoded or scheduler.monotonic_ms() >= until:
                     break
             else:
-                return  # the next records are on their way, or the transfer has ended
+                return  # the next records are on their way, or the transfer is over
         except (IronKVError, MemoryError) as error:
             self._abort(error)
             return
@@ -324,7 +324,7 @@ class RdbTransfer:
             self._abort(error)
 
     def _abort(self, error: BaseException) -> None:
-        """Close the connection, because a file that has begun can end in no other way."""
+        """Close the connection, because the protocol has no other way to abort a file transfer."""
         log.error("cannot send the RDB file to client %s: %s", self._client.address, error)
         self._end()
         self._client.kill()

@@ -30,7 +30,7 @@ class Shutdown(Feature):
 
     @property
     def abandons_script(self) -> bool:
-        """Whether SHUTDOWN NOSAVE was sent to end a script that still runs. The stop must not wait for it."""
+        """Whether SHUTDOWN NOSAVE was sent to abort a running script. The shutdown must not wait for it."""
         running = self._scripts.running
         return self._has_met_script and running is not None and running.end is None
 

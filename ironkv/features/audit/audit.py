@@ -57,7 +57,7 @@ class Audit(Feature):
         }
         """Audited commands that the users of applications often may run, such as SCRIPT KILL."""
         self._running: Args | None = None
-        """Audited request whose step is running. Its reply is recorded, so its refusal must not be."""
+        """Audited request whose executor is running. Its reply is recorded, so its refusal must not be."""
         runner.audited.subscribe(self._on_script_call)
         authorizer.denied.subscribe(self._on_denial)
         # Even without a file, so that forwarding groups these requests in the same way with and without one.
@@ -204,7 +204,7 @@ def result_of(reply: object) -> str:
         reply = ReplyError(reply.wire[1:40].decode("latin-1")) if reply.wire[:1] == b"-" else None
     if not isinstance(reply, Exception):
         return OK
-    code = _CODE.match(str(reply))  # a script can end with any text
+    code = _CODE.match(str(reply))  # a script can fail with any text
     return code[0] if code and code[0] != OK else "ERR"
 
 

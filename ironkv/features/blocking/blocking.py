@@ -9,7 +9,7 @@ an attempt (`Blocking._finds_nothing`). While the client waits, the leader logs 
                  it in the same batch, so that no other client comes between.
     afterwards   When the keyspace reports any other change of one of the keys.
 
-Only those clients are tried for which the key has something (`waiter_queue`), but all of these are, however
+An attempt is made only for the clients that the key can serve (`waiter_queue`), but for all of these, however
 many they are. Redis, too, serves them all before it runs the next command.
 
 A client has at most one attempt in progress. With two, it could pop two elements, and one of them would be
@@ -170,8 +170,8 @@ class Blocking(Feature, Observer):
         """Add an attempt of the command to the batch. As in Redis, it tries all its keys again.
 
         `follows` means that the attempt goes directly behind a write that may fill the key. Such an attempt
-        is skipped if it may lack room, or if it is costly and the batch is full. `_serve` then
-        makes the attempt once the write is applied.
+        is skipped if there may be too little free memory or disk space, or if it is costly and the batch is
+        full. `_serve` then makes the attempt once the write is applied.
         """
         group = self.group
         admission = self.server.admission
@@ -297,7 +297,7 @@ class Blocking(Feature, Observer):
         )
 
     def resolve(self, waiter: Waiter, reply: Reply) -> None:
-        """End the waiting with a reply.
+        """Unblock the client with a reply.
 
         If the reply says that this node no longer leads, and the node forwards requests, the client does not
         see it. The request runs again with the rest of its timeout, and so waits at the next leader.
@@ -315,12 +315,12 @@ class Blocking(Feature, Observer):
             waiter.future.resolve(reply)
 
     def _fail(self, waiter: Waiter, error: Exception) -> None:
-        """End the waiting after an exception, unless an attempt is in progress and finds an element."""
+        """Unblock the client after an exception, unless an attempt is in progress and finds an element."""
         self.group.scheduler.report(self._attempt, error)
         waiter.interrupt(reply_for(error))
 
     def _drops_out(self, waiter: Waiter) -> bool:
-        """End the waiting of a client that has left or has lost the permission. Return whether it has.
+        """Unblock a client that has left or has lost the permission. Return whether that is the case.
 
         Every way by which a client that has waited gets data must ask this first.
         """
@@ -410,12 +410,12 @@ class Blocking(Feature, Observer):
             self._attempt(waiter)
 
     def _give_up(self) -> None:
-        """End all waiting, because this node no longer leads. The log decides attempts in progress."""
+        """Unblock all clients, because this node no longer leads. The log decides attempts in progress."""
         for waiter in self._waiters_of(self.queues):
             waiter.interrupt(STEPPED_DOWN)
 
     def _give_up_if_removed(self) -> None:
-        """End the waiting on a follower that is no longer a member, because it gets no further entries."""
+        """Unblock the clients of a follower that was removed, because it gets no further entries."""
         if self.queues and self.group.address_book.is_removed:
             self._give_up()
 

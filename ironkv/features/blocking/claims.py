@@ -1,9 +1,10 @@
 """Claims: wakes a blocked XREADGROUP with CLAIM once a pending entry has been idle for long enough.
 
-No write announces that moment, so each such waiter searches the pending entries of its group from time to
-time. The search costs its client nothing, and the group may have grown since the command was admitted. So
-each search is a read that the node can end, and all searches together get only a share of the node's time.
-Without that share, 1,000 waiters of a group with a million pending entries would hold the leader for minutes.
+No write announces that moment, so each such waiter searches the pending entries of its consumer group from
+time to time. The search costs its client nothing, and the consumer group may have grown since the command was
+admitted. So each search is a read that the node can abort, and all searches together get only a share of the
+node's time. Without that share, 1,000 waiters of a consumer group with a million pending entries would hold
+the leader for minutes.
 """
 
 from __future__ import annotations

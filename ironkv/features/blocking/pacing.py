@@ -39,11 +39,11 @@ class Pacing:
         self._keys: set[bytes] = set()
         """Keys that the readers in `_unread` wait for. Readers of other streams need not wait."""
         self._added_ms = 0.0
-        """Steady time of the newest reply."""
+        """Monotonic time of the newest reply."""
         self._patience_ms = PATIENCE_MS
 
     def holds_back(self, waiter: Waiter) -> bool:
-        """Return whether a reader must wait for the next portion. The group is woken when that begins."""
+        """Return whether a reader must wait for the next portion. The Raft group is woken for it."""
         return bool(self._keys) and self._is_full and not self._keys.isdisjoint(waiter.keys)
 
     @property

@@ -31,7 +31,7 @@ class Queues(Protocol):
         """Handle the reply of an attempt."""
 
     def resolve(self, waiter: Waiter, reply: Reply) -> None:
-        """End the waiting with a reply."""
+        """Unblock the client with a reply."""
 
     def leave(self, waiter: Waiter) -> None:
         """Remove a waiter without a reply."""
@@ -79,7 +79,7 @@ class Waiter(ReplyReceiver):
         """
         self.began_ms = 0.0
         self.until_ms: float | None = None
-        """Time of the timeout, in milliseconds of the steady clock."""
+        """Time of the timeout, in milliseconds of the monotonic clock."""
         self.timer: TimerHandle | None = None
         self.group_name: bytes | None = None
         """Consumer group of XREADGROUP, otherwise None."""
@@ -116,7 +116,7 @@ class Waiter(ReplyReceiver):
         self.client.wait_for(self.future)
 
     def _withdraw(self) -> None:
-        """End the waiting of a client that may have left.
+        """Unblock a client that may have left.
 
         An attempt that can no longer be cancelled may take an element, which the client must get if it still
         reads. So the reply to the attempt decides. A cancelled attempt finds nothing.
@@ -153,7 +153,7 @@ class Waiter(ReplyReceiver):
         return same_request(self.command, self.args, other.command, other.args)
 
     def interrupt(self, reply: Reply) -> None:
-        """End the waiting with this reply, unless the current attempt finds something."""
+        """Unblock the client with this reply, unless the current attempt finds something."""
         if self.pending:
             if self.overdue is None:
                 self.overdue = reply

@@ -1,7 +1,7 @@
 """Waiter queues: the blocked clients of one key, divided by what they wait for.
 
-Suppose that 1,000 consumers of the group `a` and one of the group `b` wait for a stream. A new entry can
-serve one consumer of each group. In a single queue, the server would have to pass 999 consumers that get
+Suppose that 1,000 consumers of the consumer group `a` and one of the group `b` wait for a stream. A new entry
+can serve one consumer of each group. In a single queue, the server would have to pass 999 consumers that get
 nothing before it finds the one of `b`. So each consumer group has a queue of its own. Within a queue, once a
 waiter finds nothing, nobody behind it can find anything. The work for a write therefore depends on the number
 of clients that it serves, and needs no limit.
@@ -85,7 +85,7 @@ class WaiterQueue:
         """Return the number of elements or stream entries that the key has for these waiters.
 
         The result is infinite if all of them get a reply: XREAD takes nothing away, and all consumers get an
-        error once their group is gone.
+        error once their consumer group is gone.
         """
         index, key = self.key
         type_name, group_name, after_id = self.interest

@@ -103,7 +103,7 @@ class OpenDiscovery(Feature):
             client.enter(NotLoggedIn(self._verdict))
 
     def _verdict(self, client: Client, command: Command, args: Args) -> Verdict:
-        """Return the step of a request that needs no login. Any other goes on to the `Guard`."""
+        """Return the executor of a request that needs no login. Any other goes on to the `Guard`."""
         if command.name == "PING" and client.proto == 2 and client in self._subscribers:
             return _answer_subscriber
         if FOR_DISCOVERY in command.own_traits:

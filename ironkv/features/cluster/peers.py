@@ -1,7 +1,8 @@
 """Peers: the nodes as clients of Redis Cluster and Sentinel expect them, one master and its replicas.
 
-During an election, the previous leader is still shown as master, as Redis does until a failover has ended.
-This matters to clients: they retry if they cannot reach the owner of a slot, but give up if it has no owner.
+During an election, the previous leader is still shown as master, as Redis does until a failover has
+completed. This matters to clients: they retry if they cannot reach the owner of a slot, but give up if it has
+no owner.
 
 `topology` sends these structs to other nodes. So add a field only at the end, with a default.
 """

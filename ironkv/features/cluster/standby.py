@@ -25,7 +25,7 @@ class Standby(Feature):
         super().__init__(server)
         self._is_asking = False
         self._current_ms: float | None = None
-        """Steady time in ms at which the last successful round began."""
+        """Monotonic time in ms at which the last successful round began."""
         self.group.cron.every(ASK_EVERY_S, self._ask)
 
     @property

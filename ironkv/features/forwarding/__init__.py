@@ -13,8 +13,8 @@ docs/internals/forwarding.md explains the terms, and follows a BLPOP through a f
     requests               the two kinds of requests: a command, and a whole transaction
     grouping               which requests travel together, as a request group
     forwarded_client       the state of a request group, and of the client that has sent it
-    forwarder              sends a group, passes on the replies, and follows the leader
-    own_session            this node's session, which gives each group that writes a ticket
+    forwarder              sends a request group, passes on the replies, and follows the leader
+    own_session            this node's session, which gives a ticket to each request group that writes
     leader                 the other end: a connection without a socket for each client
     former_leader          the clients of a node that has just lost the lead
 """

@@ -8,8 +8,8 @@ The setting on_follower_write = "forward" turns this on. A request group is one 
 
 This node queues the commands of a transaction, and the transaction leaves as a whole with its EXEC.
 
-The client is suspended until its group is answered. Later requests wait in the client's queue, and form the
-next group. So replies stay in order, and after a failure only one group for each client is in doubt.
+The client is suspended until its request group is answered. Later requests wait in the client's queue, and
+form the next group. So replies stay in order, and after a failure only one group for each client is in doubt.
 
 Commands of a transaction that concern this node (CLIENT, CONFIG, INFO …) run here, after the leader has done
 the rest.

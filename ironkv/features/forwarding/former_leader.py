@@ -51,7 +51,7 @@ class OwedByFormerLeader(Gate):
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         if client.pending:
-            return lambda *_: False  # a step that waits until the client is owed nothing
+            return lambda *_: False  # an executor that waits until the client is owed nothing
         client.leave(OwedByFormerLeader)
         return command
 
@@ -79,7 +79,7 @@ class TriedByFormerLeader(Gate):
 
 
 def tried_here(client: Client) -> Terms:
-    """Return the term in which this node has tried the client's current request as leader, if it has."""
+    """Return the term in which this node attempted the client's current request as leader, if it did."""
     gate = client.state(TriedByFormerLeader)
     return NO_TERMS if gate is None else frozenset([gate.term])
 
@@ -92,7 +92,7 @@ class _TakenItems(State):
 
     client: Client
     term: int
-    """Term in which this node has tried them."""
+    """Term in which this node attempted them as leader."""
     batch: Batch
     """The items, each behind the index of its database: [0, item, 0, item]. The batch is never proposed.
 
@@ -166,7 +166,7 @@ class FormerLeader:
         """Return the client whose `count` refused items may be forwarded, or None. `owner` owns the items.
 
         The client must be owed nothing else. Suppose that SET k 1 was refused, and the client's later SET k 2
-        may yet be committed. If the first SET were forwarded, k could end as 1.
+        may yet be committed. If the first SET were forwarded, k could end up as 1.
         """
         client = owner.origin
         if not isinstance(client, Client) or not client.is_listed:
@@ -200,7 +200,7 @@ class FormerLeader:
         self._group.wake()
 
     def _next_group(self, taken: _TakenItems) -> RequestGroup | None:
-        """Return the next group to forward, or None. Answer earlier items that need no leader."""
+        """Return the next request group to forward, or None. Answer earlier items that need no leader."""
         client = taken.client
         items = taken.batch.items
         database = 0
@@ -224,13 +224,13 @@ class FormerLeader:
             assert isinstance(item, Item)
             if source is None:  # a reply that has only waited for its turn
                 client.answer(item.reply(None))
-            else:  # a transaction whose watch has ended with this node's term
+            else:  # a transaction whose watch was lost with this node's term
                 client.answer(NULL_ARRAY)
             client.pending -= 1
         return None
 
     def _finished(self, taken: _TakenItems, count: int) -> None:
-        """Continue after a group of `count` requests is answered."""
+        """Continue after a request group with `count` requests is answered."""
         taken.client.pending -= count
         self._group.scheduler.call_later(0, partial(self._continue, taken))
         taken.client.schedule_flush()

@@ -2,11 +2,12 @@
 
 A request group is always in one of three phases:
 
-    waiting     `term` is 0. No leader has the group, and it is in `Forwarder.waiting`.
-    in flight   The leader of `term` was asked to run the group, or to resume it.
+    waiting     `term` is 0. No leader has the request group, and it is in `Forwarder.waiting`.
+    in flight   The leader of `term` was asked to run the request group, or to resume it.
     done        `is_done`: the leader has answered. The replies may still wait in `held`.
 
-A group goes back to waiting if its leader is lost, or if some of its requests turn out not to have happened.
+A request group goes back to waiting if its leader is lost, or if some of its requests turn out not to have
+happened.
 """
 
 from __future__ import annotations
@@ -52,22 +53,22 @@ class RequestGroup:
 
     # -- the attempts
     began_ms: float = 0.0
-    """Steady time at which the client began to wait. A blocking command's timeout counts from here."""
+    """Monotonic time at which the client began to wait. A blocking command's timeout counts from here."""
     deadline: float = 0.0
-    """Steady time in ms at which the search for a leader ends."""
+    """Monotonic time in ms at which the search for a leader times out."""
     ticket: Ticket | None = None
-    """Name of the group in the session. With a ticket, the group may have happened, and must be resumed."""
+    """Name of the request group in the session. If set, the requests may have run, and must be resumed."""
     term: int = 0
-    """Term in which the group was sent or resumed; 0 while it waits for a leader."""
+    """Term in which the request group was sent or resumed; 0 while it waits for a leader."""
     is_running: bool = False
-    """Whether the leader of `term` was asked to run the group, and has not reported that it blocks.
+    """Whether the leader of `term` was asked to run the request group, and has not reported that it blocks.
 
     If a leader is lost while this is true, the group may have been the cause (`tried_in`).
     """
     tried_in: Terms = NO_TERMS
-    """Terms in which a leader was running the group, and did not answer (`ironkv.retry_limit`)."""
+    """Terms in which a leader was running the request group, and did not answer (`ironkv.retry_limit`)."""
     deposed_at_ms: float | None = None
-    """Steady time at which the node that has the group ceased to be known as the leader of `term`."""
+    """Monotonic time at which the node with the request group ceased to be the known leader of `term`."""
     unblocked: tuple[Reply] | None = None
     """Reply that a CLIENT UNBLOCK has asked for. It is in a tuple because the reply itself may be None."""
 
@@ -105,7 +106,7 @@ class RequestGroup:
 
     @property
     def blocks(self) -> bool:
-        """Whether this is a command that may block. One that really waits is always alone in its group."""
+        """Whether this is a command that may block. One that waits is alone in its request group."""
         first = self.requests[0]
         return len(self.requests) == 1 and isinstance(first, ForwardedCommand) and first.command.blocks
 
@@ -117,7 +118,7 @@ class RequestGroup:
 
     @property
     def watch(self) -> Command | None:
-        """The command WATCH if that is the group's request, which is then alone in its group."""
+        """The command WATCH if that is the request. A WATCH is always alone in its request group."""
         first = self.requests[0]
         if isinstance(first, ForwardedCommand) and first.command.name == "WATCH":
             return first.command
@@ -125,7 +126,7 @@ class RequestGroup:
 
     @property
     def lone_transaction(self) -> ForwardedTransaction | None:
-        """The group's transaction, if there is no other request. Only such a transaction can have a watch."""
+        """The transaction, if it is alone in the request group. Only then can it have a watch."""
         first = self.requests[0]
         if len(self.requests) == 1 and isinstance(first, ForwardedTransaction):
             return first
@@ -160,7 +161,7 @@ class ForwardedClient(State):
         self.watching = False
         """Whether the remote connection watches keys."""
         self.watch_lost = False
-        """Whether a watch has ended with its remote connection. The next EXEC must then answer null."""
+        """Whether a watch was lost with its remote connection. The next EXEC must then answer null."""
         self.unacknowledged = 0
         """Bytes of PARTs that the leader has sent, and for which it has no ACK yet."""
 
@@ -174,7 +175,7 @@ class ForwardedClient(State):
         return self.number != 0 and self.peer == node
 
     def unwatch(self) -> None:
-        """End the watch, here and on the remote connection. No transaction may be in flight."""
+        """Cancel the watch, here and on the remote connection. No transaction may be in flight."""
         if self.watching and self.number:
             self._send(self.peer, [messages.UNWATCH, self.number])
         self.watching = False
@@ -198,7 +199,7 @@ class ForwardedClient(State):
         self._drop(self)
 
     def drop_connection(self) -> None:
-        """Forget the remote connection, which has ended."""
+        """Forget the remote connection, which is closed."""
         self.number = 0
         self.unacknowledged = 0
         if self.watching:

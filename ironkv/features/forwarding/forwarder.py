@@ -1,6 +1,6 @@
 """Forwarder: sends request groups to the leader, passes on their replies, and follows a change of leader.
 
-What happens to a group depends on how far it has got:
+What happens to a request group depends on how far it has got:
 
     not sent, or refused     Nothing has happened. The next leader is asked, for up to `Group.patience_ms`.
     answered                 The client gets the replies once this node has applied the writes behind them.
@@ -11,9 +11,9 @@ What happens to a group depends on how far it has got:
                              leaders were lost while running them (`ironkv.retry_limit`), or the client of a
                              blocking command may have left (`ironkv.refusals`).
 
-If the leader had no room for a session, a write that was sent and not answered has an unknown outcome. Only
-reads are sent again then. A watch belongs to the remote connection on the leader. If that connection is lost,
-EXEC answers as if a watched key had changed.
+If the leader could not open another session, a write that was sent and not answered has an unknown outcome.
+Only reads are sent again then. A watch belongs to the remote connection on the leader. If that connection is
+lost, EXEC answers as if a watched key had changed.
 
 docs/internals/forwarding.md shows these steps for a BLPOP.
 """
@@ -86,7 +86,7 @@ class Forwarder:
         self._leaving: set[str] = set()
         """Nodes that have announced their stop."""
         self._all_groups_at: tuple[str | None, int] | None = None
-        """Leader and term to which all groups in flight were sent; None while a former leader may have one.
+        """Leader and term of all request groups in flight; None while a former leader may have one.
 
         While this pair is current, `_poll` need not look at each connection.
         """
@@ -99,7 +99,8 @@ class Forwarder:
         group.events.peer_lost.subscribe(self._on_peer_lost)
         group.events.role_changed.subscribe(self._poll)
         self._confirmations.advanced.subscribe(self._poll)
-        self._barriers.answered.subscribe(self._poll)  # the leader may have refused a group until then
+        # Until the answer, the leader may have refused a request group.
+        self._barriers.answered.subscribe(self._poll)
         group.cron.every(0.0, self._poll)
 
     def state_of(self, client: Client) -> ForwardedClient:
@@ -115,7 +116,7 @@ class Forwarder:
         self._ask_leader(forwarded, request_group)
 
     def unblock(self, forwarded: ForwardedClient, request_group: RequestGroup, reply: Reply) -> None:
-        """End a blocking command for CLIENT UNBLOCK, unless the leader has already served the command."""
+        """Abort a blocking command for CLIENT UNBLOCK, unless the leader has already served it."""
         request_group.unblocked = (reply,)
         if forwarded in self.waiting:
             self._ask_leader(forwarded, request_group)
@@ -126,14 +127,14 @@ class Forwarder:
     # -- sending to the leader
 
     def _ask_leader(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
-        """Take the next step for a group that no leader has. Without a reachable leader, the group waits.
+        """Send or resume a request group that no leader has. Without a reachable leader, the group waits.
 
         A group with a ticket was sent before, and may have happened. Sending such an INCR again could count
         twice, so the group is resumed. Any other group is sent.
         """
         has_waited = self.waiting.pop(forwarded, None) is not None
         may_have_happened = request_group.ticket is not None
-        # CLIENT UNBLOCK cannot end a BLPOP that may have popped an element: that element would be lost.
+        # CLIENT UNBLOCK cannot abort a BLPOP that may have popped an element: that element would be lost.
         if request_group.unblocked is not None and not may_have_happened:
             self._finish(forwarded, request_group, *request_group.unblocked)
             return
@@ -159,14 +160,14 @@ class Forwarder:
         return leader if is_reachable else None
 
     def _resume(self, forwarded: ForwardedClient, request_group: RequestGroup, leader: str) -> None:
-        """Ask the leader which requests of a group have happened. The answer leads to `_resumed`."""
+        """Ask the leader which requests of a request group have run. The answer leads to `_resumed`."""
         self._begin_attempt(forwarded, request_group, leader)
         request_group.is_running = False
         ticket = request_group.ticket
         self._send(leader, [messages.RESUME, forwarded.number, forwarded.serial, ticket, request_group.user])
 
     def _run(self, forwarded: ForwardedClient, request_group: RequestGroup, leader: str) -> None:
-        """Ask the leader to run a group of which nothing has happened. The answer leads to `_done`."""
+        """Ask the leader to run a request group that has had no effect yet. The answer leads to `_done`."""
         if request_group.tried_in:
             self._withhold_requests(forwarded, request_group)
             if forwarded.request_group is not request_group:  # all its requests were refused
@@ -196,7 +197,8 @@ class Forwarder:
             return
         try:
             self._send(leader, message)
-        # Encoding a large group may fail for lack of memory. Nothing was sent then, so an error is true.
+        # Encoding a large request group may fail for lack of memory. Nothing was sent then, so an error is
+        # true.
         except Exception as error:
             self._group.scheduler.report(self._ask_leader, error)
             self._refuse_unsent(forwarded, request_group, error)
@@ -205,7 +207,7 @@ class Forwarder:
             forwarded.on_end_of_input(forwarded.client)
 
     def _refuse_unsent(self, forwarded: ForwardedClient, request_group: RequestGroup, why: Exception) -> None:
-        """Refuse a group whose RUN was prepared, but not sent."""
+        """Refuse a request group whose RUN was prepared, but not sent."""
         self._release_ticket(request_group)
         self._close(forwarded)
         self._refuse(forwarded, request_group, reply_for(why))
@@ -234,7 +236,7 @@ class Forwarder:
     def _run_message(
         self, forwarded: ForwardedClient, request_group: RequestGroup, *, is_new: bool
     ) -> Message:
-        """Return the RUN for a group, without the ticket. `is_new` says that it opens a remote connection."""
+        """Return the RUN for a request group, without the ticket. `is_new` opens a remote connection."""
         client = forwarded.client
         flags = 0
         if is_new:
@@ -261,7 +263,7 @@ class Forwarder:
         return [*head, request_group.database, client.proto, client_info, requests]
 
     def _withhold_requests(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
-        """Refuse the requests of a group that must not be sent again. This may end the group.
+        """Refuse those requests that must not be sent again. This may finish the request group.
 
         All requests are refused if two leaders were lost while running the group. The reads are refused if
         the client may have left. The errors say that nothing was done, which is true at this point: the
@@ -279,11 +281,11 @@ class Forwarder:
             self._withhold_reads(forwarded, request_group)
 
     def _withhold_reads(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
-        """Refuse the reads of a client that has ended its input, and keep its writes.
+        """Refuse the reads of a client that has closed its sending side, and keep its writes.
 
         TCP does not show whether that client still reads or has left. A read that has stalled one leader is
         not worth a second one if nobody may get the reply. The writes must still happen, in order. So the
-        group is cut into pieces of reads followed by writes:
+        request group is cut into pieces of reads followed by writes:
 
             GET a, SET b, SET c | GET d, SET e
 
@@ -306,7 +308,7 @@ class Forwarder:
         self._flush_soon(forwarded.client)
 
     def _continue_with(self, forwarded: ForwardedClient, rest: RequestGroup) -> None:
-        """Forward the rest of a group that `_withhold_reads` has cut."""
+        """Forward the rest of a request group that `_withhold_reads` has cut."""
         forwarded.request_group = rest
         self._flush_soon(forwarded.client)
         self._ask_leader(forwarded, rest)
@@ -316,7 +318,7 @@ class Forwarder:
         self._group.wake()
 
     def _wait_for_leader(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
-        """Make a group wait for the next leader, because the last leader has not answered all requests."""
+        """Make a request group wait for the next leader, because the last one left requests unanswered."""
         if request_group.is_running:
             request_group.tried_in |= {request_group.term}
             request_group.is_running = False
@@ -328,13 +330,13 @@ class Forwarder:
         self.waiting[forwarded] = request_group
 
     def _release_ticket(self, request_group: RequestGroup) -> None:
-        """Free the lane of a group, because its outcome is known or no longer matters."""
+        """Free the lane of a request group, because its outcome is known or no longer matters."""
         if request_group.ticket is not None:
             self._session.release(request_group.ticket)
             request_group.ticket = None
 
     def _close(self, forwarded: ForwardedClient) -> None:
-        """End the remote connection, if there is one."""
+        """Close the remote connection, if there is one."""
         if forwarded.number:
             del self.connections[forwarded.number]
             self._send(forwarded.peer, [messages.CLOSE, forwarded.number])
@@ -347,7 +349,7 @@ class Forwarder:
         if forwarded.request_group is not None:
             self._release_ticket(forwarded.request_group)
             forwarded.request_group.held.clear()
-            # The group's `finished` may refer to `forwarded`, which would be a reference cycle.
+            # The request group's `finished` may refer to `forwarded`, which would be a reference cycle.
             forwarded.request_group = None
 
     # -- messages from the leader
@@ -405,7 +407,7 @@ class Forwarder:
         elif kind == messages.BLOCKED:
             # The command only waits now, so it has done this leader no harm. Otherwise a worker in BLPOP
             # would get an error after any two failovers. An earlier attempt in this term, which a broken link
-            # has ended, no longer counts either.
+            # has cut off, no longer counts either.
             request_group.is_running = False
             request_group.tried_in -= {request_group.term}
         elif kind == messages.RESUMED:
@@ -416,8 +418,8 @@ class Forwarder:
         elif kind == messages.REFUSED:
             self._close(forwarded)
             # A refused RUN has not begun, so the ticket can go. The refusal of a RESUME has no further field,
-            # and says nothing about the group. That group keeps the ticket, and is resumed again. Without the
-            # ticket, a write that has happened would be sent a second time.
+            # and says nothing about the request group. That group keeps the ticket, and is resumed again.
+            # Without the ticket, a write that has happened would be sent a second time.
             if fields and request_group.ticket is not None:
                 has_session_ended = fields[0]
                 if has_session_ended:
@@ -433,8 +435,8 @@ class Forwarder:
         """Call `pass_on` once this node has applied the writes that the replies answer.
 
         Otherwise a client could get OK for SET k 1, and then read the old k from this node with READONLY. A
-        leader that records the group in a session names the `index` up to which this node must apply. Without
-        an index, this node needs a ReadIndex round to learn one.
+        leader that records the request group in a session names the `index` up to which this node must apply.
+        Without an index, this node needs a ReadIndex round to learn one.
         """
         held = request_group.held
         if not held and not request_group.recorded:
@@ -443,7 +445,7 @@ class Forwarder:
         held.append(pass_on)
 
         def applied() -> None:
-            # Waits may end out of order, so pass on all earlier replies first. If the connection was lost
+            # Waits may finish out of order, so pass on all earlier replies first. If the connection was lost
             # meanwhile, `held` is empty and nothing is passed on.
             while pass_on in held:
                 held.popleft()()
@@ -478,8 +480,8 @@ class Forwarder:
         """Pass on the leader's replies. The last `refused` requests have not happened, and are sent again.
 
         For example, the leader runs the first of three SETs, and refuses the other two with TRYAGAIN. The
-        client gets one OK now, and the two SETs are sent again. After the group's deadline, the client gets
-        the refusals instead.
+        client gets one OK now, and the two SETs are sent again. After the request group's deadline, the
+        client gets the refusals instead.
         """
         client = forwarded.client
         may_wait = request_group.blocks or self._group.scheduler.monotonic_ms() < request_group.deadline
@@ -488,7 +490,7 @@ class Forwarder:
             self._complete(forwarded, request_group, b"".join([*request_group.parts, data]))
             return
         if forwarded.watching and request_group.lone_transaction is not None:
-            self._finish(forwarded, request_group, NULL_ARRAY)  # the refused EXEC has ended the watch
+            self._finish(forwarded, request_group, NULL_ARRAY)  # the refused EXEC has cleared the watch
             return
         if answered:
             _pass_on(client, request_group, answered)
@@ -502,10 +504,10 @@ class Forwarder:
     def _resumed(
         self, forwarded: ForwardedClient, request_group: RequestGroup, kept: list[Kept] | None
     ) -> None:
-        """Pass on the kept replies of a resumed group, and send the remaining requests again.
+        """Pass on the kept replies of a resumed request group, and send the remaining requests again.
 
-        `kept` has one element for each request that has happened, and is None if the session has ended. For
-        example, [b":1\\r\\n"] for INCR a, INCR b means that the client gets 1, and INCR b is sent again.
+        `kept` has one element for each request that has happened, and is None if the session has been closed.
+        For example, [b":1\\r\\n"] for INCR a, INCR b means that the client gets 1, and INCR b is sent again.
         """
         client = forwarded.client
         if kept is None and request_group.ticket is not None:
@@ -547,7 +549,7 @@ class Forwarder:
                 _answer(client, request_group, OutcomeUnknown(NOT_KEPT))
 
     def _complete(self, forwarded: ForwardedClient, request_group: RequestGroup, data: bytes) -> None:
-        """Pass on the last encoded replies of a group. In a transaction, this node's commands run now."""
+        """Pass on a request group's last encoded replies. In a transaction, this node's commands run now."""
         client = forwarded.client
         transaction = request_group.lone_transaction
         selection = None if transaction is None else transaction.selection
@@ -573,18 +575,18 @@ class Forwarder:
         self._finish(forwarded, request_group)
 
     def _refuse(self, forwarded: ForwardedClient, request_group: RequestGroup, error: Reply) -> None:
-        """End a group with the same error for each of its requests."""
+        """Finish a request group with the same error for each of its requests."""
         self._finish(forwarded, request_group, *[error] * request_group.count)
 
     def _finish(self, forwarded: ForwardedClient, request_group: RequestGroup, *replies: Reply) -> None:
-        """End a group with its last replies, and let the client continue."""
+        """Finish a request group with its last replies, and let the client continue."""
         client = forwarded.client
         for reply in replies:
             if isinstance(reply, ReplyError) and (watch := request_group.watch) is not None:
                 client.clients.failed(client, watch, reply.wire)
             _answer(client, request_group, reply)
         if request_group.lone_transaction is not None:
-            forwarded.unwatch()  # if this node has refused the EXEC, the leader has not ended the watch
+            forwarded.unwatch()  # if this node has refused the EXEC, the leader still has the watch
         forwarded.request_group = None
         client.is_amid_reply = False
         # With CLIENT TRACKING, the client may cache what the leader has read for it. A key may have changed
@@ -596,7 +598,7 @@ class Forwarder:
     # -- changes of the leader
 
     def _poll(self) -> None:
-        """Take groups away from former leaders. Send the waiting groups, or end them at their deadline."""
+        """Take request groups away from former leaders. Send the waiting ones, or let them time out."""
         if not (self.connections or self.waiting):
             return
         group = self._group
@@ -606,21 +608,21 @@ class Forwarder:
         if (leader, term) != self._all_groups_at:
             self._leave_former_leaders(leader, term, now_ms)
         for forwarded, request_group in [*self.waiting.items()]:
-            if self.waiting.get(forwarded) is not request_group:  # an earlier turn of this loop has ended it
+            if self.waiting.get(forwarded) is not request_group:  # an earlier iteration has finished it
                 continue
             try:
                 self._continue_waiting(forwarded, request_group, now_ms)
             except Exception as error:
-                # Close the client: the group may have left `waiting`, and then nothing would ever answer it.
-                # Do not raise, because the caller may be a Raft event, in which an exception would end the
-                # process.
+                # Close the client: the request group may have left `waiting`, and then nothing would ever
+                # answer it. Do not raise, because the caller may be a Raft event, in which an exception would
+                # crash the process.
                 group.scheduler.report(self._poll, error)
                 forwarded.client.kill()
 
     def _continue_waiting(
         self, forwarded: ForwardedClient, request_group: RequestGroup, now_ms: float
     ) -> None:
-        """Try to send a waiting group, or end the group at its deadline."""
+        """Try to send a waiting request group, or fail it at its deadline."""
         if now_ms < request_group.deadline and not self._group.address_book.is_removed:
             self._ask_leader(forwarded, request_group)
             return
@@ -633,9 +635,10 @@ class Forwarder:
     def _leave_former_leaders(self, leader: str | None, term: int, now_ms: float) -> None:
         """Stop waiting for nodes that no longer lead. Such a node may be frozen, with its links still up.
 
-        If there is a new leader, a group moves there at once, provided that the group has a ticket or only
-        reads. A write without a ticket cannot move, and would get UNKNOWN. So for such a write, and while
-        there is no new leader, the former leader gets `Group.timeout_ms` to send a reply after all.
+        If there is a new leader, a request group moves there immediately, provided that the group has a
+        ticket or only reads. A write without a ticket cannot move, and would get UNKNOWN. So for such a
+        write, and while there is no new leader, the former leader gets `Group.timeout_ms` to send a reply
+        after all.
         """
         self._all_groups_at = (leader, term)
         for forwarded in [*self.connections.values()]:
@@ -660,7 +663,7 @@ class Forwarder:
             self._lose_connection(forwarded)
 
     def _lose_connection(self, forwarded: ForwardedClient) -> None:
-        """End a remote connection. A group in flight may or may not have happened."""
+        """Close a remote connection. A request group in flight may or may not have happened."""
         self._close(forwarded)
         request_group = forwarded.request_group
         if request_group is None or not request_group.is_in_flight:
@@ -678,7 +681,7 @@ class Forwarder:
         request_group.deadline = without_leader_since_ms + self._group.patience_ms
 
     def _give_up(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
-        """End a group whose outcome cannot be learned. Writes get UNKNOWN, and reads CLUSTERDOWN."""
+        """Fail a request group whose outcome cannot be learned. Writes get UNKNOWN, and reads CLUSTERDOWN."""
         self._release_ticket(request_group)
         if request_group.passed_bytes:  # an error cannot follow a part of a reply
             forwarded.client.kill()
@@ -699,7 +702,7 @@ def _has_room_for(message: Message) -> bool:
 
 
 def _pass_on(client: Client, request_group: RequestGroup, data: bytes) -> None:
-    """Give a client the next bytes of a group's replies.
+    """Give a client the next bytes of a request group's replies.
 
     All such bytes must pass here, or `QueuedReplies` would lose count and put OK and QUEUED in the wrong
     place.
@@ -710,14 +713,14 @@ def _pass_on(client: Client, request_group: RequestGroup, data: bytes) -> None:
 
 
 def _answer(client: Client, request_group: RequestGroup, reply: Reply) -> None:
-    """Give a client the next reply of its group, in place of the leader."""
+    """Give a client the next reply of its request group, in place of the leader."""
     client.answer(reply)
     if request_group.queued_replies is not None:
         client.answer_encoded(request_group.queued_replies.take_next())
 
 
 def _may_have_effects(request_group: RequestGroup) -> bool:
-    """Return whether a group must not simply be repeated: it writes, or runs a script.
+    """Return whether a request group must not simply be repeated: it writes, or runs a script.
 
     Even a read-only script may have crashed the leader.
     """

@@ -1,17 +1,17 @@
 """Grouping: which requests a follower forwards together, as one request group.
 
-A client has only one group in flight. Without groups, a pipeline of 100 SETs would therefore cost 100 round
-trips to the leader, and 100 entries. For example, this pipeline leaves as two groups, because the follower
-itself must answer the SELECT in between:
+A client has only one request group in flight. Without groups, a pipeline of 100 SETs would therefore cost 100
+round trips to the leader, and 100 entries. For example, this pipeline leaves as two groups, because the
+follower itself must answer the SELECT in between:
 
     SET a 1, GET a, MULTI, INCR b, EXEC | SELECT 1 | SET c 1
 
 A PUBLISH joins, too, although the follower could answer it. It must wait for the earlier writes in any case.
 
-A request that joins a group has not been through the request loop, where a gate might refuse or delay it. So
-the request joins only if the loop says that nothing of the kind would happen (`RequestLoop.preview`). Any
-other request ends the group, and stays in the client's queue. A transaction joins only as a whole: the EXEC
-must have arrived, and each command must be one that would simply be queued.
+A request that joins a request group has not been through the request loop, where a gate might refuse or delay
+it. So the request joins only if the loop says that nothing of the kind would happen (`RequestLoop.preview`).
+Any other request closes the request group, and stays in the client's queue. A transaction joins only as a
+whole: the EXEC must have arrived, and each command must be one that would simply be queued.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from ironkv.state.tables.sessions import GROUP_MAX
 
 MULTI: Final = b"MULTI"
 REQUESTS_MAX: Final = GROUP_MAX
-"""Maximum number of requests in a group. The leader would refuse those beyond (`DividedGroup`)."""
+"""Maximum number of requests in a request group. The leader would refuse those beyond (`DividedGroup`)."""
 
 HAS_PASSWORD: Final = OwnTrait("has_password")
 """WRITE: whether it may hold a password, which must be hashed or sealed before it leaves the node."""
@@ -51,7 +51,7 @@ class Grouping:
 
     def take_following(self, client: Client, first: ForwardedRequest) -> list[ForwardedRequest]:
         """Remove and return the requests that join `first`, which is the client's current request."""
-        # CLIENT REPLY drops the replies of a group as a whole, and could not drop single ones.
+        # CLIENT REPLY drops the replies of a request group as a whole, and could not drop single ones.
         if not client.queued or client.reply_mode is not ReplyMode.ON:
             return []
         takes_transactions = self._may_group_transactions(client)
@@ -63,8 +63,8 @@ class Grouping:
         upcoming = client.upcoming()
         while len(taken) < REQUESTS_MAX - 1 and (args := next(upcoming, None)) is not None:
             # No transaction joins behind a change of users. If ACL SETUSER forbids INCR, a following MULTI,
-            # INCR a, SET b 1, EXEC must fail as a whole. Within the same group, the leader would refuse only
-            # the INCR, as it does if a user changes between MULTI and EXEC.
+            # INCR a, SET b 1, EXEC must fail as a whole. Within the same request group, the leader would
+            # refuse only the INCR, as it does if a user changes between MULTI and EXEC.
             takes_transactions = takes_transactions and not _changes_users(last)
             if (command := self._loop.preview(client, args, _may_join)) is not None:
                 last = ForwardedCommand(command, args)
@@ -81,15 +81,15 @@ class Grouping:
         return taken
 
     def _may_group_transactions(self, client: Client) -> bool:
-        """Return whether a transaction of this client may share a group with other requests."""
+        """Return whether a transaction of this client may share a request group with other requests."""
         # A transaction may turn out not to join after the gates have seen its first commands, for example
         # because the EXEC has not arrived yet. The loop then shows these commands to the gates again, and a
         # gate that remembers requests would see them twice.
         if any(gate.remembers for gate in client.gates):
             return False
         # A watch is lost with the leader that has it, and EXEC must then answer null. The forwarder does that
-        # only for a transaction that is alone in its group. Any other would go to the next leader, and run
-        # there without the watch.
+        # only for a transaction that is alone in its request group. Any other would go to the next leader,
+        # and run there without the watch.
         forwarded = client.state(ForwardedClient)
         if forwarded is not None and (forwarded.watching or forwarded.watch_lost):
             return False

@@ -5,17 +5,17 @@ node, one request group at a time, and the replies go back over that link. The r
 remote connection from any other client. So watches, blocking pops and back-pressure work as usual, and no
 feature exists twice.
 
-A group may hold transactions that the client's node has queued. A connection has only one open transaction,
-so each can be loaded only after all earlier requests have run. The group therefore reaches the loop in
-*chunks*, and each transaction begins a new chunk:
+A request group may hold transactions that the client's node has queued. A connection has only one open
+transaction, so each can be loaded only after all earlier requests have run. The group therefore reaches the
+loop in *chunks*, and each transaction begins a new chunk:
 
     SET a 1 | transaction, GET a, GET b | transaction
 
 As with a socket, no further chunk follows while back-pressure has paused the connection.
 
 Both nodes check the permissions, because the client's node may not yet have applied the deletion of a user.
-But only the client's node has seen the password. So the leader refuses a group while that node may have
-missed a change that revokes the password.
+But only the client's node has seen the password. So the leader refuses a request group while that node may
+have missed a change that revokes the password.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class _GroupChunk:
-    """Requests of a group that join the queue of its connection together."""
+    """Requests of a request group that join the queue of its connection together."""
 
     queued: list[Args] | None
     """Commands of the transaction whose EXEC is the first request; None if there is none."""
@@ -115,22 +115,22 @@ class RemoteConnection(Connection):
         self.number = number
         self.attach(cast("asyncio.Transport", _ChannelTransport(self)))
         self.serial = 0
-        """Serial number of the RUN that has brought the current request group; 0 without a group."""
+        """Serial number of the RUN that has brought the current request group; 0 without one."""
         self._chunks = deque[_GroupChunk]()
-        """Chunks of the current group that have not joined the queue yet."""
+        """Chunks of the current request group that have not joined the queue yet."""
         self.parts: list[bytes] = []
-        """Replies of the current group that are not sent yet."""
+        """Replies of the current request group that are not sent yet."""
         self.unread = 0
         """Bytes of replies that the client has not read, as far as the leader knows."""
         self.names_index = False
-        """Whether this group's replies come with the applied index, for which the client's node waits."""
+        """Whether the current replies come with the applied index, for which the client's node waits."""
         self._refused = 0
-        """Number of replies in this group that say that nothing was done."""
+        """Number of replies in this request group that say that nothing was done."""
         self._has_reply_behind_refusal = False
-        """Whether another reply has followed a refusal. No request of the group may be sent again then.
+        """Whether another reply has followed a refusal. If so, no request may be sent again.
 
-        For example, SET k 1 is refused and SET k 2 succeeds. If the first SET were sent again, k would end as
-        1.
+        For example, SET k 1 is refused and SET k 2 succeeds. If the first SET were sent again, k would end up
+        as 1.
         """
 
     @property
@@ -140,7 +140,7 @@ class RemoteConnection(Connection):
     # -- requests
 
     def begin(self, serial: int, chunks: deque[_GroupChunk]) -> None:
-        """Run a request group. The previous group must be finished."""
+        """Run a request group. The previous one must be finished."""
         self.serial = serial
         self._refused = 0
         self._has_reply_behind_refusal = False
@@ -172,7 +172,7 @@ class RemoteConnection(Connection):
         return bool(self._chunks) and self.is_idle and not (self.is_paused or self.is_running)
 
     def continue_group(self) -> None:
-        """Have the next chunk run at the end of this loop turn, because a pause has ended."""
+        """Have the next chunk run at the end of this loop turn, because a pause is over."""
         if self._chunks:
             self.schedule_flush()
             self.server.group.wake()
@@ -188,7 +188,7 @@ class RemoteConnection(Connection):
     # -- replies
     #
     # The client's node gets the replies as bytes and does not parse them. So the leader counts the refusals
-    # at the end of a group, and DONE tells how many requests the next leader may get.
+    # at the end of a request group, and DONE tells how many requests the next leader may get.
 
     def answer(self, reply: Reply) -> int:
         if type(reply) is NotAvailable:
@@ -228,7 +228,7 @@ class RemoteConnection(Connection):
             self.finish()
 
     def finish(self) -> None:
-        """Send the rest of the replies, and end the group."""
+        """Send the rest of the replies, and finish the request group."""
         if self.serial:
             if self.state(ScriptReads) is not None:
                 self._report_reads()
@@ -270,7 +270,7 @@ class RemoteConnection(Connection):
     def end(self) -> None:
         """Close the connection after its last reply.
 
-        If replies are missing, the group stays unfinished. The client's node then closes its client.
+        If replies are missing, the request group stays unfinished. The client's node then closes its client.
         """
         if not self.lost:
             self.finish()
@@ -286,7 +286,7 @@ class RemoteConnection(Connection):
         self.remotes.forget(self)
 
     def interrupt(self) -> None:
-        """Close the connection, so that the client's node resumes the group and keeps its client."""
+        """Close the connection, so that the client's node resumes the request group and keeps its client."""
         self._send([INTERRUPTED, self.number])
         self.remotes.forget(self)
 
@@ -300,7 +300,7 @@ class RemoteConnection(Connection):
         self.kill()
 
     def unblock_group(self, serial: int, with_error: bool) -> None:
-        """Handle CLIENT UNBLOCK, unless the command that it was meant for has ended."""
+        """Handle CLIENT UNBLOCK, unless the command that it was meant for has finished."""
         if serial == self.serial:
             self.unblock(CommandError(UNBLOCKED) if with_error else NULL_ARRAY)
 
@@ -433,15 +433,15 @@ class RemoteConnections(Feature):
             raise ValueError("a run must name a protocol and a user")
         if not chunks:
             raise ValueError("a run must hold a request")
-        # A node that does not lead refuses the group. If the node forwarded the group instead, two nodes that
-        # each believe the other to lead could pass the group back and forth. The message names a user without
-        # a password, so only a member may send it.
+        # A node that does not lead refuses the request group. If the node forwarded the group instead, two
+        # nodes that each believe the other to lead could pass the group back and forth. The message names a
+        # user without a password, so only a member may send it.
         if not self.group.leading or not self.group.is_member(peer) or (remote is None and not flags & NEW):
             self.group.channel.send(peer, [REFUSED, number, serial, False])
             return
         if client_info and not self._authorizer.stale_logins.believes(peer, client_info[0]):
-            # That node may have accepted a revoked password. It is now asked to catch up, and sends the group
-            # again if the login is still valid then.
+            # That node may have accepted a revoked password. It is now asked to catch up, and sends the
+            # request group again if the login is still valid then.
             self.group.channel.send(peer, [REFUSED, number, serial, False])
             return
         if remote is None:
@@ -497,7 +497,7 @@ class RemoteConnections(Feature):
 
 
 def _on_user_replaced(client: Client) -> None:
-    """End a remote connection that would get the rights of a new user with the name of a deleted one.
+    """Close a remote connection that would get the rights of a new user with the name of a deleted one.
 
     For example, an operator deletes `app`, and creates another `app` with a new password. The client's node
     may have missed both changes, and still forwards as `app`. That node must catch up before it opens another

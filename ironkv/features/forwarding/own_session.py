@@ -1,8 +1,8 @@
 """Own session: the session (`features.sessions`) for the request groups that this node forwards.
 
-All clients of this node share one session. Each group in flight has a lane of its own. For example, two
-clients write at once, and get the tickets (lane 0, number 1) and (lane 1, number 2). When the first client
-has its replies, lane 0 is free, and the next group gets (lane 0, number 3).
+All clients of this node share one session. Each request group in flight has a lane of its own. For example,
+two clients write at once, and get the tickets (lane 0, number 1) and (lane 1, number 2). When the first
+client has its replies, lane 0 is free, and the next group gets (lane 0, number 3).
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ from ironkv.replication.group import Group
 from ironkv.state.tables.sessions import Ticket
 
 WITHOUT_MS: Final = 1_000.0
-"""Time for which groups go without a session after the leader had no room for one.
+"""Time for which request groups go without a session after the leader could not open one.
 
-If they waited for a session instead, the deletes that could make room would never reach the leader.
+If they waited for a session instead, the deletes that could free memory or disk space would never reach the
+leader.
 """
 
 
@@ -29,7 +30,7 @@ class OwnSession:
         """Id of the session; empty while there is none."""
         self._free_lanes: list[int] = []
         self._lane_count = 0
-        """Number of lanes that were ever used, which is the most groups that were in flight at once."""
+        """Number of lanes that were ever used, which is the peak number of request groups in flight."""
         self._last_number = 0
         self._asked: tuple[str, int] | None = None
         """Leader and term that were asked for a session, until the answer arrives."""
@@ -37,7 +38,7 @@ class OwnSession:
         group.events.peer_lost.subscribe(self._on_peer_lost)
 
     def is_ready(self, leader: str) -> bool:
-        """Return whether a group that writes may be sent now. If not, ask the leader for a session."""
+        """Return whether a request group that writes may be sent now. If not, request a session."""
         group = self._group
         if self._id or group.scheduler.monotonic_ms() < self._without_until_ms:
             return True
@@ -47,7 +48,7 @@ class OwnSession:
         return False
 
     def opened(self, session: bytes | None) -> None:
-        """Handle the answer to OPEN: the id, b"" for lack of room, or None if the node does not lead."""
+        """Handle the answer to OPEN: the id, b"" if it was refused, or None if the node does not lead."""
         self._asked = None
         if session == b"":
             self._without_until_ms = self._group.scheduler.monotonic_ms() + WITHOUT_MS
@@ -59,7 +60,7 @@ class OwnSession:
         self._asked = None
 
     def take_ticket(self) -> Ticket | None:
-        """Return the ticket for a new group, in a free lane. Return None without a session."""
+        """Return the ticket for a new request group, in a free lane. Return None without a session."""
         if not self._id:
             return None
         if not self._free_lanes:
@@ -69,7 +70,7 @@ class OwnSession:
         return Ticket(self._id, self._free_lanes.pop(), self._last_number)
 
     def release(self, ticket: Ticket) -> None:
-        """Free the lane of a group whose replies are no longer needed. The next group there replaces them."""
+        """Free a lane whose replies are no longer needed. The next request group there replaces them."""
         self._free_lanes.append(ticket.lane)
 
     def ended(self, ticket: Ticket) -> None:

@@ -1,9 +1,9 @@
 """Forwarded requests: the members of a request group. The leader sends one reply for each member.
 
-A group can be cut between any two members: by a failover, by a refusal, or by a limit. That is why a whole
-transaction is one member. If MULTI, INCR a, INCR b, EXEC were four members, a cut behind the MULTI would send
-the two INCRs to the next leader as single commands. So this node queues the commands, and the leader gets
-them as one list, which it runs as if EXEC had arrived.
+A request group can be cut between any two members: by a failover, by a refusal, or by a limit. That is why a
+whole transaction is one member. If MULTI, INCR a, INCR b, EXEC were four members, a cut behind the MULTI
+would send the two INCRs to the next leader as single commands. So this node queues the commands, and the
+leader gets them as one list, which it runs as if EXEC had arrived.
 """
 
 from __future__ import annotations
@@ -62,9 +62,9 @@ class ForwardedTransaction:
     commands: list[tuple[Command, Args]]
     """The queued commands as the leader gets them, with a PING in place of each of `answered_here`."""
     answered_here: dict[int, Unlogged] = field(default_factory=dict)
-    """Commands that this node answers, by position. A transaction with any is alone in its group."""
+    """Commands that this node answers, by position. A transaction with any is sent alone."""
     selection: Selection | None = None
-    """Reader of the replies to its SELECTs; None without any. Such a transaction is alone in its group."""
+    """Reader of the replies to its SELECTs; None without any. Such a transaction is sent alone."""
 
     @property
     def sent(self) -> list[Args]:
@@ -132,7 +132,7 @@ class QueuedReplies:
         the leader answers   "1"                    [1]
         the client gets      "1"     OK     QUEUED  [1]
 
-    A transaction at the beginning of a group has had these replies already. For a later one, they are
+    A transaction at the beginning of a request group has had these replies already. For a later one, they are
     inserted by counting replies. Every reply to the group must therefore pass this object exactly once,
     whether the reply comes from the leader, from a session or from this node.
     """
@@ -140,7 +140,7 @@ class QueuedReplies:
     __slots__ = ("_owed", "_splitter")
 
     def __init__(self, later: Sequence[ForwardedRequest]) -> None:
-        """Prepare the replies for the members of a group behind the first one."""
+        """Prepare the replies for the members of a request group behind the first one."""
         self._splitter = ReplySplitter()
         self._owed = deque[bytes]()
         """For each member whose reply is still to come, the bytes to insert behind that reply."""

@@ -38,7 +38,7 @@ class MessageExchange:
         self._unsent: list[tuple[bool, bytes, bytes]] = []
         """(sharded, channel, message) of the messages that were published in this turn of the event loop."""
         self._heard: dict[int, tuple[int, float]] = {}
-        """Origin -> (number of its last message, steady time of arrival in ms), most recently heard last."""
+        """Origin -> (number of its last message, monotonic arrival time in ms), most recently heard last."""
         self.missed: Event[[]] = Event()
         """Some messages of a peer will never arrive. This fires before its later ones are delivered."""
         self.is_delivering = False

@@ -2,7 +2,7 @@
 
 Applications often subscribe to one pattern for each worker or user, such as `worker:17:*`. Comparing each
 message with thousands of patterns takes a millisecond. So the patterns are grouped by their literal prefix,
-here `worker:17:`, and a channel is compared only with the groups whose prefix it begins with. Patterns such
+here `worker:17:`, and a channel is compared only with the patterns whose prefix it begins with. Patterns such
 as `*:17` have the empty prefix, and are still compared with every channel.
 
 Only the rest of a pattern is compiled, so `worker:17:*` and `worker:18:*` share one regular expression.

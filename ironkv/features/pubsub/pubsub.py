@@ -9,7 +9,7 @@ them. So these commands are LOCAL, and work without a leader. The exception is a
 follower may send again after a failover. The messages of such a request go into the log (`effects.MESSAGE`).
 Otherwise the next leader could not tell whether they were published, and they would be lost or doubled.
 
-A Redis client learns of lost messages only by the end of its connection. So a node that notices that it has
+A Redis client learns of lost messages only when its connection is closed. So a node that notices that it has
 missed messages closes its subscribers.
 
 https://redis.io/docs/latest/develop/interact/pubsub/
@@ -144,9 +144,9 @@ class PubSub(Feature, Observer):
 
     @serves("UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE")
     def unsubscribe(self, client: Client, args: Args) -> Reply:
-        """(P|S)UNSUBSCRIBE [name ...]: end these subscriptions, or without names all of this kind.
+        """(P|S)UNSUBSCRIBE [name ...]: cancel these subscriptions, or without names all of this kind.
 
-        As in Redis, a client that has nothing to end gets one confirmation with a null name.
+        As in Redis, a client that has no subscriptions gets one confirmation with a null name.
         """
         word = args[0].lower()
         kind = SubscriptionKind(word.removesuffix(b"unsubscribe"))
@@ -181,7 +181,7 @@ class PubSub(Feature, Observer):
             self.audience_changed()
 
     def end_shard_channels(self, is_lost: Callable[[bytes], bool]) -> None:
-        """End all subscriptions to the shard channels that `is_lost` selects, as Redis does after a move."""
+        """Unsubscribe all from the shard channels that `is_lost` selects, as Redis does after a move."""
         for channel in [*filter(is_lost, self._shards)]:
             for client in [*self._shards[channel]]:
                 client.push(encode(self.unsubscribe(client, [b"sunsubscribe", channel]), client.proto))

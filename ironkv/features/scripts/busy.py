@@ -1,7 +1,8 @@
 """Busy script: makes clients wait while a script runs in a thread.
 
 After `busy-reply-threshold` the clients get the error BUSY. Commands with the flag `allow_busy` are always
-served, because they can end the script. Unlike in Redis, so is INFO: an operator must see what the node does.
+served, because they can abort the script. Unlike in Redis, so is INFO: an operator must see what the node
+does.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ from ironkv.system import clock
 
 
 class BusyScript(Gate):
-    """Script call that runs in a thread, and the gate that holds back all clients until the call ends."""
+    """Script call that runs in a thread, and the gate that holds back all clients until the call returns."""
 
     def __init__(self, command: Command, args: Args) -> None:
         # The command itself may refer to its client, which refers to this gate: a lasting cycle.
         self.is_function = command.name.startswith("F")
-        """Whether FUNCTION KILL ends the call. Otherwise SCRIPT KILL ends it."""
+        """Whether FUNCTION KILL aborts the call. Otherwise SCRIPT KILL does."""
         self._is_eval = command.name == "EVAL"
         self._subject = args[1] if command.runs_lua else command.wire_name
         """The script of EVAL, or else the name of the call."""
@@ -33,7 +34,7 @@ class BusyScript(Gate):
         self.calls = CallStats()
         self.context: Context | None = None
         self.end: Abandoned | None = None
-        """Exception that the next `poll` raises in the script's thread to end the call, or None."""
+        """Exception that the next `poll` raises in the script's thread to abort the call, or None."""
         self.thread = 0
         """Identifier of the thread, once the call has begun there."""
         self.looks = 0
@@ -70,7 +71,7 @@ class BusyScript(Gate):
         return (clock.stopwatch_ns() - self.began_ns) // 1_000_000
 
     def poll(self) -> None:
-        """Raise `end` if somebody has asked the call to end. The script's thread calls this regularly."""
+        """Raise `end` if somebody has asked to abort the call. The script's thread calls this regularly."""
         self.calls.compact()
         if self.end is not None:
             raise self.end

@@ -83,7 +83,7 @@ class TakesLong(ScriptInterrupt):
 
 
 class _ReadTakesLong(BaseException):
-    """Ends a read in the script's thread, so that it can begin again on the event loop."""
+    """Aborts a read in the script's thread, so that it can begin again on the event loop."""
 
 
 class ScriptCall(MeteredRequest):
@@ -265,7 +265,7 @@ class Runner:
             clients.release(busy)
 
         def finished(result: ScriptResult) -> None:
-            # The end may have been asked for after the last poll: by SCRIPT KILL while large effects were
+            # An abort may have been asked for after the last poll: by SCRIPT KILL while large effects were
             # encoded, or by a snapshot that has replaced the state amid the last reads.
             if busy.end is not None:
                 result = ScriptResult(self, call, busy.end.reply.as_reply(), context, None, result.ns)
@@ -284,10 +284,10 @@ class Runner:
         scheduler.run_in_thread(work, finished)
 
     def _watch(self, busy: BusyScript, before_s: float) -> None:
-        """End a write of the call in the thread if it exceeds a limit. That thread gets no signals."""
+        """Abort a write of the call in the thread if it exceeds a limit. That thread gets no signals."""
         if busy.context is None or busy.context.meter is None:
             return
-        busy.looks += 1  # ends a read (`_run_read`)
+        busy.looks += 1  # aborts a read (`_run_read`)
         self._watch_memory(busy)
         cpu_s = clock.other_cpu_s()
         self._group.scheduler.call_later(WATCH_S, partial(self._watch, busy, cpu_s))
@@ -297,7 +297,7 @@ class Runner:
         interrupt_thread(busy.thread, must_end, Interrupted)
 
     def _watch_memory(self, busy: BusyScript) -> None:
-        """End the call in the thread if it is taking the last free memory.
+        """Abort the call in the thread if it is taking the last free memory.
 
         Lua's values and the effects may each stay within their limit, and yet not fit together.
         """
@@ -308,7 +308,7 @@ class Runner:
                 self.cancel(MACHINE_IS_FULL)
 
     def cancel(self, reply: CommandError | NotAvailable) -> None:
-        """End the call in the thread, if there is one, and discard its effects."""
+        """Abort the call in the thread, if there is one, and discard its effects."""
         if self.running is not None:
             self.running.end = Abandoned(reply)
 
@@ -332,9 +332,9 @@ class Runner:
             charged.spend(clock.stopwatch_ns() - began_ns)
 
     def _holds_arguments(self, call: ScriptCall) -> bool:
-        """Return whether the machine has room for the copies of a script's arguments.
+        """Return whether the machine has enough free memory for the copies of a script's arguments.
 
-        Lua's own limit does not cover them all, and a failed allocation for an argument ends the process.
+        Lua's own limit does not cover them all, and a failed allocation for an argument crashes the process.
         """
         if isinstance(call.original, Transaction):
             scripts = [part for part in call.original.parts if type(part) is list and find(part).runs_lua]
@@ -375,7 +375,7 @@ class Runner:
         return context
 
     def _result(self, call: ScriptCall, db: Database, now_ms: int, context: Context) -> ScriptResult:
-        """Run a request to its end. Raises TakesLong and ExpiryNotLogged."""
+        """Run a request to completion. Raises TakesLong and ExpiryNotLogged."""
         began = clock.stopwatch_ns()
         original = call.original
         encoded = None
@@ -494,16 +494,17 @@ class Runner:
     def check_index_access(self, client: Client, command: Command, db: Database, args: Args) -> None:
         self._authorizer.check_index_access(client, command, db, args)
 
-    # A read in the script's thread delays no heartbeat, but all clients wait for it. A timer signal can end a
-    # read that takes too long, and only the event loop's thread receives signals. So the script's
-    # thread hands long reads to the event loop.
+    # A read in the script's thread delays no heartbeat, but all clients wait for it. A timer signal can abort
+    # a read that takes too long, and only the event loop's thread receives signals. So the script's thread
+    # hands long reads to the event loop.
 
     def _run_read(self, read: Callable[[], Reply], is_long: bool) -> Reply:
-        """Run a read where it can be ended. `read` must call a function that `runs_reads`.
+        """Run a read where it can be aborted. `read` must call a function that `runs_reads`.
 
         A read that is not known to be long stays in the thread only until the event loop's
-        next look, and then begins again on the loop. The thread ends that read itself, from a profile
-        function. An exception from another thread could arrive at any step, also amid a change of the state.
+        next look, and then begins again on the loop. The thread aborts that read itself, from a profile
+        function. An exception from another thread could arrive at any instruction, also amid a change of the
+        state.
         """
         busy = self.running
         if busy is not None and not is_long:
@@ -542,7 +543,7 @@ class Runner:
             raise timer.error()
 
         def timed() -> Reply:
-            # Processor time counts, as for a tried write. This thread often waits for that of the event loop.
+            # CPU time counts, as in a dry run, because this thread often waits for the event loop's thread.
             began_s = clock.cpu_s()
             slowdown = 1 if sys.getprofile() is None else PROFILE_SLOWDOWN
             try:

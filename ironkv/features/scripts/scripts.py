@@ -4,7 +4,7 @@ A script that may write is admitted like any write. It joins a batch as a `Scrip
 on a draft when that batch is prepared. A read-only script runs at once, on the state of any node.
 
 Most scripts do not declare whether they write. Like a replica of Redis Cluster, a follower runs them for
-some clients (`runs_at_follower`). At the first write it ends the script, and names the leader. Nothing has
+some clients (`runs_at_follower`). At the first write it aborts the script, and names the leader. Nothing has
 happened by then, so the client can send the script there.
 """
 
@@ -83,7 +83,7 @@ class Scripts(Feature):
         """Return the item for a request that must run on a draft."""
         return ScriptCall(self.runner, client, command, original)
 
-    # -- steps
+    # -- executors
 
     def _run_writing(self, client: Client, command: Command, args: Args) -> bool:
         """Run EVAL, EVALSHA or FCALL. A script with the flag `no-writes` runs as a read if it can."""
@@ -172,7 +172,7 @@ class Scripts(Feature):
 
     @serves("SCRIPT|KILL", "FUNCTION|KILL")
     def kill(self, client: Client, args: Args) -> Reply:
-        """End the script call in the thread, also one that has written: its writes are only on a draft."""
+        """Abort the script call in the thread, even if it has written: its writes are only on a draft."""
         running = self.running
         kind = args[0].upper().decode()
         if running is None or running.end is not None:
@@ -219,7 +219,7 @@ def runs_at_follower(client: Client, command: Command, args: Args) -> bool:
     """Return whether a follower tries a request that may write as a read, instead of naming the leader.
 
     It does so for a script after READONLY. In `redirect` mode it also does so for a script without keys,
-    which has no slot for MOVED. A script whose flags say that it writes is never tried.
+    which has no slot for MOVED. A script whose flags say that it writes never runs on a follower.
     """
     group = client.clients.group
     if not command.runs_lua or declaration_of(group.keyspace, command, args) is Declaration.WRITES:

@@ -1,7 +1,7 @@
 """Commands with which a proxy finds the leader and uses a session, on the connections of its clients.
 
-No ACL rule applies to them, because a session gives a user no further rights: each request of a group is
-checked as usual, and kept replies go only to the user that has sent the group. All but IRONKV LEADER need
+No ACL rule applies to them, because a session gives a user no further rights: each request of a request group
+is checked as usual, and kept replies go only to the user that has sent the group. All but IRONKV LEADER need
 authentication.
 
 The syntax of these commands has older words: `slot` is a lane, and `run` is the number of a request group.
@@ -117,7 +117,7 @@ class SessionCommands(Feature):
     def _run_head(self, client: Client, command: Command, args: Args) -> bool:
         """Run IRONKV SESSION-RUN, the head of a request group. This is an `Executor`.
 
-        The proxy has already sent the group's requests behind the head. If the head fails, they would happen
+        The proxy has already sent the request group after its head. If the head fails, they would happen
         without a receipt, so the connection is closed before they run.
         """
         if client.pending:
@@ -133,7 +133,7 @@ class SessionCommands(Feature):
             return False
         reply = self.server.loop.call(client, command, args)
         if reply is OK:
-            client.gather_behind(OK.wire)  # `answer` would record this as the group's first reply
+            client.gather_behind(OK.wire)  # `answer` would record this as the request group's first reply
         else:
             client.answer(reply)
             client.close_after_replies()
@@ -146,9 +146,9 @@ class SessionCommands(Feature):
 
 
 def _interrupt(client: Client) -> None:
-    """Send UNKNOWN, and close the connection. The proxy then resumes the group.
+    """Send UNKNOWN, and close the connection. The proxy then resumes the request group.
 
-    Without the error, the proxy would take the end of the connection for a CLIENT KILL.
+    Without the error, the proxy would take the closed connection for a CLIENT KILL.
     """
     client.close_instead(OutcomeUnknown(UNKNOWN).wire)
     client.forget()

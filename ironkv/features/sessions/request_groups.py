@@ -13,17 +13,17 @@ from ironkv.state.machine.receipts import Recorder
 from ironkv.state.tables.sessions import Place, Ticket, names_in
 
 DIVIDED: Final = NotAvailable("TRYAGAIN too many writes in one run")
-"""Refusal of the rest of a group."""
+"""Refusal of the rest of a request group."""
 
 
 class DividedGroup(Gate):
     """Gate of a client whose request group has more requests than the leader may record (`GROUP_MAX`).
 
-    For example, of 20,000 INCRs in one group, the first 16,384 run, and the gate refuses the rest. The rest
-    would otherwise happen without a receipt, and happen again after a change of leader.
+    For example, of 20,000 INCRs in one request group, the first 16,384 run, and the gate refuses the rest.
+    The rest would otherwise happen without a receipt, and happen again after a change of leader.
 
-    The sender then sends the refused requests as a new group. A proxy does so on a new connection. A follower
-    uses the same remote connection, whose next RUN removes this gate.
+    The sender then sends the refused requests as a new request group. A proxy does so on a new connection. A
+    follower uses the same remote connection, whose next RUN removes this gate.
     """
 
     survives_reset = True
@@ -63,7 +63,7 @@ class RecordedGroup(State):
         return user in names_in(self.recorder.user)
 
     def interrupt(self) -> None:
-        """Close the client, so that no further request of the group runs. Do nothing if the group is over."""
+        """Close the client, so that no further request runs. Do nothing if the request group is over."""
         if not self.is_over:
             self._interrupt()
 
@@ -73,17 +73,17 @@ class RecordedGroup(State):
 
 
 class RecordedGroups:
-    """Recorded groups by session and lane. A group is removed when its client disconnects."""
+    """Recorded request groups by session and lane. A group is removed when its client disconnects."""
 
     def __init__(self) -> None:
         self._by_place: dict[Place, dict[RecordedGroup, Client]] = {}
 
     def __iter__(self) -> Iterator[RecordedGroup]:
-        """Iterate over a copy, because interrupting a group removes it."""
+        """Iterate over a copy, because interrupting a request group removes it."""
         return iter([recorded for in_lane in self._by_place.values() for recorded in in_lane])
 
     def in_lane(self, ticket: Ticket, user: bytes) -> list[RecordedGroup]:
-        """Return the groups of a user in the lane of a ticket.
+        """Return the request groups of a user in the lane of a ticket.
 
         Groups of other users are left out. Otherwise any user who knows the session could interrupt them.
         """
@@ -107,7 +107,7 @@ class RecordedGroups:
             del self._by_place[place]
 
     def drop_finished(self) -> None:
-        """Drop the groups that are over, and with them the replies that their recorders still hold."""
+        """Drop finished request groups, and with them the replies that their recorders still hold."""
         for place in [*self._by_place]:
             self._drop_finished(place)
 

@@ -1,7 +1,8 @@
-"""Leader's part of sessions: opens and ends them, records request groups, and says what a group has done.
+"""The leader's side of sessions: opens and closes them, and records and resumes request groups.
 
-A sender that has lost the leader does not know which requests of a group have happened. The sender *resumes*
-the group: it asks the current leader for the kept replies, and sends the remaining requests as a new group.
+A sender that has lost the leader does not know which requests of a request group have happened. The sender
+*resumes* the group: it asks the current leader for the kept replies, and sends the remaining requests as a
+new group.
 
 The answer must be final. Suppose that the leader says "INCR a has not happened", and the sender repeats the
 INCR. If the old group could still be logged afterwards, a would be incremented twice. There are two cases:
@@ -13,11 +14,11 @@ INCR. If the old group could still be logged afterwards, a would be incremented 
     answers behind all items that have already joined a batch. The group may also still be on its way. So the
     leader sets a *session fence*, and refuses the group if it arrives.
 
-Interruption and fence concern only the groups of the user that resumes, so no user can disturb another one.
-The fence is one number for each user of a session, so the fences do not grow with the number of resumed
-groups. For example, after group 41 is resumed, the leader refuses that user's groups up to 41 in every lane.
-That may hit an innocent group 40. No harm is done, because the sender repeats a refused group under a new
-number.
+Interruption and fence concern only the request groups of the user that resumes, so no user can disturb
+another one. The fence is one number for each user of a session, so the fences do not grow with the number of
+resumed groups. For example, after group 41 is resumed, the leader refuses that user's groups up to 41 in
+every lane. That may hit an innocent group 40. No harm is done, because the sender repeats a refused group
+under a new number.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ from ironkv.state.tables.sessions import GROUP_MAX, LANES, Ticket, names_in
 NO_SESSION: Final = CommandError("NOSESSION the session has ended")
 FORGOTTEN: Final = CommandError("ERR the outcome of this request group is no longer known")
 IDLE_MS: Final = 60_000
-"""Time without activity after which the leader ends a session, on top of `server.failover_timeout_ms`."""
+"""Time without activity after which the leader closes a session, on top of `server.failover_timeout_ms`."""
 CHECK_S: Final = 1.0
 """Seconds between two searches for idle sessions."""
 SESSIONS_MAX: Final = 10_000
@@ -75,15 +76,15 @@ class SessionManager(Feature):
         self._recorded = RecordedGroups()
         self._copied = CopiedReplies()
         self._fences: dict[bytes, dict[bytes, int]] = {}
-        """The session fences: the number of the highest resumed group, by session and user."""
+        """The session fences: the number of the highest resumed request group, by session and user."""
         self._active_at_ms: dict[bytes, float] = {}
-        """Steady time of the last activity of each session."""
+        """Monotonic time of the last activity of each session."""
         self._of_members: dict[str, bytes] = {}
         """Session that each member has used last."""
         self._in_flight = Counter[bytes | None]()
-        """Sessions being opened minus those being ended, by user. The table does not show these yet."""
+        """Sessions being opened minus those being closed, by user. The table does not show these yet."""
         self._ending: set[bytes] = set()
-        """Sessions whose end is in flight. They take no further group."""
+        """Sessions that are being closed. They take no further request group."""
         self._shared: set[bytes] = set()
         """Sessions that a user other than their opener has used in this term. `_make_room` spares these.
 
@@ -92,7 +93,7 @@ class SessionManager(Feature):
         self._replaceable: dict[bytes, list[bytes]] = {}
         """Sessions that each user had opened at the last check, with the longest idle one last."""
         self.resumed = 0
-        """Number of groups that were resumed at this node."""
+        """Number of request groups that were resumed at this node."""
         events = self.group.events
         events.stepped_down.subscribe(self._end_term)
         events.state_suspect.subscribe(self._interrupt_all)
@@ -117,19 +118,19 @@ class SessionManager(Feature):
     def has_applied_earlier_terms(self) -> bool:
         """Whether this node has applied all entries of earlier terms.
 
-        Only then has a session really ended if the table lacks it. Before, the entry that opens the session
-        may still be waiting in the log.
+        Only then has a session really been closed if the table does not have it. Before, the entry that opens
+        the session may still be waiting in the log.
         """
         driver = self.group.driver
         return driver.applied_term == driver.core.term
 
-    # -- opening and ending
+    # -- opening and closing
 
     def open(self, done: Callable[[Reply], None], *, user: bytes | None) -> None:
         """Log a new session, and call `done` with its id or an error. `user` is None for a member.
 
         The leader chooses the id. If the sender did, a late copy of this request could revive a session that
-        has ended. That session would be empty, and so claim that none of its requests has happened.
+        was closed. That session would be empty, and so claim that none of its requests has happened.
         """
         refusal: ReplyError | None = self._unavailable()
         if refusal is None and user is not None and not self._make_room(user):
@@ -152,7 +153,7 @@ class SessionManager(Feature):
         self._in_flight[user] += 1
 
     def _make_room(self, user: bytes) -> bool:
-        """Return whether a user may open a session. This may end a session of the user that has opened most.
+        """Return whether a user may open a session. This may close a session of the user that has the most.
 
         With a plain limit, one user could open `SESSIONS_MAX` sessions, and no proxy would get one any more.
         Here the proxy's new session replaces the longest idle session of that user.
@@ -165,7 +166,7 @@ class SessionManager(Feature):
             return sessions.opened[name] + self._in_flight[name]
 
         largest = max(sessions.opened, key=held_by, default=user)
-        # The difference must be at least two. Otherwise two users would end each other's sessions in turn.
+        # The difference must be at least two. Otherwise two users would close each other's sessions in turn.
         if held_by(largest) > held_by(user) + 1 and (session := self._least_needed(largest)) is not None:
             self._end([session])
             return True
@@ -227,7 +228,7 @@ class SessionManager(Feature):
             self._end(idle)
 
     def _end(self, sessions: list[bytes]) -> None:
-        """Log the end of sessions."""
+        """Log an entry that closes sessions."""
         openers = [self.keyspace.tables.sessions.openers.get(session) for session in sessions]
 
         def ended(reply: Reply) -> None:
@@ -248,17 +249,17 @@ class SessionManager(Feature):
     def begin(
         self, client: Client, ticket: Ticket, term: int, count: int, interrupt: Callable[[], None]
     ) -> ReplyError | None:
-        """Record the next `count` replies of a client. Return None, or why the group must not begin.
+        """Record the next `count` replies of a client. Return None, or the error that refuses them.
 
-        The client must be owed no reply. `term` is the term for which the sender has meant the group.
+        The client must be owed no reply. `term` is the term for which the sender has meant the request group.
         `interrupt` must close the client without a further reply, and is called if the group cannot finish at
         this node. Of more than `GROUP_MAX` requests, the rest is refused (`DividedGroup`).
         """
         group = self.group
         if (error := self._unavailable()) is not None:
             return error
-        # For example, a group for term 7 waits in a socket while this node loses the lead, and wins it again
-        # in term 9. The leader of term 8 may have told the sender that nothing has happened.
+        # For example, a request group for term 7 waits in a socket while this node loses the lead, and wins
+        # it again in term 9. The leader of term 8 may have told the sender that nothing has happened.
         if term != group.driver.core.term:
             return NotAvailable(
                 f"NOTLEADER the request group was sent for Raft term {term}, but the current term is "
@@ -276,7 +277,7 @@ class SessionManager(Feature):
         is_valid = 0 <= ticket.lane < LANES and count > 0 and not client.in_session
         if ticket.number <= newest or not is_valid:
             return CommandError("ERR the request group is invalid, or has already been resumed")
-        # The sender has reused the lane, so it no longer waits for the earlier groups there.
+        # The sender has reused the lane, so it no longer waits for the earlier request groups there.
         for recorded in earlier:
             recorded.interrupt()
         recorder = Recorder(
@@ -290,7 +291,7 @@ class SessionManager(Feature):
         return None
 
     def resume(self, ticket: Ticket, user: bytes, done: Callable[[Reply], None]) -> None:
-        """Make sure that a group can do nothing more. Then call `done` with its kept replies, or an error.
+        """Stop a request group for good. Then call `done` with its kept replies, or with an error.
 
         The list has one element for each request that has happened: the encoded reply, or None if that was
         dropped. All further requests of the group have not happened, and may be sent again.
@@ -321,7 +322,7 @@ class SessionManager(Feature):
         group.defer(_CallbackReceiver(log_is_applied), barrier, behind_all=True)
 
     def _kept(self, ticket: Ticket, user: bytes) -> Reply:
-        """Return the kept replies of a group, or an error if the outcome is unknown.
+        """Return the kept replies of a request group, or an error if the outcome is unknown.
 
         An empty list promises that nothing has happened. For a ticket with the number 41, the lane may hold:
 
@@ -333,22 +334,22 @@ class SessionManager(Feature):
         if ticket.session not in sessions.reply_limits:
             return NO_SESSION
         newest = sessions.newest(ticket)
-        if newest is None or newest.number < ticket.number:  # the table has no receipt of this group
+        if newest is None or newest.number < ticket.number:  # the table has no receipt of this ticket
             return FORGOTTEN if sessions.may_be_forgotten(ticket, user) else []
-        if newest.number > ticket.number:  # a later group has replaced its replies
+        if newest.number > ticket.number:  # a later request group has replaced its replies
             return NO_SESSION
         if names_in(newest.user)[0] != user:
             return CommandError("NOPERM the request group belongs to another user")
         return [*newest.kept]
 
-    # -- groups that cannot finish at this node
+    # -- request groups that cannot finish at this node
 
     def _interrupt_all(self) -> None:
         for recorded in self._recorded:
             recorded.interrupt()
 
     def _end_term(self) -> None:
-        """Send all senders to the next leader. The fences can go, because a late group names the old term."""
+        """Send all senders to the next leader. The fences can go, because late requests name the old term."""
         self._interrupt_all()
         self._recorded.drop_finished()
         self._fences.clear()
@@ -358,7 +359,7 @@ class SessionManager(Feature):
         self.group.proposals.expect_no_more_receipts()
 
     def _on_refused(self, batches: list[Batch]) -> None:
-        """Interrupt the groups with items in batches that were not applied. Their senders resume them."""
+        """Interrupt the request groups with items in unapplied batches. Their senders resume them."""
         recorders = {owner.origin.recorder for batch in batches for owner in batch.owners}
         for recorded in self._recorded:
             if recorded.recorder in recorders:

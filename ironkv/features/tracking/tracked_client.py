@@ -198,7 +198,7 @@ class ScriptReads(State):
 
     def __init__(self) -> None:
         self.keys = ReadKeys()
-        """Keys that the scripts of the group have read."""
+        """Keys that the scripts of the request group have read."""
 
     @property
     def memory(self) -> int:
@@ -230,7 +230,7 @@ class ForwardedReads:
         self._keys += keys
 
     def invalidate(self, tracked: TrackedClient) -> None:
-        """Invalidate the keys behind the last reply of the group; all keys if some are unknown."""
+        """Invalidate the keys behind the last reply of the request group; all keys if some are unknown."""
         if self._missing_reports:
             tracked.invalidate(None, after_reply=True)
         else:

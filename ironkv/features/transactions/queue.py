@@ -15,7 +15,7 @@ ARGUMENT_BYTES: Final = 50
 
 
 class TransactionQueue(Gate):
-    """Commands of a transaction. As a gate, it passes requests to `enqueue` instead of their own step."""
+    """Commands of a transaction. As a gate, it passes requests to `enqueue` instead of their executor."""
 
     __slots__ = (
         "_enqueue",

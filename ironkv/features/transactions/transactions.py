@@ -290,7 +290,7 @@ class Transactions(Feature):
         return True
 
     def _parts(self, client: Client, queue: TransactionQueue) -> list[Part]:
-        """End the queueing, and return the parts that EXEC runs."""
+        """Stop queueing, and return the parts that EXEC runs."""
         client.leave(TransactionQueue)
         server = self.server
         guard = client.state(Guard)
@@ -380,7 +380,7 @@ class Transactions(Feature):
         return receiver
 
     def _decide(self, watch: Watch, item: Transaction) -> Reply:
-        """End a watch, and return the reply of EXEC if a watched key has changed. This is a `Decision`."""
+        """Clear a watch, and return the reply of EXEC if a watched key has changed. This is a `Decision`."""
         item.expires_at_ms = self.watches.expires_at_ms(watch)
         self.watches.forget(watch)
         return NULL_ARRAY if watch.dirty else None
