@@ -48,7 +48,7 @@ def test_standby_takes_over_and_returns_to_the_first_region(cluster: Cluster) ->
     cluster.start()
     assert votes(cluster)["node4"] == "standby"
     assert_has_all_data(cluster)
-    lag = section(cluster, "Watch its lag")
+    lag = section(cluster, "Monitor the lag")
     with cluster.connect_to_leader() as client:
         assert client.pipeline([("SET", "k", "v"), lag.command("WAIT 3", {"1000": 0}).split()]) == ["OK", 3]
     assert " s behind" in lag.run("ironkv members", options=f"-p {far.port}")

@@ -186,7 +186,7 @@ def test_third_node_decides_between_replicas_that_differ(cluster: Cluster) -> No
     assert_has_all_data(cluster)
 
 
-@pytest.mark.parametrize("heading", ["It is slow", "What takes the memory"])
+@pytest.mark.parametrize("heading", ["Requests are slow", "Memory usage is high"])
 def test_the_commands_of_a_diagnosis_work(heading: str, tmp_path: Path) -> None:
     redis_cli = ANY_REDIS.require().program("cli")
     section = Section("repair.md", heading, tmp_path)

@@ -128,7 +128,7 @@ def test_users_limits_and_the_audit_log_are_set_up(tmp_path: Path, stack: ExitSt
         client.call(*redis_cli(Section("security.md", "Users", tmp_path), 0))
     deployment.check()
     log_in("a-long-random-password")
-    revocation = Section("security.md", "Users from a file", tmp_path)
+    revocation = Section("security.md", "Users", tmp_path)
     with deployment.connect_to_sidecar() as client:
         client.call(*shlex.split(revocation.command("ACL SETUSER shop", {"old": "a-long-random-password"})))
     deployment.check()
