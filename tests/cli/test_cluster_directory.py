@@ -42,7 +42,7 @@ def test_options_that_contradict_the_directory_are_refused(
     ClusterDirectory(tmp_path).create(port, 3)
     for other in (["--port", str(port + 1)], ["--nodes", "5"]):
         assert main(["cluster", "start", "--dir", str(tmp_path), *other]) == 64
-        assert f"holds a cluster with --port {port} --nodes 3" in capsys.readouterr().err
+        assert f"already has a cluster with --port {port} --nodes 3" in capsys.readouterr().err
 
 
 def test_the_directory_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -134,7 +134,7 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"cluster.allow_insecure": "yes"}, Level.WARNING, "access", "can act as a node"),
         ({"host_open_files": "1024"}, Level.WARNING, "limits", "no more than 768 clients"),
         ({"host_address_space": str(GIB)}, Level.WARNING, "limits", "ulimit -v"),
-        ({"host_memory_limit": str(GIB + GIB // 20)}, Level.TROUBLE, "memory", "kills it"),
+        ({"host_memory_limit": str(GIB + GIB // 20)}, Level.TROUBLE, "memory", "OOM-killed"),
         ({"host_memory_limit": str(GIB + GIB // 2)}, Level.WARNING, "memory", "at most 768"),
         (
             {"maxmemory": str(2 * GIB)},
@@ -147,19 +147,19 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"host_disk_filesystem": "nfs4"}, Level.TROUBLE, "disk", "network file system"),
         ({"host_disk_filesystem": "overlay"}, Level.WARNING, "disk", "Use a volume"),
         ({"host_disk_options": "rw,nobarrier"}, Level.TROUBLE, "disk", "power cut"),
-        ({"host_journal_p50_usec": "15"}, Level.WARNING, "disk speed", "a drive that lies"),
+        ({"host_journal_p50_usec": "15"}, Level.WARNING, "disk speed", "ignores fsync"),
         ({"host_journal_p99_usec": "90000"}, Level.WARNING, "disk speed", "90 ms"),
         ({"host_journal_p99_usec": "400000"}, Level.TROUBLE, "disk speed", "election timeout"),
-        (disk_with(100 << 20, spare=36 << 20), Level.WARNING, "disk space", "rejects commands"),
-        (disk_with(GIB, spare=960 << 20), Level.WARNING, "disk space", "spare 960.0 MiB"),
-        (disk_with(5 * GIB, spare=4 * GIB), Level.WARNING, "disk space", "5.00 GiB left"),
-        ({"connected_clients": "10000"}, Level.TROUBLE, "clients", "rejects more"),
+        (disk_with(100 << 20, spare=36 << 20), Level.WARNING, "disk space", "will reject commands"),
+        (disk_with(GIB, spare=960 << 20), Level.WARNING, "disk space", "another 960.0 MiB"),
+        (disk_with(5 * GIB, spare=4 * GIB), Level.WARNING, "disk space", "5.00 GiB of free disk space"),
+        ({"connected_clients": "10000"}, Level.TROUBLE, "clients", "has reached maxclients"),
         ({"raft_leader": ""}, Level.TROUBLE, "leader", "not followed by node2"),
         ({"paused_all_milliseconds": "9000"}, Level.TROUBLE, "clients", "for another 9 s"),
         ({"recent_replica_differences": "1"}, Level.TROUBLE, "replicas", "different data"),
         ({"ironkv_replicas_left_out": "node2"}, Level.WARNING, "replicas", "node2 was left out"),
         ({"recent_refused_writes": "3"}, Level.WARNING, "writes", "OOM"),
-        ({"recent_stalls": "12"}, Level.WARNING, "event loop", "stood still 12 times"),
+        ({"recent_stalls": "12"}, Level.WARNING, "event loop", "or more 12 times"),
         ({"host_cpu_sustained_percent": "71"}, Level.WARNING, "cpu", "71 % of a CPU core"),
         ({"host_overcommit_memory": "2"}, Level.WARNING, "kernel", "overcommit"),
         ({"host_thp_defrag": "always"}, Level.WARNING, "kernel", "huge pages"),
@@ -181,8 +181,8 @@ def test_one_pause_after_a_start_is_not_often() -> None:
 @pytest.mark.parametrize(
     ("facts", "subject", "said"),
     [
-        ({"raft_behind_seconds": "node2=0,node3=40"}, "followers", "node3 lacks the writes of the last 40 s"),
-        ({"raft_unapplied_seconds": "7"}, "writes", "have waited at node1 for 7 s"),
+        ({"raft_behind_seconds": "node2=0,node3=40"}, "followers", "node3 is 40 s behind"),
+        ({"raft_unapplied_seconds": "7"}, "writes", "for a commit for 7 s"),
         ({"migration_state": "stopped", "migration_error": "no room"}, "migration", "has stopped: no room"),
         ({"migration_state": "following", "migration_lag_seconds": "?"}, "checks", "migration.checks failed"),
     ],
@@ -221,7 +221,7 @@ def test_slower_reads_of_a_virtual_machine_are_explained() -> None:
     facts = {"host_clock_may_stop": "1", "host_clock_source": "kvm-clock", "raft.reads": "auto"}
     (finding,) = (each for each in judged(cluster(**facts)) if each.subject == "leases")
     assert finding.level is Level.FINE
-    assert "node2: as leader it asks a majority" in finding.text
+    assert "node2: as leader it confirms reads with a majority" in finding.text
     assert "kvm-clock" in finding.text
 
 
@@ -234,13 +234,13 @@ def test_lost_nodes_broken_links_and_missing_leaders_are_found() -> None:
     (lost,) = wrong([*left, away])
     assert (lost.level, lost.since) == (Level.TROUBLE, 1_700_000_000)
     assert lost.text.startswith(
-        "node3 is down since {since}. If one more fails, writes stop. "
+        "node3 is down since {since}. If one more node fails, writes stop. "
         "Start it with `systemctl start ironkv@node3`. If it exits with status 70"
     )
     assert re.search(r"since 2023-11-1\d \d\d:\d\d:20\.", lost.shown())
     (hidden,) = wrong([*nodes[:2], away])
     assert hidden.level is Level.TROUBLE
-    assert "node3 runs, but does not answer" in hidden.text
+    assert "node3 is running, but does not answer" in hidden.text
     cut = [{"id": name, "online": name != "node3"} for name in IDS]
     found = wrong([nodes[0], replace(nodes[1], members=cut), nodes[2]])
     assert [finding.subject for finding in found] == ["links"]
@@ -253,7 +253,7 @@ def test_lost_nodes_broken_links_and_missing_leaders_are_found() -> None:
     assert "node2 cannot connect to node3 at c:1: one, two. " in link.text
     assert dns.text.startswith("node2 cannot resolve c: no answer")
     deposed = replace(nodes[0], info=INFO)
-    assert "no node leads" in wrong([deposed, *nodes[1:]])[0].text
+    assert "there is no leader" in wrong([deposed, *nodes[1:]])[0].text
     alone = [{"id": name, "online": name == "node2"} for name in IDS]
     found = wrong([replace(nodes[0], why="gone", info={}), replace(nodes[1], members=alone), away])
     assert "Nothing can be written: only 1 of 3 nodes is up" in found[0].text
@@ -294,7 +294,7 @@ def test_writes_do_not_need_a_learner() -> None:
     members.append({"id": "node4", "online": 0, "vote": "learner", "offline_since": 1_700_000_000})
     nodes = [replace(node, members=members) for node in cluster()]
     (lost,) = wrong([*nodes, NodeStatus("node4", "127.0.0.1", 6385, why="Connection refused")])
-    assert "node4 is down since {since}. It has no vote, so writes do not need it. Start" in lost.text
+    assert "node4 is down since {since}. It is not a voter, so writes do not depend on it." in lost.text
 
 
 def test_loading_node_is_an_error_with_its_progress() -> None:
@@ -305,7 +305,7 @@ def test_loading_node_is_an_error_with_its_progress() -> None:
     assert (finding.level, finding.subject) == (Level.TROUBLE, "state")
     assert finding.text == "node3: loading, 62 %, 8 s left"
     (first, *_) = wrong([replace(node, info={**INFO, **loading}) for node in nodes])
-    assert first.text == "no node leads, so nothing can be written. Nodes are still loading"
+    assert first.text == "there is no leader, so nothing can be written. Nodes are still loading"
 
 
 def test_doctor_works_without_permission_to_read_settings() -> None:

@@ -67,7 +67,7 @@ def test_status_is_the_same_from_all_nodes(ctl: Ctl, cluster: Cluster) -> None:
         assert sum(node["role"] == "follower" for node in each["nodes"]) == 2
     status, text, _ = ctl("status")
     assert status == 0
-    assert f"{leader} leads in term" in text or "\n! " in text, "the machine may cause warnings"
+    assert f"{leader} is the leader in term" in text or "\n! " in text, "the machine may cause warnings"
     for node in cluster.nodes:
         assert str(node.port) in text
 
@@ -218,7 +218,7 @@ def test_status_and_doctor_report_a_lost_node(ctl: Ctl, cluster: Cluster) -> Non
     assert watching.returncode == 1
     status, text, _ = ctl("doctor", node=cluster["node2"])
     assert status == 2
-    assert re.search(r"node1 is down since \d\d:\d\d:\d\d\. If one more fails, writes stop", text)
+    assert re.search(r"node1 is down since \d\d:\d\d:\d\d\. If one more node fails, writes stop", text)
     assert ctl("status")[0] == 69, "the asked node is down"
     lost.start()
 

@@ -121,7 +121,7 @@ def test_a_leader_without_a_file_is_named(script: Script) -> None:
     leader.settings.config.unlink()
     here = next(node for node in script.nodes if node is not leader)
     began = time.monotonic()
-    assert f"! {leader.id} leads, and has no file here" in script.run("restart", here.id).stdout
+    assert f"! {leader.id} leads, but has no settings file" in script.run("restart", here.id).stdout
     assert time.monotonic() - began < lifecycle.START_TIMEOUT
 
 
@@ -256,7 +256,7 @@ def test_a_proxy_that_reaches_no_leader_is_not_up(script: Script, capsys: pytest
         status.ProxyRow.read(proxy, are_nodes_up=True, after_start=False).print()
     finally:
         proxy.kill()
-    assert "✗ the proxy does not reach the leader" in capsys.readouterr().out
+    assert "✗ the proxy cannot reach the leader" in capsys.readouterr().out
 
 
 def test_start_waits_for_a_node_that_is_slow_to_answer_and_to_follow(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -298,7 +298,7 @@ def test_status_fails_while_a_removed_node_is_running(script: Script) -> None:
         client.call("RAFT", "REMOVE", removed.id)
     shown = script.run("status")
     assert shown.returncode == 1
-    assert f"{leader.id} leads, and {removed.id} does not follow" in shown.stdout
+    assert f"{leader.id} leads, but {removed.id} does not follow" in shown.stdout
 
 
 @pytest.mark.system
@@ -313,7 +313,7 @@ def test_status_waits_for_a_new_leader_after_a_crash(
     assert main(["cluster", "status", "--dir", str(script.cluster.directory)]) == 1
     shown = capsys.readouterr().out
     assert shown.count("👑 LEADER") == 1, shown
-    assert "leads, and not all nodes are up" in shown
+    assert "leads, but not all nodes are up" in shown
 
 
 @pytest.mark.system
@@ -363,7 +363,7 @@ def test_node_that_exits_at_once_is_reported_with_its_log(script: Script) -> Non
     config.write_text(config.read_text().replace("[cluster]", "[cluster]\nnonsense = 1", 1))
     started = script.run("start", "node1")
     assert started.returncode == 64, "as the node itself"
-    assert "did not stay up" in started.stderr
+    assert " exited: " in started.stderr
     assert "nonsense" in started.stderr
 
 
@@ -384,7 +384,7 @@ def test_start_reports_a_node_that_ends_meanwhile(script: Script) -> None:
     started = script.run("start")
     ending.join()
     assert started.returncode == 1, started
-    assert "node1 did not stay up" in started.stderr
+    assert "node1 exited: " in started.stderr
 
 
 @pytest.fixture

@@ -49,7 +49,7 @@ def test_a_follower_whose_disk_hangs_is_found(make_cluster: Maker, monkeypatch: 
     monkeypatch.setattr(stuck, "finish", lambda: False)
     assert leader.client().ask("SET a 1") == [b"OK"]
     cluster.advance(12_000)
-    assert f"{stuck.id} lacks the writes of the last 1" in errors(cluster, other)["followers"]
+    assert f"{stuck.id} is 1" in errors(cluster, other)["followers"]
 
 
 def test_counts_cover_only_the_recent_past(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -143,7 +143,7 @@ def test_a_full_disk(cluster: Cluster, tmp_path: Path) -> None:
         wait_for(lambda: has_tried_to_elect(cluster), "the first election timeout is over")
         found = diagnosis(cluster, section)
         assert found.count("MiB missing") == 3, found
-        assert "Are enough nodes up" not in found
+        assert "a majority of the nodes is up" not in found
 
         fillers[0].unlink()
         shell(f"mount -o remount,size=128m {disks[1]}", tmp_path)

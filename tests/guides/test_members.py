@@ -106,7 +106,7 @@ def test_two_clusters_of_one_name(cluster: Cluster) -> None:
         node.start()
     wait_for(lambda: "another cluster of the same name" in stray.log_tail(), "the clusters have met")
 
-    assert "several clusters" in repair.run("ironkv doctor", options=f"-p {others[0].port}", status=2)
+    assert "separate clusters" in repair.run("ironkv doctor", options=f"-p {others[0].port}", status=2)
     stray.stop()
     repair.run("ironkv export", {"DIR": stray.data_dir})
     assert b"astray" in (cluster.directory / "other.rdb").read_bytes()

@@ -89,7 +89,7 @@ def damaged_journal(directory: Path) -> Iterator[Node]:
         assert call(victim, "GET", "a") == b"1"
 
 
-@sick("warning", "damage", "has repaired it", quick=True)
+@sick("warning", "corruption", "has repaired it", quick=True)
 def flipped_bit_in_a_snapshot(directory: Path) -> Iterator[Node]:
     with healthy(directory, disk={"scrub_interval_s": 1}) as cluster:
         cluster.write("SET", "a", "precious")
@@ -183,7 +183,7 @@ def hanging_follower(directory: Path) -> Iterator[Node]:
         wait_until_healthy(other)
 
 
-@sick("error", "leader", "no node leads")
+@sick("error", "leader", "there is no leader")
 def lost_majority(directory: Path) -> Iterator[Node]:
     with healthy(directory) as cluster:
         for node in cluster.nodes[1:]:
@@ -437,7 +437,7 @@ def different_settings_in_shards(directory: Path) -> Iterator[Node]:
 # -- proxies
 
 
-@sick("warning", "proxies", "has been silent")
+@sick("warning", "proxies", "has not contacted any node")
 def hanging_proxy(directory: Path) -> Iterator[Node]:
     with healthy(directory, 1) as cluster:
         node = cluster.nodes[0]

@@ -181,7 +181,7 @@ class Operations:
         self._deployment.tool("snapshot", at=node)
         _flip_bit_in(node.data_dir / "snapshots" / "data.mdb", value[8_000:8_064])
         self._deployment.tool("snapshot", at=node)
-        self._doctor.expect_problem("damage", node, "warning")
+        self._doctor.expect_problem("corruption", node, "warning")
         self._deployment.stop(node, signal.SIGTERM)
         self._deployment.start(node)
 

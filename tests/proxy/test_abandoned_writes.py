@@ -40,7 +40,7 @@ def test_a_client_that_comes_and_goes_during_an_election_is_reported(
     proxy.client().send("INCR n").end.write_eof()
     cluster.elect()
     (text,) = warnings()
-    assert "with a write in flight: 1 since" in text
+    assert "with a write in flight (1 since" in text
     assert proxy.client().ask("GET n") == [b"2"]
     monkeypatch.setattr(proxy_checks, "ABANDONED_S", 1)
     cluster.advance(1_000)

@@ -67,7 +67,7 @@ class _LeaderSearch:
         self._deadline = time.monotonic() + patience_s
         self.asked: set[HostAndPort] = set()
         """Nodes that were asked in this round."""
-        self.obstacle = "no node leads it"
+        self.obstacle = "there is no leader"
         """Last reason why a node could not be used."""
         self.refusal = ""
         """Last error of the commands themselves. It says more than the failure of some other node."""

@@ -14,7 +14,7 @@ from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, InvalidReply, Reply, info
 
 STALLED_S: Final = 600.0
-"""Seconds without any visible progress after which the wait ends."""
+"""Seconds without any visible progress after which the wait times out."""
 POLL_S: Final = 1.0
 
 
@@ -46,7 +46,11 @@ class SnapshotWait:
             self._progressed_s = now_s
             self._report(float(fields["current_fork_perc"]) / 100)
         if now_s - self._progressed_s > STALLED_S:
-            advice = "see the node's log" if self._may_ask else "the user needs +info to see any"
+            advice = (
+                "see the node's log"
+                if self._may_ask
+                else "the user needs the permission +info to see the progress"
+            )
             raise TimeoutError(f"the snapshot has shown no progress for {STALLED_S:g} s: {advice}")
 
     def _read_info(self) -> dict[str, str]:

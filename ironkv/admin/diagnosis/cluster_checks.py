@@ -65,11 +65,12 @@ def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Fi
             continue
         result = _result(len(voters), len(working))
         if node.id in learners:
-            result = "It has no vote, so writes do not need it"
+            result = "It is not a voter, so writes do not depend on it"
         if node.id in connected & silent:
             text = (
-                f"{node.id} is connected, but answers neither the leader nor this check. {result}. Unless it is loading "
-                "its data, it hangs: check its machine, and kill and start it if it does not recover"
+                f"{node.id} is connected, but responds neither to the leader nor to this check. {result}. "
+                "Unless the node is loading its data, it hangs: check its machine, and kill and restart the "
+                "node if it does not recover"
             )
             yield trouble("nodes", text).about(node.id)
         elif node.id in connected:
@@ -88,13 +89,14 @@ def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Fi
     elif intact and 2 * len(voters - emptied) <= len(voters) and emptied and leader_of(up) is None:
         yield trouble(
             "majority",
-            f"too many voters have started without their data to elect a leader: {', '.join(sorted(emptied))}. "
+            f"no leader can be elected, because too many nodes have started without their data: "
+            f"{', '.join(sorted(emptied))}. "
             "If a data directory was only moved or is not mounted, stop that node and put the directory back. If "
             f"the data is lost for good, {_how_to_recover(intact)}",
         )
     if len(nodes) == 1:
         yield advice(
-            "nodes", "this is the only node: if it fails, nothing is served, and its disk has the only copy"
+            "nodes", "this is the only node: there is no failover, and its disk has the only copy of the data"
         )
     elif len(voters) % 2 == 0:
         yield warning(
@@ -111,7 +113,7 @@ def _result(count: int, up: int) -> str:
     if spare < 0:
         return f"Nothing can be written: only {up} of {count} nodes {'is' if up == 1 else 'are'} up"
     return (
-        "If one more fails, writes stop" if spare == 0 else f"Writes continue until {spare + 1} more are down"
+        "If one more node fails, writes stop" if spare == 0 else f"Writes stop if {spare + 1} more nodes fail"
     )
 
 
@@ -120,12 +122,12 @@ def _why_no_answer(node: NodeStatus) -> str:
     why = node.why.rstrip(".")
     if node.rejects_login:
         return (
-            f"{node.id} runs, but rejects the login that other nodes accept: {why}. Give all nodes the same "
+            f"{node.id} is running, but rejects the login that other nodes accept: {why}. Give all nodes the same "
             "server.requirepass"
         )
     return (
-        f"{node.id} runs, but does not answer: {why}. It may hang, have reached maxclients, be held by CLIENT PAUSE, "
-        "or be behind a firewall"
+        f"{node.id} is running, but does not answer: {why}. Check whether the node hangs, has reached "
+        "maxclients, is paused by CLIENT PAUSE, or is behind a firewall"
     )
 
 
@@ -142,19 +144,20 @@ def _how_to_start(node: NodeStatus, up: Sequence[NodeStatus], *, has_majority: b
     remedy = "keep its data directory, and start the other nodes first"
     if has_majority:
         remedy = "move its data directory away and start it again: it copies the data from the other nodes"
-    return f"{start}. If it exits with status 70 because its journal or snapshot is damaged, {remedy}"
+    return f"{start}. If it exits with status 70 because its journal or snapshot is corrupt, {remedy}"
 
 
 def _most_are_down(up: Sequence[NodeStatus], *, has_voters: bool) -> str:
     if any(node.waits_for_operator for node in up):
         return (
-            "most voters do not answer at the addresses in the log. If they were moved, `ironkv relocate` loses "
-            "nothing. Otherwise start them, or see docs/guides/repair.md#when-a-majority-is-lost-for-good"
+            "a majority of the nodes does not answer at the addresses that the cluster has recorded. If the "
+            "nodes have new addresses, run `ironkv relocate`, which loses no data. Otherwise start them, or "
+            "see docs/guides/repair.md#when-a-majority-is-lost-for-good"
         )
-    state = "most voters are down"
+    state = "too few nodes are up to form a majority"
     if not has_voters:
-        state = f"no voter is up, and {_most_current(up).id} cannot take over by itself"
-    return f"{state}. If they are lost for good, {_how_to_recover(up)}"
+        state = f"no voter is up, and {_most_current(up).id} has no vote, so it cannot become the leader"
+    return f"{state}. If the missing nodes are lost for good, {_how_to_recover(up)}"
 
 
 def _most_current(up: Sequence[NodeStatus]) -> NodeStatus:
@@ -176,7 +179,7 @@ def _how_to_recover(up: Sequence[NodeStatus]) -> str:
     directory = best.config.get("dir", "DIR")
     return (
         f"stop {best.id}, run `ironkv recover {directory} --into {directory}-new --cluster NEW_NAME`, and start it "
-        "with the flags that this prints. Writes that only the lost nodes had are lost "
+        "with the flags that the command prints. Writes that had reached only the lost nodes are lost "
         "(docs/guides/repair.md#when-a-majority-is-lost-for-good)"
     )
 
@@ -187,8 +190,8 @@ def _cluster_ids(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     if len({*ids.values()}) > 1:
         yield trouble(
             "cluster",
-            f"the nodes form several clusters of the same name: {by_value(ids)}. Clients see different data. Keep the "
-            "cluster that has yours: docs/guides/members.md, `Two clusters of one name`",
+            f"the nodes form separate clusters with the same name, whose ids are {by_value(ids)}. Clients see "
+            "different data, depending on the node. Keep the cluster that has your data: docs/guides/members.md, `Two clusters of one name`",
         )
 
 
@@ -197,20 +200,21 @@ def _leader(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[F
     if leader is None and (name := _leader_without_answer(nodes, up)):
         yield fine("leader", f"{name}, according to the other nodes")
     elif leader is None:
-        why = "Are enough nodes up, and do they reach each other?"
+        why = "Check that a majority of the nodes is up, and that these nodes can reach each other"
         if any(node.waits_for_operator for node in nodes):
-            why = "Nodes wait for an operator, because addresses have changed"
+            why = "The addresses of nodes have changed, and the nodes wait for an operator to confirm that"
         elif any(node.loading for node in nodes):
             why = "Nodes are still loading"
         elif rejected := [node.id for node in up if certificate_rejection(node)]:
             why = f"The nodes cannot connect, because the certificates of {', '.join(rejected)} are rejected"
         if full := [node.id for node in up if node.journal_waits]:
-            why = f"An election must be stored, and the disk is full on {', '.join(full)}"
-        yield trouble("leader", f"no node leads, so nothing can be written. {why}")
+            why = f"Nodes must write their votes to disk, but the disk is full on {', '.join(full)}"
+        yield trouble("leader", f"there is no leader, so nothing can be written. {why}")
     elif astray := [node.id for node in up if node.info.get("raft_leader") != leader.id]:
         yield trouble(
             "leader",
-            f"{leader.id} leads, but is not followed by {', '.join(astray)}. If that persists, check the links between the nodes",
+            f"{leader.id} is the leader, but is not followed by {', '.join(astray)}. If this persists, check "
+            "the network between the nodes",
         )
     else:
         yield fine("leader", f"{leader.id}, in term {leader.number('raft_term')}")
@@ -241,14 +245,15 @@ def _elections(up: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield trouble(
             "elections",
             f"the cluster has lost its leader {len(elections)} times {RECENTLY}, and writes paused each time. The logs of the "
-            "former leaders say why. Look for crashes, stalling disks and slow commands. On a slow network, raise "
+            "former leaders show why. Look for crashes, disk stalls and slow commands. On a slow network, raise "
             "raft.election_timeout_ms",
         )
     elif len(terms) > CHANGES_MAX:
         yield trouble(
             "elections",
             f"the leader has changed {len(terms)} times {RECENTLY}, and writes paused each time. "
-            f"{len(terms) - len(elections)} of these were transfers: find out what restarts or stalls the nodes, or sends RAFT TRANSFER",
+            f"{len(terms) - len(elections)} of these changes were handovers: find out what restarts or stalls the "
+            "nodes, or who sends RAFT TRANSFER",
         )
 
 
@@ -267,8 +272,9 @@ def _links(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         if failure := here[other].failures.get(HANDSHAKES):
             reasons += f"At {other}, {failure.text}. "
         yield trouble(
-            "links", f"{one} has no connection to {other}, though both run. {reasons}Check that {other}'s cluster port is open "
-            "for it, and that cluster.name, the secret and the certificates match",
+            "links", f"{one} has no connection to {other}, although both are running. {reasons}Check that "
+            f"{one} can reach the cluster port of {other}, and that cluster.name, the cluster secret and the "
+            "certificates match",
         )  # fmt: skip
     if len(there) > 1 and not among:
         yield fine("links", "the nodes reach each other")
@@ -279,7 +285,8 @@ def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     if len({*versions.values()}) > 1:
         yield warning(
             "versions",
-            f"the versions differ: {by_value(versions)}. This is normal only during an upgrade: finish it",
+            f"the versions differ: {by_value(versions)}. This is normal during an upgrade. Otherwise install the "
+            "same version on all nodes",
         )
     elif there:
         yield fine("versions", f"{next(iter(versions.values()))} on all nodes")
@@ -288,8 +295,8 @@ def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     if len({*levels.values()}) > 1:
         yield warning(
             "versions",
-            f"the feature level differs: {by_value(levels)}. A node with a lower level lacks the newest entries of the log. If "
-            "that persists, its log says why",
+            f"the feature level differs: {by_value(levels)}. A node with a lower level has not applied the newest "
+            "Raft log entries yet. If this persists, read the log file of that node",
         )
 
 
@@ -312,15 +319,15 @@ def _leases(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         if node.config.get("raft.reads") == "lease":
             yield warning(
                 "leases",
-                f"{node.id}: its clock ({source}) stops while the hypervisor stops the machine, and the node may "
+                f"{node.id}: its clock ({source}) stops while the hypervisor pauses the machine, and the node may "
                 'serve stale reads afterwards. Set raft.reads = "auto", unless this machine is never suspended, '
                 "snapshotted or migrated while it runs",
             )
         elif node.config.get("raft.reads") == "auto":
             yield fine(
                 "leases",
-                f"{node.id}: as leader it asks a majority for each round of reads, because a hypervisor can stop "
-                f"its clock ({source})",
+                f"{node.id}: as leader it confirms reads with a majority, which costs a round trip, because a "
+                f"hypervisor can pause its clock ({source})",
             )
 
 
@@ -344,8 +351,9 @@ def _clocks(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     for name, seconds in bad.items():
         yield warning(
             "clocks", f"{name} is {abs(seconds):.1f} s {'ahead of' if seconds > 0 else 'behind'} the other nodes. Check its "
-            "time service (chrony, systemd-timesyncd). Keys expire by the median of all clocks, so one wrong clock does not "
-            "affect them, but two would. The node's log has wrong times, and so has EXPIREAT from clients on this machine",
+            "time service (chrony, systemd-timesyncd). Expiry follows the median of all clocks, so one wrong "
+            "clock does not affect TTLs, but two would. The timestamps in the node's log file are wrong, and so are "
+            "the times that clients on that machine compute for EXPIREAT",
         )  # fmt: skip
     if not bad:
         worst = max((abs(seconds) for seconds in off.values()), default=0.0)
@@ -359,9 +367,9 @@ def _cluster_time(up: Sequence[NodeStatus]) -> Iterator[Finding]:
         minutes = seconds_to_lose(ahead_ms) / 60
         wait = f"{minutes:.0f} minutes" if minutes < 120 else f"{minutes / 60:,.0f} hours"
         yield trouble(
-            "clocks", f"the cluster's time is {ahead_ms / 1000:,.0f} s ahead of most machines, so EXPIREAT and EXAT expire keys "
-            f"early or are refused. If the machines' clocks are wrong, correct them. Otherwise wait about {wait}, or set the time "
-            "back with `ironkv recover --reset-time` (docs/guides/repair.md#the-cluster-time-is-ahead)",
+            "clocks", f"the cluster clock is {ahead_ms / 1000:,.0f} s ahead of most machines, so EXPIREAT and EXAT expire keys "
+            f"early or are refused. If the machines' clocks are wrong, correct them. Otherwise wait about {wait} until the "
+            "cluster clock has adjusted, or set it back with `ironkv recover --reset-time` (docs/guides/repair.md#the-cluster-time-is-ahead)",
         )  # fmt: skip
 
 

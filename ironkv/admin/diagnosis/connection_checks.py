@@ -25,8 +25,8 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
             more = f" ({len(lookups)} names fail)" if len(lookups) > 1 else ""
             yield warning(
                 "dns",
-                f"{node.id} {lookups[0]}{more}. Unless the node of that name is down, check the name "
-                "servers. A node or proxy that restarts cannot connect without them",
+                f"{node.id} {lookups[0]}{more}. Unless the name belongs to a node that is down, check the "
+                "DNS servers. Without DNS, a node or a proxy cannot connect after a restart",
             ).about(node.id)
 
 
@@ -40,7 +40,8 @@ def judge_shards(shards: AllShards) -> Iterator[Finding]:
                 other, at, _ = target.partition(" at ")
                 if at and other in running and failure.age_s < ONGOING_S:
                     text = (
-                        f"{node.id} {failure.text}. That node of another shard runs: check its cluster port"
+                        f"{node.id} {failure.text}. That node belongs to another shard and is running, so "
+                        "check that its cluster port is reachable"
                     )
                     yield warning("links", text)._replace(node=node.id, shard=shard)
                     break

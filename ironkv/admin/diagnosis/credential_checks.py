@@ -10,15 +10,25 @@ from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import NodeStatus
 
 SECRETS: Final = (
-    ("cluster.secret", "cluster_secret", trouble, "Nodes with different secrets do not connect"),
-    ("http.token", "http_token", warning, "The console cannot ask nodes with another token"),
-    ("server.requirepass", "password", trouble, "Clients cannot log in at all nodes, or need not at some"),
+    (
+        "cluster.secret",
+        "cluster_secret",
+        trouble,
+        "Nodes with different secrets cannot connect to each other",
+    ),
+    ("http.token", "http_token", warning, "The console cannot show nodes that have a different token"),
+    (
+        "server.requirepass",
+        "password",
+        trouble,
+        "Clients need a different password, or none, depending on the node",
+    ),
 )
 """Secrets that all nodes must share: setting, name in INFO, severity, and what follows from a difference."""
 EXPIRING: Final = {
     "certificate": "its certificate",
     "client_certificate": "its client certificate",
-    "authority": "its certificate authority",
+    "authority": "its CA certificate",
 }
 """Words for each certificate whose validity a node reports, by its name in INFO."""
 DAY_S: Final = 86_400
@@ -52,7 +62,8 @@ def _secrets(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             ]
             yield report(
                 "secrets",
-                f"{name} is not the same on {' and on '.join(groups)}. {result}. Set the same on all nodes",
+                f"{name} is not the same on {' and on '.join(groups)}. {result}. Set the same value on "
+                "all nodes",
             )
 
 
@@ -71,9 +82,10 @@ def _acl_files(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         if names := node.info.get("users_differing_from_file"):
             yield warning(
                 "users",
-                f"{node.id}: the users in its settings differ from those of the cluster, which apply: "
-                f"{names.replace(' ', ', ')}. Change users with ACL SETUSER. Then send ACL SAVE to this "
-                "node, or remove `aclfile` and the `user` lines from its settings and restart it",
+                f"{node.id}: these users in its settings differ from those of the cluster: "
+                f"{names.replace(' ', ', ')}. The cluster's users are in effect. Change them with ACL "
+                "SETUSER if needed. Then send ACL SAVE to this node, or remove `aclfile` and the `user` "
+                "lines from its settings and restart it",
             )
         elif "users_only_in_file" in node.info and not node.loading:
             yield warning(
@@ -102,7 +114,10 @@ def _certificates(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     for node in there:
         if error := node.info.get("host_tls_reload_error"):
             has_problem = True
-            yield trouble("certificates", f"{node.id} keeps its old certificates: {error}")
+            yield trouble(
+                "certificates",
+                f"{node.id} keeps its old certificates, because it cannot load the new files: {error}",
+            )
         if rejection := certificate_rejection(node):
             has_problem = True
             yield trouble("certificates", f"{node.id}: {rejection}").about(node.id)

@@ -39,7 +39,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     for subject, check in CHECKS.items():
         found = [finding.about(node.id) for node in reporting for finding in check(node)]
         yield from found
-        is_reported_elsewhere = check is _room and any(node.lacks_disk_space for node in reporting)
+        is_reported_elsewhere = check is _disk_space and any(node.lacks_disk_space for node in reporting)
         if reporting and not found and not is_reported_elsewhere:
             yield fine(subject, _all_clear(subject, reporting))
     for node in reporting:
@@ -50,8 +50,8 @@ def _log(node: NodeStatus) -> Iterator[Finding]:
     if error := node.info.get("host_log_error"):
         yield warning(
             "log",
-            f"{node.id} cannot write its log ({error}), and drops the lines. Check the file's owner and the "
-            "free space, or the program that reads the log. Logging then resumes without a restart",
+            f"{node.id} cannot write its log ({error}), so log lines are lost. Check the file's owner and the "
+            "free disk space, or the program that reads the log. Logging then resumes without a restart",
         ).about(node.id)
 
 
@@ -59,9 +59,9 @@ def _all_clear(subject: str, reporting: Sequence[NodeStatus]) -> str:
     if subject == "disk speed":
         measured = [node for node in reporting if node.number("host_journal_writes") >= ENOUGH]
         if not measured:
-            return f"not measured: that needs {ENOUGH} writes {RECENTLY}"
+            return f"not measured, because there were fewer than {ENOUGH} writes {RECENTLY}"
         worst = max(node.number("host_journal_p99_usec") for node in measured)
-        return f"99 % of the journal's writes took {worst / 1000:.1f} ms or less, flushes included"
+        return f"99 % of the disk writes took {worst / 1000:.1f} ms or less, including fsync"
     if subject == "disk space":
         fullest = min(reporting, key=lambda node: node.number("host_disk_free"))
         return f"at least {size(fullest.number('host_disk_free'))} free; the reserve is {size(_reserve(fullest))}"
@@ -75,7 +75,7 @@ def _limits(node: NodeStatus) -> Iterator[Finding]:
     clients = node.number("maxclients")
     if files >= 0 and clients >= clients_within(files) < USUAL_CLIENTS:
         yield warning(
-            "limits", f"{node.id} may open {files:,} files, enough for no more than {clients_within(files):,} clients. "
+            "limits", f"{node.id} may open only {files:,} files, which allows no more than {clients_within(files):,} clients. "
             "Raise the limit (LimitNOFILE=, ulimit -n)",
         )  # fmt: skip
     space = node.number("host_address_space")
@@ -92,31 +92,32 @@ def _memory(node: NodeStatus) -> Iterator[Finding]:
     whole = node.number("total_system_memory")
     limit = node.number("host_memory_limit")
     maximum = min(each for each in (limit, whole) if each > 0) if max(limit, whole) > 0 else 0
-    # Without maxmemory, the whole process counts: a table that doubles cannot use the gaps in its memory.
+    # Without maxmemory, the whole process counts: a table that doubles cannot use fragmented memory.
     data = node.number("maxmemory") if node.number("maxmemory") > 0 else used
     if maximum and used > FULL * maximum:
         yield trouble(
             "memory",
-            f"{node.id} uses {size(used)} of {size(maximum)}. The system kills it when none is left. "
+            f"{node.id} uses {size(used)} of {size(maximum)} of memory, and will be OOM-killed when none is left. "
             "Lower maxmemory, delete keys, or give the node more memory",
         )
     elif 0 < DATA_SHARE * maximum < data:
         yield warning(
             "memory",
-            f"{node.id} may fill {size(data)} of {size(maximum)} with data. One write to a huge collection can "
-            f"then stop every node. Set maxmemory to at most {size(int(DATA_SHARE * maximum))}, or give the node "
+            f"{node.id} may use {size(data)} of its {size(maximum)} of memory for data. One write to a huge "
+            f"collection can then make every node run out of memory. Set maxmemory to at most {size(int(DATA_SHARE * maximum))}, or give the node "
             "more memory",
         )
     elif maximum and node.number("maxmemory") == 0:
         yield warning(
             "memory",
             f"{node.id} has no maxmemory. Once its data takes more than half of its {size(maximum)}, one write to a "
-            f"huge collection can stop every node. Set maxmemory to at most {size(int(DATA_SHARE * maximum))}",
+            f"huge collection can make every node run out of memory. Set maxmemory to at most {size(int(DATA_SHARE * maximum))}",
         )
     if node.number("host_memory_swapped") > SWAPPED:
         yield warning(
             "memory",
-            f"{size(node.number('host_memory_swapped'))} of {node.id} are swapped out. Commands that need them wait for the disk",
+            f"{size(node.number('host_memory_swapped'))} of {node.id}'s memory are swapped out, so commands may wait for "
+            "the disk. Give the machine more memory, or disable swap",
         )
 
 
@@ -136,7 +137,7 @@ def filesystem(place: str, kind: str, options: str) -> Iterator[Finding]:
     if kind in NETWORK:
         yield trouble(
             "disk",
-            f"{place}'s data is on a network file system ({kind}), where LMDB's locks and flushes are unreliable. Use a local disk",
+            f"{place}'s data is on a network file system ({kind}), where file locks and fsync are unreliable. Use a local disk",
         )
     if kind in LAYERED:
         yield warning(
@@ -158,13 +159,13 @@ def _speed(node: NodeStatus) -> Iterator[Finding]:
     timeout_us = 1000 * int(node.config.get("raft.election_timeout_ms", 0))
     if timeout_us and worst > timeout_us:
         yield trouble(
-            "disk speed", f"{node.id}'s journal: 1 % of the writes take {worst / 1e6:.1f} s or more, longer than an election "
-            "timeout. A leader with such a disk gives up the leadership. Find out what else uses the disk",
+            "disk speed", f"{node.id}: 1 % of the disk writes take {worst / 1e6:.1f} s or more, longer than the election "
+            "timeout. A leader whose disk is this slow steps down. Find out what else uses the disk",
         )  # fmt: skip
     elif worst > SLOW_US:
         yield warning(
             "disk speed",
-            f"{node.id}'s journal: 1 % of the writes take {worst / 1000:.0f} ms or more. Find out what else uses the disk",
+            f"{node.id}: 1 % of the disk writes take {worst / 1000:.0f} ms or more. Find out what else uses the disk",
         )
     if middle < QUICK_US and node.info.get("host_disk_filesystem") not in IN_MEMORY:
         yield quick(node.id, middle)
@@ -173,12 +174,13 @@ def _speed(node: NodeStatus) -> Iterator[Finding]:
 def quick(place: str, us: float) -> Finding:
     """Return a warning about flushes that are too fast for a disk without a protected cache."""
     return warning(
-        "disk speed", f"{place}: a flush takes {us:.0f} µs. Either the disk's cache survives a power cut (capacitors, a "
-        "battery), or flushes return before the data is safe (a virtual disk with cache=unsafe, a drive that lies). Find out which",
+        "disk speed", f"{place}: fsync takes only {us:.0f} µs. That is safe if the disk's cache is protected by "
+        "capacitors or a battery. Otherwise the disk ignores fsync, as a virtual disk with cache=unsafe does, and a "
+        "power cut may lose acknowledged writes",
     )  # fmt: skip
 
 
-def _room(node: NodeStatus) -> Iterator[Finding]:
+def _disk_space(node: NodeStatus) -> Iterator[Finding]:
     """Warn before a node refuses writes. Its files never shrink, so the free space alone says little."""
     free = node.number("host_disk_free")
     whole = node.number("host_disk_total")
@@ -188,7 +190,8 @@ def _room(node: NodeStatus) -> Iterator[Finding]:
     if spare < 0.1 * whole:
         yield warning(
             "disk space",
-            f"{node.id} has {size(free)} left, and can spare {size(spare)} before it rejects commands that add data",
+            f"{node.id} has {size(free)} of free disk space, and will reject commands that add data after "
+            f"another {size(spare)}. Free up space, or enlarge the disk",
         )
 
 
@@ -210,7 +213,7 @@ def _kernel(node: NodeStatus) -> Iterator[Finding]:
     if node.info.get("host_thp") == "always" and node.info.get("host_thp_defrag") == "always":
         yield warning(
             "kernel",
-            f"{node.id}: the kernel stops processes to create huge pages. Set transparent_hugepage/defrag to madvise",
+            f"{node.id}: the kernel pauses processes to create huge pages. Set transparent_hugepage/defrag to madvise",
         )
     backlog = node.number("host_somaxconn")
     if 0 <= backlog < BACKLOG:
@@ -226,21 +229,21 @@ def _loop(node: NodeStatus) -> Iterator[Finding]:
     if (percent := node.number("host_stalled_percent")) > 0:
         yield warning(
             "event loop",
-            f"{node.id} is stalled for {percent} % of the time without using the CPU. Look for swapping, a log "
-            "that blocks, or a hypervisor that gives its CPU to others. Such a leader hands over after about "
-            "10 s, unless no follower is healthy or an operator has named it",
+            f"{node.id} is stalled for {percent} % of the time without using the CPU. Look for swapping, blocking "
+            "writes to the log file, or CPU steal by the hypervisor. A stalled leader hands over to a follower "
+            "after about 10 s, unless no follower is healthy or an operator has chosen this leader",
         )
     elif late > LATE_US and node.number("host_loop_samples") >= ENOUGH_SAMPLES:
         yield warning(
             "event loop",
             f"{node.id}'s event loop is often blocked for {late / 1000:.0f} ms or more. Look for slow commands (SLOWLOG GET) or a "
-            "lack of processor time",
+            "shortage of CPU",
         )
     elif (stalls := node.number("recent_stalls")) > STALLS_MAX:  # a long stall is only one sample of many
         yield warning(
             "event loop",
-            f"{node.id} has stood still {stalls:,} times {RECENTLY}. Look for slow commands (SLOWLOG GET), swapping or a "
-            "machine that is paused",
+            f"{node.id}'s event loop was blocked for half a second or more {stalls:,} times {RECENTLY}. Look for "
+            "slow commands (SLOWLOG GET), swapping or pauses of the virtual machine",
         )
 
 
@@ -249,7 +252,7 @@ CHECKS: Final[dict[str, Callable[[NodeStatus], Iterator[Finding]]]] = {
     "memory": _memory,
     "disk": _disk,
     "disk speed": _speed,
-    "disk space": _room,
+    "disk space": _disk_space,
     "kernel": _kernel,
     "event loop": _loop,
 }

@@ -107,7 +107,7 @@ def _in_brief(shard: str, nodes: Sequence[NodeStatus], found: Sequence[Finding])
     ]
     leader = leader_of(nodes)
     if leader is not None and not any(each.is_problem for each in found):
-        brief.insert(0, fine(shard, f"{leader.id} leads, and its {len(nodes)} nodes pass all checks"))
+        brief.insert(0, fine(shard, f"{leader.id} is the leader, and the {len(nodes)} nodes pass all checks"))
     return brief
 
 

@@ -81,13 +81,15 @@ def _membership(node: NodeStatus) -> Iterator[Finding]:
         )
     elif node.is_recovering:
         yield trouble(
-            "state", f"{node.id} is recovering: its disk is new or was lost, and it has not caught up yet"
+            "state",
+            f"{node.id} is recovering: it started with an empty data directory, and is still copying the "
+            "data from the leader",
         )
     if node.info.get("shard_unjoined") == "1":
         yield trouble(
             "state",
-            f"{node.id} serves no keys until it is a shard: add it if it is new, restore it if it has lost "
-            "its disks",
+            f"{node.id} serves no keys, because its shard is not part of the cluster. Add a new shard with "
+            "`ironkv shards add`. Restore a shard that has lost its disks from a backup",
         )
 
 
@@ -100,8 +102,8 @@ def _replicas(node: NodeStatus) -> Iterator[Finding]:
     for name in filter(None, node.info.get("ironkv_replicas_left_out", "").split(",")):
         yield warning(
             "replicas",
-            f"{name} was left out of the recent comparisons of replicas, so wrong data on it would go "
-            f"unnoticed. Check its version, its free memory and its processor. {guide}",
+            f"{name} was left out of the recent data comparisons between the nodes, so wrong data on that "
+            f"node would go unnoticed. Check its version, free memory and CPU load. {guide}",
         ).about(name)
 
 
@@ -115,17 +117,17 @@ def _writes(node: NodeStatus) -> Iterator[Finding]:
         elif "map size" in reason:
             advice = "Raise journal.map_size in its settings, and restart it"
         elif node.journal_waits:
-            advice = f"It cannot store deletes either. Free space on its disk. {FULL_DISK_GUIDE}"
+            advice = f"Even deletes fail. Free up space on its disk. {FULL_DISK_GUIDE}"
         else:
-            advice = f"Free space on its disk, or delete keys. {FULL_DISK_GUIDE}"
+            advice = f"Free up space on its disk, or delete keys. {FULL_DISK_GUIDE}"
         yield trouble("writes", f"{node.id} refuses commands that add data: {reason}. {advice}")
     elif node.journal_waits:
-        yield trouble("writes", f"{node.id}: a write waits for disk space. Free space on its disk")
+        yield trouble("writes", f"{node.id}: a write is waiting for disk space. Free up space on its disk")
     elif (count := node.number("recent_refused_writes")) > 0:
         yield warning(
             "writes",
-            f"{node.id} has refused commands with OOM or MISCONF {RECENTLY}: {count:,}. Check maxmemory, "
-            "and the memory and the disk of its machine",
+            f"{node.id} has refused commands with OOM or MISCONF {RECENTLY} ({count:,} in total). Check "
+            "maxmemory, and the free memory and disk space of the machine",
         )
 
 
@@ -144,13 +146,14 @@ def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
         yield trouble(
             "memory",
             f"{node.id} has a maxmemory of {size(limit)}, but needs {size(empty)} without any key, so it "
-            "can store nothing while it leads. Add that much to maxmemory with CONFIG SET, and in its "
-            "settings",
+            f"can store nothing as leader. Raise maxmemory by {size(empty)}, both with CONFIG SET and in "
+            "the settings file",
         )
     elif used > NEAR * limit and not evicts and node.info.get("ironkv_writes_refused", "no") == "no":
         yield warning(
             "memory",
-            f"{node.id} uses {size(used)}, and as leader refuses writes from {size(limit)} on. Delete keys, "
+            f"{node.id} uses {size(used)} of memory. As leader, it refuses writes once it reaches its "
+            f"maxmemory of {size(limit)}. Delete keys, "
             f"or raise maxmemory{_everywhere(node)}",
         )
 
@@ -165,23 +168,24 @@ def _storage(node: NodeStatus) -> Iterator[Finding]:
             )
         yield trouble(
             "data directory",
-            f"files of {node.id} were deleted or moved while it runs, so it may lose its data when it stops. "
+            f"files of {node.id} were deleted or moved while the node was running, so it may lose its data "
+            "when it stops. "
             "If they were moved, move them back. Otherwise run `ironkv backup` now. Once that has "
             f"succeeded, {remedy}",
         )
     if node.info.get("rdb_last_bgsave_status") == "err" and not node.lacks_disk_space:
         yield trouble(
             "snapshots",
-            f"{node.id}: the last snapshot failed, so its journal keeps growing. Its log says why. BGSAVE "
-            "tries again",
+            f"{node.id}: the last snapshot failed, so the journal (the Raft log on disk) keeps growing. The "
+            "node's log file has the reason. Retry with BGSAVE",
         )
     used = node.number("aof_current_size") - max(node.number("ironkv_journal_bytes_free"), 0)
     limit = node.number("ironkv_journal_bytes_mapped")
     if 0 < JOURNAL_FULL * limit < used:
         yield warning(
             "journal",
-            f"the journal of {node.id} has {size(used)} of at most {size(limit)}. Raise journal.map_size, "
-            "or lower snapshot.after_journal_bytes",
+            f"{node.id}'s journal (the Raft log on disk) uses {size(used)} of at most {size(limit)}. "
+            "Raise journal.map_size, or lower snapshot.after_journal_bytes",
         )
 
 
@@ -190,14 +194,14 @@ def _damage(node: NodeStatus) -> Iterator[Finding]:
     age_s = node.number("ironkv_damage_seconds_ago")
     if node.info.get("ironkv_damage_unrepaired") == "1":
         yield trouble(
-            "damage",
-            f"{node.id} has a damaged file, which it has not repaired from memory yet. Do not stop it: it "
-            f"may not start again. {guide}",
+            "corruption",
+            f"{node.id} has a corrupt file, and has not yet rewritten the file from memory. Do not stop the "
+            f"node now: it may not start again. {guide}",
         )
     elif 0 <= age_s < DAMAGE_SHOWN_S:
         yield warning(
-            "damage",
-            f"{node.id} found a damaged file {duration(age_s)} ago, and has repaired it. "
+            "corruption",
+            f"{node.id} found a corrupt file {duration(age_s)} ago, and has repaired it. "
             f"Check its disk. {guide}",
         )
 
@@ -208,7 +212,8 @@ def _progress(node: NodeStatus) -> Iterator[Finding]:
     if (waited_s := node.number("raft_unapplied_seconds")) >= STUCK_S and not node.journal_waits:
         yield trouble(
             "writes",
-            f"writes have waited at {node.id} for {duration(waited_s)}. Check the disk{_everywhere(node)}",
+            f"writes at {node.id} have been waiting for a commit for {duration(waited_s)}. "
+            f"Check the disk{_everywhere(node)}",
         )
     slowest_us = node.number("recent_commit_p99_usec")
     if slowest_us > SLOW_COMMIT_US and node.number("recent_commits") >= COMMITS_MIN:
@@ -232,8 +237,8 @@ def _followers(node: NodeStatus) -> Iterator[Finding]:
         report = warning if member.get("vote") == "learner" else trouble
         yield report(
             "followers",
-            f"{name} lacks the writes of the last {duration(behind_s)}, and counts for no majority until it "
-            "has caught up. If this figure grows, check its disk, its processor and its network",
+            f"{name} is {duration(behind_s)} behind the leader, and does not help to commit writes until it "
+            "has caught up. If the lag grows, check the node's disk, CPU and network",
         ).about(name)
 
 
@@ -242,7 +247,7 @@ def _standby(node: NodeStatus) -> Iterator[Finding]:
     if lag_s > STANDBY_LAG_S:
         yield warning(
             "standby",
-            f"{node.id} may lack the writes of the last {lag_s:,.0f} s. Check its link to the leader",
+            f"{node.id} is up to {lag_s:,.0f} s behind the leader. Check the network between them",
         )
     elif lag_s >= 0:
         yield fine("standby", f"{node.id} is at most {lag_s:.1f} s behind")
@@ -252,18 +257,18 @@ def _held_clients(node: NodeStatus) -> Iterator[Finding]:
     if (ran_ms := node.number("busy_script_milliseconds")) >= 0:
         yield trouble(
             "scripts",
-            f"{node.id} has run one script for {duration(ran_ms / 1000)}, and its clients get BUSY. Send it "
-            "SCRIPT KILL or FUNCTION KILL: nothing of the script takes effect",
+            f"{node.id} has been running one script for {duration(ran_ms / 1000)}, so its clients get BUSY. "
+            "Abort the script with SCRIPT KILL or FUNCTION KILL, which discards all of its writes",
         )
     if (left_ms := node.number("paused_all_milliseconds")) > 0:
         yield trouble(
-            "clients", f"CLIENT PAUSE holds all requests at {node.id} for another {duration(left_ms / 1000)}"
+            "clients", f"CLIENT PAUSE blocks all requests at {node.id} for another {duration(left_ms / 1000)}"
         )
     elif (left_ms := node.number("paused_writes_milliseconds")) > 0:
         yield trouble(
             "clients",
-            f"CLIENT PAUSE holds the writes at {node.id} for another {duration(left_ms / 1000)}. Send it "
-            "CLIENT UNPAUSE",
+            f"CLIENT PAUSE blocks writes at {node.id} for another {duration(left_ms / 1000)}. To resume "
+            "them, send CLIENT UNPAUSE to that node",
         )
 
 
@@ -272,7 +277,9 @@ def _clients(node: NodeStatus) -> Iterator[Finding]:
     maximum = node.number("maxclients")
     advice = "Look for a leaking connection pool, or raise maxclients"
     if 0 < maximum <= connected:
-        yield trouble("clients", f"{node.id} has all its {maximum:,} clients, and rejects more. {advice}")
+        yield trouble(
+            "clients", f"{node.id} has reached maxclients ({maximum:,}), and rejects new clients. {advice}"
+        )
     elif maximum > 0 and connected > NEAR * maximum:
         yield warning(
             "clients",
@@ -281,7 +288,7 @@ def _clients(node: NodeStatus) -> Iterator[Finding]:
     elif (count := node.number("recent_rejected_connections")) > 0:
         yield warning(
             "clients",
-            f"{node.id} has rejected connections {RECENTLY}: {count:,}. The cause is maxclients or "
+            f"{node.id} has rejected connections {RECENTLY} ({count:,} in total), because of maxclients or "
             "protected-mode",
         )
 
@@ -291,13 +298,16 @@ def _obstacles(node: NodeStatus) -> Iterator[Finding]:
         advice = "Please report the traceback in its log"
         if "MemoryError" in failed:
             advice = "Give the node more memory, or lower maxmemory"
-        yield warning("state", f"{node.id} runs, but some work failed in the last minute: {failed}. {advice}")
+        yield warning(
+            "state", f"{node.id} is running, but had internal errors in the last minute: {failed}. {advice}"
+        )
 
 
 def _starts(node: NodeStatus) -> Iterator[Finding]:
     if (count := node.number("recent_starts")) > STARTS_MAX:
         yield warning(
             "restarts",
-            f"{node.id} has started {count} times {RECENTLY} without an orderly stop. Its log says why it "
-            "ended. If the log just ends, the node was killed, for example for lack of memory",
+            f"{node.id} has started {count} times {RECENTLY} without a clean shutdown. Its log file shows "
+            "why it exited. If the log breaks off without an error, the node was killed, for example by the "
+            "OOM killer",
         )

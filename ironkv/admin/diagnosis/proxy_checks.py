@@ -107,26 +107,27 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         if proxy.abandoning_clients and proxy.abandoned_ago_s + proxy.silent_s < ABANDONED_S:
             yield warning(
                 "client timeouts",
-                f"clients have left the proxy {name} with a write in flight: {proxy.abandoning_clients:,} "
-                f"since its start, the last one {duration(proxy.abandoned_ago_s)} ago. Such a write may "
-                "still take effect, and happens twice if the client sends it again. Unless these clients "
-                "were killed, their timeout is too short: make it longer than --failover-timeout, such as "
-                "15 s",
+                f"clients have disconnected from the proxy {name} with a write in flight "
+                f"({proxy.abandoning_clients:,} since the proxy started, the last one "
+                f"{duration(proxy.abandoned_ago_s)} ago). The write may still take effect, so a retry can "
+                "apply it twice. Unless these clients were killed, their timeout is too short: make it "
+                "longer than the proxy's --failover-timeout, for example 15 s",
             )
         if proxy.is_log_failing and proxy.state != "silent":
             yield warning(
                 "log",
-                f"the proxy {name} cannot write its log to standard error, and drops the lines. Check the "
-                "free space, or the program that reads the log",
+                f"the proxy {name} cannot write its log to standard error, so log lines are lost. Check the "
+                "free disk space, or the program that reads the log",
             )
         if proxy.state == "silent":
             yield warning(
                 "proxies",
-                f"the proxy {name} ({proxy.ip}) has been silent for {duration(proxy.silent_s)}: it was "
-                "killed, hangs, or is cut off. Start it again. The nodes forget it after ten minutes",
+                f"the proxy {name} ({proxy.ip}) has not contacted any node for {duration(proxy.silent_s)}. "
+                "It was killed, hangs, or has lost its network. Restart the proxy. If it is no longer "
+                "needed, this warning disappears after ten minutes",
             )
         elif proxy.state == "no leader" and leader is not None:
-            why = f"It {proxy.failure}" if proxy.failure else "Its log says why"
+            why = f"It {proxy.failure}" if proxy.failure else "Its log has the reason"
             yield trouble(
                 "proxies",
                 f"the proxy {name} ({proxy.ip}) has not reached the leader for "
@@ -136,7 +137,8 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         elif proxy.failure:
             yield warning(
                 "proxies",
-                f"the proxy {name} {proxy.failure}. Clients that need such a connection wait or get errors",
+                f"the proxy {name} {proxy.failure}. "
+                "Clients that depend on this connection wait or get errors",
             )
         elif proxy.clients > NEAR * proxy.maxclients:
             report = trouble if proxy.clients >= proxy.maxclients else warning
@@ -148,8 +150,8 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         elif proxy.version not in versions:
             yield warning(
                 "proxies",
-                f"the proxy {name} has version {proxy.version}, which no node has. This is normal only "
-                "during an upgrade: finish it",
+                f"the proxy {name} has version {proxy.version}, which no node has. This is normal during an "
+                "upgrade. Otherwise install the version of the nodes",
             )
         else:
             clients = "1 client" if proxy.clients == 1 else f"{proxy.clients:,} clients"

@@ -37,11 +37,11 @@ OF_ONE_SHARD: Final = ("maxmemory", "cluster.*", "server.on_follower_write")
 SAME_MEMORY: Final = 1.02
 """Ratio up to which two values of `maxmemory` count as equal."""
 
-USUAL_RESULT: Final = "Clients are served differently, depending on the node and on the leader"
+USUAL_RESULT: Final = "Clients see different behaviour, depending on the node, or after a failover"
 RESULTS: Final = {
-    "cluster.compare_every_s": "Replicas cannot compare their data",
+    "cluster.compare_every_s": "The nodes cannot compare their data with each other",
     "maxmemory": "The leader's value applies, so a new leader may reject writes",
-    "maxmemory-policy": "The leader's value applies",
+    "maxmemory-policy": "The leader's value applies, so a failover changes the policy",
 }
 """What follows from a difference, if that is not `USUAL_RESULT`."""
 
@@ -57,8 +57,8 @@ def judge_shards(cluster: AllShards) -> Iterator[Finding]:
     for name, shown in _differences(cluster.leaders, OF_ONE_NODE + OF_ONE_SHARD):
         yield warning(
             "settings",
-            f"{name} differs between the shards: {shown}. Clients are served differently, depending on the "
-            "key. Set the same value on all nodes",
+            f"{name} differs between the shards: {shown}. Clients see different behaviour, depending on the "
+            "shard of a key. Set the same value on all nodes",
         )
 
 

@@ -30,7 +30,7 @@ class BackgroundProgram(ABC):
         self.pid_path = directory / f"ironkv_{id_}.pid"
         self._child: subprocess.Popen[bytes] | None = None
         self.last_status = 0
-        """Exit status of the process that this object started last, once `process` has seen its end."""
+        """Exit status of the process that this object started last, once `process` has seen it exit."""
 
     @abstractmethod
     def _command_line(self) -> list[str]:
@@ -44,12 +44,12 @@ class BackgroundProgram(ABC):
         return Process.load(self.pid_path)
 
     def start(self) -> Process:
-        """Start the program. Return before it listens. Raises RuntimeError if it ends at once."""
+        """Start the program. Return before it listens. Raises RuntimeError if it exits immediately."""
         with self.log_path.open("ab") as log:
             self._child = self._launch(self._command_line(), log)
         process = Process.seen(self._child.pid)
         if process is None:
-            raise RuntimeError(f"{self.id} ended at once\n{self.log_tail()}")
+            raise RuntimeError(f"{self.id} exited immediately\n{self.log_tail()}")
         process.save(self.pid_path)
         return process
 
@@ -66,7 +66,7 @@ class BackgroundProgram(ABC):
         )
 
     def kill(self) -> None:
-        """Kill the program with SIGKILL and wait until it has ended."""
+        """Kill the program with SIGKILL and wait until it has exited."""
         self.stop(signal.SIGKILL)
 
     def pause(self) -> None:
@@ -98,7 +98,7 @@ class BackgroundProgram(ABC):
         return process is not None
 
     def exit_status(self, timeout: float = 10.0) -> int:
-        """Wait until a process that this object started ends by itself, and return its exit status."""
+        """Wait until a process that this object started exits by itself, and return its exit status."""
         if self._child is None:
             raise RuntimeError(f"{self.id} was not started here")
         return self._child.wait(timeout)

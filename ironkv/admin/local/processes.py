@@ -28,7 +28,7 @@ class Process:
 
     @classmethod
     def seen(cls, pid: int) -> Process | None:
-        """Return the process that has this pid now; None if it has ended or is a zombie."""
+        """Return the process that has this pid now; None if it has exited or is a zombie."""
         born = _born(pid)
         return None if born is None else cls(pid, born)
 
@@ -36,7 +36,7 @@ class Process:
         return _born(self.pid) == self.born
 
     def send(self, number: signal.Signals) -> bool:
-        """Send a signal to this process. Return False if it has ended."""
+        """Send a signal to this process. Return False if it has exited."""
         with contextlib.suppress(ProcessLookupError), _held(self.pid) as descriptor:
             if not self.is_alive():
                 return False
@@ -48,7 +48,7 @@ class Process:
         return False
 
     def wait_gone(self, timeout: float) -> bool:
-        """Wait until the process has ended. Return False if it still runs after `timeout` seconds."""
+        """Wait until the process has exited. Return False if it still runs after `timeout` seconds."""
         deadline = time.monotonic() + timeout
         while self.is_alive():
             if time.monotonic() > deadline:

@@ -95,7 +95,7 @@ class ClusterDirectory:
             return None
         text = self.proxy_file.read_text().strip()
         if not (text.isdecimal() and 1 <= int(text) <= PORT_MAX):
-            raise WrongUsage(f"{self.proxy_file} must hold a port from 1 to {PORT_MAX}")
+            raise WrongUsage(f"{self.proxy_file} must contain a port from 1 to {PORT_MAX}")
         return LocalProxy(int(text), self.first_shard(cluster).nodes[0], self.path)
 
     def set_proxy_port(self, port: int) -> None:
@@ -202,7 +202,7 @@ class ClusterDirectory:
         for node in self.open().nodes:
             if node.process() is not None:
                 return node.access
-        raise Refused(f"no node runs: `{self.command('start')}` starts them", exit_status.UNAVAILABLE)
+        raise Refused(f"no node is running: `{self.command('start')}` starts them", exit_status.UNAVAILABLE)
 
     @property
     def token_file(self) -> Path:

@@ -65,7 +65,7 @@ def _launch(directory: ClusterDirectory, cluster: NodeSet, nodes: Sequence[Node]
     _check_ports(nodes)
     for name in PER_NODE:
         if os.environ.pop(name, None) is not None:
-            print(f"· ignoring {name}: it cannot apply to all nodes")
+            print(f"· ignoring {name}: each node needs a different value")
     share_secret(cluster, make=True)
     directory.share_mode(cluster)
     token = directory.share_token(cluster)
@@ -155,7 +155,7 @@ def start_proxy(proxy: LocalProxy) -> None:
     with contextlib.suppress(NeverHappened):  # the status table that follows shows what is missing
         wait_for(lambda: proxy.process() is None or accepts_connections(proxy.port), "", START_TIMEOUT)
     if proxy.process() is None:
-        why = f"the proxy did not stay up: {proxy.log_tail(1)} (see {proxy.log_path})"
+        why = f"the proxy exited: {proxy.log_tail(1)} (see {proxy.log_path})"
         raise Refused(why, max(proxy.last_status, exit_status.FAILED))
 
 
@@ -173,7 +173,8 @@ def _print_tools(node: Node) -> None:
     installed = Path(sys.executable).with_name("ironkv-dump")
     is_hidden = installed.exists() and shutil.which(installed.name) != str(installed)
     program = _short(installed) if is_hidden else installed.name
-    print(f"· once a node is stopped, this shows its data: {shlex.join([program, _short(node.data_dir)])}")
+    command = shlex.join([program, _short(node.data_dir)])
+    print(f"· once a node is stopped, this shows its data: {command}")
 
 
 def _short(path: Path) -> str:
@@ -232,7 +233,7 @@ def wait_for_leader(cluster: NodeSet, started: Sequence[Node], shard: str = "") 
 
     While the nodes of a new cluster recover, all of them are needed: the others would wait for what a missing
     one might know. A node that loads its state may take as long as it progresses. Returns False after
-    the timeout. Raises Refused if a node ends or rejects the password.
+    the timeout. Raises Refused if a node exits or rejects the password.
     """
     # Other nodes may be stopped on purpose, so only nodes that run are expected to answer.
     expected = [node for node in cluster.nodes if node in started or node.process() is not None]
@@ -244,7 +245,7 @@ def wait_for_leader(cluster: NodeSet, started: Sequence[Node], shard: str = "") 
         while time.monotonic() < deadline:
             for node in expected:
                 if node.process() is None:
-                    why = f"{node.id} did not stay up: {node.log_tail(1)} (see {node.log_path})"
+                    why = f"{node.id} exited: {node.log_tail(1)} (see {node.log_path})"
                     raise Refused(why, max(node.last_status, exit_status.FAILED))
             facts = cluster.facts()
             here = [found for node in expected if (found := facts[node.id]) is not None]
@@ -262,7 +263,7 @@ def wait_for_leader(cluster: NodeSet, started: Sequence[Node], shard: str = "") 
                     return True
                 if 2 * len(expected) <= len(cluster.nodes):
                     return True  # without a majority there cannot be a leader
-            # A node that fetches the data ends its warm-up itself if that stands still.
+            # A node that fetches the data gives up its warm-up by itself if it makes no progress.
             is_fetching = any(each.recovering and each.warm_up for each in here)
             if (loading and loading != before) or (is_fetching and len(here) == len(cluster.nodes)):
                 deadline = now + START_TIMEOUT

@@ -85,7 +85,7 @@ def expiry(on: Subject) -> None:
     """Wait until a key expires."""
     key = on.key("brief")
     on.client.call("SET", key, "x", "PX", 1_000)
-    expect(on.client.call("EXISTS", key), 1, "EXISTS at once")
+    expect(on.client.call("EXISTS", key), 1, "EXISTS before the expiry")
     wait_for(lambda: on.client.call("EXISTS", key) == 0, "the key is gone", TIMEOUT)
 
 
@@ -106,7 +106,7 @@ def answer_of_follower(follower: Client, key: str, leader: Node) -> str:
 
 
 def writes_on_followers(on: Subject) -> None:
-    """Write to followers, as on_follower_write says."""
+    """Check how followers answer a write."""
     key = on.key("followers")
     refused = True
     for node in on.cluster.nodes:
@@ -119,7 +119,7 @@ def writes_on_followers(on: Subject) -> None:
 
 
 def replicated(on: Subject) -> None:
-    """Read a write from every follower at once."""
+    """Read each write back from every node."""
     for i in range(20):
         on.client.call("SET", on.key("copy"), i)
         for node in on.cluster.nodes:
@@ -178,14 +178,14 @@ def run(cluster: NodeSet, shard: str = "") -> dict[str, str]:
     """Run all checks and print one line each, then the score. Return the problem by check; empty: passed."""
     leader = cluster.leader()
     if leader is None:
-        print("✗ there is no leader: see the status")
+        print("✗ there is no leader: run `ironkv cluster status`")
         print(f"score: 0 of {len(CHECKS)}")
         return {check.__name__: "there is no leader" for check in CHECKS}
     print(f"leader{shard and f' of {shard}'}: {leader.id} at {leader.address}")
     try:
         prefix = _prefix_in(leader) if shard else _prefix()
     except ErrorReply as error:
-        print(f"✗ {error}: see the status")
+        print(f"✗ {error}: run `ironkv cluster status`")
         return {check.__name__: str(error) for check in CHECKS}
     if prefix is None:
         print("· this shard has no slots to test")

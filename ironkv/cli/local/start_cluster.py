@@ -36,8 +36,8 @@ Without --dir, the directory is ${VARIABLE}, or the working directory if it has 
 ironkv_<id>.log. A new cluster gets a shared secret in data/cluster.secret, and a token for its console in \
 data/console.token.
 
-The nodes inherit the environment, such as IRONKV_LOG=debug. It is not saved, so write lasting settings, \
-such as a password, into their files. This command takes the password from IRONKV_PASSWORD or \
+The nodes inherit environment variables, such as IRONKV_LOG=debug. These are not saved, so put permanent \
+settings, such as a password, into the nodes' files. This command takes the password from IRONKV_PASSWORD or \
 REDISCLI_AUTH, or else from these files."""
 
 
@@ -66,10 +66,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             help=f"id of a node, name of a shard, or `{PROXY_ID}` (default: all)",
         )
     starting.epilog = (
-        "If the directory holds no cluster, this creates one. Its nodes have the client ports PORT, PORT+2 "
-        "and so on, and use the port after each among themselves. Their HTTP ports are 2000 higher. "
+        "If the directory has no cluster yet, this command creates one. The nodes serve clients on PORT, "
+        "PORT+2 and so on, and talk to each other on PORT+1, PORT+3 and so on. A node's HTTP port is its "
+        "client port plus 2000. "
         "Followers forward writes to the leader. If a started node has the highest raft.priority, the "
-        "command returns when that node leads."
+        "command returns once that node is the leader."
     )
     starting.add_argument(
         "-p", "--port", type=arguments.port, help=f"first client port of a new cluster (default: {PORT})"
@@ -79,25 +80,26 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     starting.add_argument(
         "--shards", type=arguments.integer(1, 100), metavar="N",
-        help="divide a new cluster into N shards, each of --nodes nodes, behind a proxy",
+        help="create N shards with --nodes nodes each, and a proxy in front of them",
     )  # fmt: skip
     starting.add_argument(
         "--proxy-port", type=arguments.integer(0, 65535), metavar="PORT",
-        help="run a proxy on this port from now on, or none with 0 "
+        help="run a proxy on this port, also at later starts; 0 removes the proxy "
         f"(default: none, but --port + {PROXY_ABOVE} for a new cluster with --shards)",
     )  # fmt: skip
     starting.add_argument(
         "--forward", action="store_true",
-        help="let all nodes forward writes whatever their files say, until the cluster is stopped",
+        help="make followers forward writes to the leader, regardless of their settings, until the "
+        "cluster is stopped",
     )  # fmt: skip
     for each in (stopping, restarting):
         each.add_argument(
             "--timeout", type=arguments.seconds, default=GRACE_S, metavar="SECONDS",
-            help="time from SIGTERM to SIGKILL (default: %(default)g)",
+            help="how long to wait after SIGTERM before sending SIGKILL (default: %(default)g)",
         )  # fmt: skip
     restarting.add_argument(
         "--rolling", action="store_true",
-        help="restart one node at a time, each once the others are ready, so that clients are still served. "
+        help="restart one node at a time and wait until it is ready, so that the cluster stays available. "
         "The proxy is restarted only if it is named",
     )  # fmt: skip
     showing.epilog = (
@@ -124,7 +126,7 @@ def _changing(directory: ClusterDirectory, options: argparse.Namespace) -> Itera
     with directory.locked(), arguments.commentary(options):
         try:
             yield
-        except RuntimeError as error:  # a node ended at once, or survives SIGKILL
+        except RuntimeError as error:  # a node exited immediately, or survives SIGKILL
             raise Refused(str(error)) from None
 
 
@@ -145,7 +147,7 @@ def _start(options: argparse.Namespace) -> int:
     if any(getattr(options, name) not in (None, value) for name, value in found.items()):
         given = " ".join(f"--{name} {value}" for name, value in found.items() if value)
         more = ", or use `ironkv shards add`" * ((options.shards or 0) > found["shards"])
-        raise WrongUsage(f"{directory.path} holds a cluster with {given}: choose another --dir{more}")
+        raise WrongUsage(f"{directory.path} already has a cluster with {given}: choose another --dir{more}")
     with _changing(directory, options):
         running = [node.id for node in cluster.nodes if node.process() is not None]
         names = [node.id for node in _chosen(cluster, options.ids)]

@@ -88,7 +88,7 @@ class ProxyRow:
         if not self.is_listening:
             print("✗ the proxy is not up")
         elif not self.is_up:
-            print(f"✗ the proxy does not reach the leader: see {self.proxy.log_path}")
+            print(f"✗ the proxy cannot reach the leader: see {self.proxy.log_path}")
 
 
 def show(
@@ -155,10 +155,13 @@ def show_shards(
             proxy_row.print()
         _print_problems(problems)
         if not is_formed:
-            print("✗ the shards are not joined yet: `start` does that once all nodes run")
+            print("✗ the shards do not form a cluster yet: `start` joins them once all nodes are running")
         elif unjoined:
             for name in unjoined:
-                print(f"✗ {name} is not a shard: add it if it is new, restore it if it has lost its disks")
+                print(
+                    f"✗ {name} is not part of the cluster: add a new shard with `ironkv shards add`, or "
+                    "restore one that has lost its disks"
+                )
         elif not (status or has_error):
             print(f"✓ the cluster is up: redis-cli -c{_how(first[0].node)}")
             if proxy is None:
@@ -363,17 +366,17 @@ def print_table(rows: Sequence[Row], proxy_row: ProxyRow | None = None) -> None:
     leaders = [row.node for row in rows if _role(row) == LEADER]
     loading = loading_nodes({row.node.id: row.facts for row in rows})
     if all(row.is_up for row in rows) and (astray := _not_following(rows)):
-        print(f"✗ {leaders[0].id} leads, and {', '.join(astray)} does not follow: its log says why")
+        print(f"✗ {leaders[0].id} leads, but {', '.join(astray)} does not follow it: see the logs")
     elif leaders and loading:
         print(f"✗ {leaders[0].id} leads; {loading}")
     elif leaders:
-        print(f"✗ {leaders[0].id} leads, and not all nodes are up")
+        print(f"✗ {leaders[0].id} leads, but not all nodes are up")
     elif locked := wrong_password([row.node for row in rows], {row.node.id: row.facts for row in rows}):
         print(f"✗ {locked}")
     elif loading:
         print(f"✗ there is no leader yet: {loading}")
     elif elsewhere := leader_elsewhere({row.node.id: row.facts for row in rows}):
-        print(f"! {elsewhere} leads, and has no file here")
+        print(f"! {elsewhere} leads, but has no settings file in this directory")
     else:
         print("✗ there is no leader")
 

@@ -48,7 +48,7 @@ def host(text: str) -> str:
     except (argparse.ArgumentTypeError, UnicodeError):
         raise argparse.ArgumentTypeError("must be a host name or an IP address") from None
     if "/" in text or text.count(":") == 1:
-        raise argparse.ArgumentTypeError("must be a host alone: -p takes the port, and -u a URL")
+        raise argparse.ArgumentTypeError("must be only a host: use -p for the port, or -u for a URL")
     return text
 
 
@@ -57,7 +57,9 @@ def address(text: str) -> tuple[str, int]:
     if "://" in text:
         given = url(text)
         if given.user or given.password is not None or given.tls:
-            raise argparse.ArgumentTypeError("must be an address alone: use the options for a login or TLS")
+            raise argparse.ArgumentTypeError(
+                "must be only an address: use separate options for a login or TLS"
+            )
         return given.host, given.port
     match = re.fullmatch(r"(?:\[(.+)\]|([^:]+))(?::([0-9]+))?", text)
     if match is None:
@@ -113,7 +115,7 @@ def add_options(parser: argparse.ArgumentParser, *, with_dir: bool = True) -> No
     """
     option = parser.add_argument_group("connection", argument_default=argparse.SUPPRESS).add_argument
     option("-h", "--host", type=host, help="address of any node of the cluster (default: 127.0.0.1)")
-    option("-p", "--port", type=arguments.port, help="its client port (default: 6379)")
+    option("-p", "--port", type=arguments.port, help="client port of that node (default: 6379)")
     option("-u", "--url", type=url, action=_SetFromUrl, help=f"{URL_FORM}, or rediss://... for TLS")
     if with_dir:
         option("--dir", type=arguments.path, metavar="DIR", help=DIR_HELP)
@@ -148,7 +150,7 @@ def access_from(options: argparse.Namespace) -> Access:
     if "dir" not in options:
         return Access(given.host, given.port, given.user, password, context_of(given), given.sni)
     if "host" in options or "port" in options:
-        raise WrongUsage("name the cluster either by --dir or by an address")
+        raise WrongUsage("use either --dir or an address, not both")
     local = ClusterDirectory.find(options.dir).access()
     return local if password is None else replace(local, user=given.user, password=password)
 
@@ -192,7 +194,7 @@ def tls_context(cacert: str | None, cacertdir: str | None = None) -> ssl.SSLCont
     try:
         context = ssl.create_default_context(cafile=cacert, capath=cacertdir)
     except ssl.SSLError:
-        raise WrongUsage(f"--cacert: {cacert} holds no certificate in PEM format") from None
+        raise WrongUsage(f"--cacert: {cacert} contains no certificate in PEM format") from None
     context.check_hostname = False  # `Access` checks it: a certificate may be for the node's id
     return context
 

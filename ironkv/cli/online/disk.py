@@ -35,11 +35,12 @@ def judge(directory: Path) -> Iterator[Finding]:
     on = mount(directory)
     yield from filesystem(str(directory), on.kind, on.options)
     took = measure(directory)
-    shown = f"a flush of 4 KiB: median {took.median / 1000:.2f} ms, p99 {took.p99 / 1000:.2f} ms, worst {took.worst / 1000:.1f} ms"
+    shown = f"writing 4 KiB with fsync: median {took.median / 1000:.2f} ms, p99 {took.p99 / 1000:.2f} ms, worst {took.worst / 1000:.1f} ms"
     label = f"{directory} ({on.kind})"
     if took.p99 > VERY_SLOW_US:
         yield trouble(
-            "this disk", f"{label}: {shown}. Writes wait that long, and leadership will change often"
+            "this disk",
+            f"{label}: {shown}. Writes wait that long, and the leader will change often. Use a faster disk",
         )
     elif took.p99 > SLOW_US:
         yield warning(
@@ -53,7 +54,8 @@ def judge(directory: Path) -> Iterator[Finding]:
     if cache := write_cache(directory):
         yield fine(
             "this disk",
-            f"its cache is {cache}" + (", so each flush must empty it" if cache == "write back" else ""),
+            f"the cache mode is {cache}"
+            + (", so each fsync must empty the cache" if cache == "write back" else ""),
         )
 
 

@@ -33,7 +33,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "The exit status is 0 without problems, 1 if there are only warnings, and 2 if there is an error."
     )
     parser.add_argument(
-        "--data-dir", type=arguments.path, metavar="DIR", help="also measure the disk of this local directory"
+        "--data-dir",
+        type=arguments.path,
+        metavar="DIR",
+        help="also measure the fsync latency of this local directory",
     )
     arguments.add_json(parser)
     add_options(parser)
@@ -51,7 +54,7 @@ def run(options: argparse.Namespace) -> int:
             raise
         found = [
             trouble(
-                "nodes", f"the node does not answer: {error}. Check that it runs, and read the end of its log"
+                "nodes", f"the node does not answer: {error}. Check that it is running, and read its log file"
             )
         ]
     if options.data_dir is not None:

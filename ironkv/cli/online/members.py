@@ -33,20 +33,26 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     changes = parser.add_subparsers(
         title="changes", metavar="CHANGE", parser_class=arguments.CommandLineParser
     )
-    adding = add_command(changes, "add", "Add a node, which votes once it has caught up", add)
-    removing = add_command(changes, "remove", "Remove a node from the cluster at once", remove)
-    promoting = add_command(changes, "promote", "Make a learner or a standby a voter", promote)
+    adding = add_command(changes, "add", "Add a node. It becomes a voter once it has copied the data", add)
+    removing = add_command(changes, "remove", "Remove a node from the cluster immediately", remove)
+    promoting = add_command(
+        changes, "promote", "Turn a non-voting node (a learner or a standby) into a voter", promote
+    )
     transferring = add_command(
         changes, "transfer", "Transfer leadership and wait for the new leader", transfer
     )
     for each in (adding, removing, promoting):
         each.add_argument("id", type=arguments.name, metavar="ID", help="id of the node")
-    adding.add_argument("node_host", type=connection_options.host, metavar="HOST", help="its address")
-    adding.add_argument("node_port", type=arguments.port, metavar="PORT", help="its client port")
+    adding.add_argument("node_host", type=connection_options.host, metavar="HOST", help="host of the node")
+    adding.add_argument("node_port", type=arguments.port, metavar="PORT", help="port for clients")
     adding.add_argument(
-        "cluster_port", type=arguments.port, metavar="CLUSTER_PORT", help="its port for the other nodes"
+        "cluster_port", type=arguments.port, metavar="CLUSTER_PORT", help="port for the other nodes"
     )
-    adding.add_argument("--standby", action="store_true", help="keep it without a vote until it is promoted")
+    adding.add_argument(
+        "--standby",
+        action="store_true",
+        help="add the node as a replica that does not vote until it is promoted",
+    )
     removing.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     transferring.add_argument(
         "id",
@@ -108,7 +114,11 @@ def add(options: argparse.Namespace) -> int:
             raise Refused(f"{each['host']}:{min(shared)} is the address of {each['id']}, which is running")
     words = [options.id, options.node_host, options.node_port, options.cluster_port]
     _change(access_from(options), "RAFT", "ADD", *words, *["STANDBY"] * options.standby)
-    what = "a standby now" if options.standby else "a member now. A new member votes once it has caught up"
+    what = (
+        "a standby now"
+        if options.standby
+        else "a member now. A new member becomes a voter once it has copied the data"
+    )
     text = f"{options.id} is {what}"
     output.result(options, text, added=options.id)
     return 0
@@ -121,9 +131,12 @@ def promote(options: argparse.Namespace) -> int:
 
 
 def remove(options: argparse.Namespace) -> int:
-    confirm(options, f"Remove {options.id} from the cluster? It loses its vote at once.")
+    confirm(options, f"Remove {options.id} from the cluster? It stops being a member immediately.")
     _change(access_from(options), "RAFT", "REMOVE", options.id)
-    text = f"{options.id} is removed from the cluster. Stop it, and keep its data until you are sure"
+    text = (
+        f"{options.id} is removed from the cluster. Stop the node, but keep its data until the cluster is "
+        "healthy"
+    )
     output.result(options, text, removed=options.id)
     return 0
 
@@ -145,7 +158,7 @@ def transfer(options: argparse.Namespace) -> int:
         now = wait_for(led, "another leader", TIMEOUT_S, 0.05)
     except NeverHappened:
         raise Refused(f"the transfer failed: {before} is still the leader") from None
-    output.result(options, f"{now} leads", leader=now)
+    output.result(options, f"{now} is the leader now", leader=now)
     return 0 if options.id in (None, now) else 1
 
 

@@ -15,7 +15,7 @@ from ironkv.cli.online.connection_options import access_from, add_options
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--all", action="store_true", help="take one on every node, one after the other")
+    parser.add_argument("--all", action="store_true", help="take a snapshot on every node, one at a time")
     arguments.add_json(parser)
     arguments.add_quiet(parser)
     add_options(parser)

@@ -104,8 +104,8 @@ class ClusterView:
             return [Text(f"✓ every shard has a leader, and all {nodes} nodes are healthy", "green")]
         leader = leader_of(self._facts.nodes)
         assert leader is not None  # a cluster without one has a problem
-        healthy = f", and all {nodes} nodes are healthy" if nodes > 1 else " and is healthy"
-        return [Text(f"✓ {leader.id} leads in term {leader.number('raft_term')}{healthy}", "green")]
+        healthy = f", and all {nodes} nodes are healthy" if nodes > 1 else ", and is healthy"
+        return [Text(f"✓ {leader.id} is the leader in term {leader.number('raft_term')}{healthy}", "green")]
 
 
 def _of_shard(name: str, text: str) -> str:
@@ -116,7 +116,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = "The exit status is 1 if `ironkv doctor` would report an error, and 0 otherwise."
     parser.add_argument(
         "--watch", nargs="?", type=arguments.seconds, const=1.0, metavar="SECONDS",
-        help="repeat until Ctrl-C, by default every second",
+        help="refresh every SECONDS (default: 1) until Ctrl-C",
     )  # fmt: skip
     arguments.add_json(parser)
     add_options(parser)

@@ -90,7 +90,7 @@ class FactsExchange(Feature):
         self._numbers = count(secrets.randbits(48))
         self._own: dict[str, Any] = {}
         self._own_ms = -inf
-        """Steady time at which `_own` was collected."""
+        """Monotonic time at which `_own` was collected."""
         self.group.channel.on((messages.ASK_FACTS,), self._on_question)
         self.group.channel.on((messages.FACTS,), lambda peer, message: self.on_answer(*message[1:]))
 
@@ -147,7 +147,7 @@ class FactsExchange(Feature):
             peer = FactsOfNode(member.id, member.host, member.port)
             gathering.gathered.peers.append(peer)
             if not member.online:
-                peer.why = f"{me} has no connection to it"
+                peer.why = f"{me} has no connection to that node"
             else:
                 group.channel.send(member.id, [messages.ASK_FACTS, self.expect(gathering, peer)])
 
@@ -156,7 +156,7 @@ class FactsExchange(Feature):
         number = next(self._numbers)
         gathering.waiting[number] = node
         node.asked_us = _now_us()
-        node.why = f"{self.settings.node.id} has waited {ANSWER_S:g} s at its cluster port"
+        node.why = f"{self.settings.node.id} got no reply on the cluster port within {ANSWER_S:g} s"
         return number
 
     def on_answer(self, number: int, facts: bytes) -> None:

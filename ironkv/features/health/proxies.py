@@ -30,7 +30,7 @@ class _LastReport(NamedTuple):
     text: str
     ip: str
     at_ms: float
-    """Steady time at which the report arrived."""
+    """Monotonic time at which the report arrived."""
 
 
 class ProxyReports(Feature):

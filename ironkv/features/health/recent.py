@@ -72,7 +72,7 @@ class RecentPast(Feature):
         self._add_event("orderly start" if self._expects_leader else "start")
         self._samples = deque([self._sample()], maxlen=RECENT_S // SAMPLE_EVERY_S)
         self._last_indexes: deque[tuple[float, int]] = deque(maxlen=RECENT_S)
-        """(Steady time in ms, last index of the log), for each second in which the log has grown."""
+        """(Monotonic time in ms, last index of the log), for each second in which the log has grown."""
         self.cpu = CpuMeter()
         self.group.events.role_changed.subscribe(self._on_role)
         self.group.cron.every(0.0, lambda: self.cpu.sample(self.group.cron.now_s))

@@ -22,7 +22,7 @@ from ironkv.system.progress import CATCHING_UP
 log = logging.getLogger(__name__)
 
 LIMIT_S: Final = 600
-"""Seconds of a period without progress that ends the warm-up. The first begins once a leader is known."""
+"""Seconds without progress after which the warm-up times out. They count once a leader is known."""
 
 
 class WarmUp(Feature):
@@ -38,7 +38,7 @@ class WarmUp(Feature):
         self._first_term = 0
         """Term of the node at its start."""
         self._until_ms = inf
-        """Steady time at which the current period ends; infinite until a leader is known."""
+        """Monotonic time at which the current period ends; infinite until a leader is known."""
         self._is_current = False
         """Whether the node has all writes that were acknowledged before its start."""
         self._is_needed = False
@@ -108,14 +108,12 @@ class WarmUp(Feature):
         self._is_current = True
 
     def _check(self) -> None:
-        """End the warm-up if its work is done or stands still. The Raft timer also leads here."""
+        """Finish the warm-up if its work is done or is stuck. The Raft timer also leads here."""
         work = self._unfinished()
         if work and (self.group.scheduler.monotonic_ms() < self._until_ms or self._begin_period()):
             return
         if work:
-            log.warning(
-                "this node counts as ready, because it has made no progress for %d s in %s", LIMIT_S, work
-            )
+            log.warning("no progress for %d s in %s: reporting this node as ready anyway", LIMIT_S, work)
         self.is_active = False
         self.group.events.flush.unsubscribe(self._check)
         self.group.events.role_changed.unsubscribe(self._on_role)

@@ -48,12 +48,12 @@ def check(words: Args, *, may_write: bool) -> None:
         return  # the node replies with the error
     if NEEDS_CONNECTION in command.own_traits:
         raise Unsuitable(
-            f"(error) {command.name.replace('|', ' ')} needs a connection that lasts: use redis-cli"
+            f"(error) {command.name.replace('|', ' ')} needs a persistent connection: use redis-cli"
         )
     reads = command.route is Route.READ and "write" not in command.flags and not command.runs_lua
     if not (may_write or reads or HARMLESS in command.own_traits):
         name = command.name.replace("|", " ")
-        raise Unsuitable(f"(error) {name} needs the setting http.token: without it, the console only reads")
+        raise Unsuitable(f"(error) {name} needs the setting http.token: without it, the console is read-only")
 
 
 def is_raw(args: Args) -> bool:

@@ -16,7 +16,7 @@ SILENT_S: Final = 30.0
 """Seconds without a turn after which the node's loop counts as stuck."""
 
 _NO_LEADER: Final = "no leader is known: an election is under way or too few nodes are up"
-_RECOVERING: Final = "recovering: the disk was lost or is new, and the node has not caught up with the leader"
+_RECOVERING: Final = "recovering: the node started with an empty data directory, and has not caught up yet"
 
 Checks = dict[str, str]
 """Result by check: an empty string if passed, otherwise the problem."""
@@ -24,7 +24,7 @@ Checks = dict[str, str]
 
 def liveness(silent_s: float) -> Checks:
     """Check that the node's loop runs. `silent_s` is the time since its last turn, in seconds."""
-    stuck = f"the node's loop has not answered for {silent_s:.0f} s" if silent_s > SILENT_S else ""
+    stuck = f"the node's event loop has not responded for {silent_s:.0f} s" if silent_s > SILENT_S else ""
     return {"loop": stuck}
 
 

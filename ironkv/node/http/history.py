@@ -40,7 +40,7 @@ class History:
 
     def load(self, now_s: float) -> None:
         """Read the samples of the last day."""
-        with contextlib.suppress(OSError, ValueError, TypeError, LookupError):  # a damaged line ends it
+        with contextlib.suppress(OSError, ValueError, TypeError, LookupError):  # stop at a corrupt line
             for line in self._path.read_text().splitlines():
                 node, row = json.loads(line)
                 if row[0] > now_s - KEPT * INTERVAL_S:

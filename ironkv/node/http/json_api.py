@@ -28,5 +28,5 @@ async def body_of(request: web.Request, kind: type[T]) -> T:
 def json_response(data: object) -> web.Response:
     """Return a response that no cache may keep."""
     body = bytearray()
-    msgspec.json.Encoder().encode_into(data, body)  # `encode` ends the process if memory runs out
+    msgspec.json.Encoder().encode_into(data, body)  # `encode` crashes the process if memory runs out
     return web.Response(body=body, content_type="application/json", headers={"Cache-Control": "no-store"})

@@ -43,8 +43,8 @@ class NodeApi(Protocol):
     def run_command(self, words: list[bytes], database: int, client: str) -> Future[tuple[bytes, int]]:
         """Run a command without restrictions, with `client` as the client's address.
 
-        The result is the reply in RESP2, and the database that is selected afterwards. The command ends if
-        the future is cancelled.
+        The result is the reply in RESP2, and the database that is selected afterwards. The command is aborted
+        if the future is cancelled.
         """
 
     def stats(self) -> dict[str, Any]:

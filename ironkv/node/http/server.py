@@ -104,7 +104,7 @@ class HttpServer:
         """Stop serving, and wait at most 1 s for the thread."""
         if self._socket is None:
             return
-        with contextlib.suppress(RuntimeError):  # the loop has already ended
+        with contextlib.suppress(RuntimeError):  # the loop has already stopped
             self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(1.0)
 
@@ -161,7 +161,7 @@ class HttpServer:
         await self._port.adopt(self._socket, self._context)
 
     def _admit(self, server: web.Server, transport: asyncio.BaseTransport) -> None:
-        """Hand an established connection to aiohttp, or close the connection if there is no room."""
+        """Hand an established connection to aiohttp, or close the connection if there are too many."""
         if not self._made_room(server.connections):
             transport.close()
             return
@@ -203,7 +203,7 @@ class HttpServer:
         try:
             return await handler(request)
         except Busy:
-            raise web.HTTPServiceUnavailable(text="the node's loop does not answer\n") from None
+            raise web.HTTPServiceUnavailable(text="the node's event loop does not respond\n") from None
         finally:
             self._asking.discard(request.protocol)
 

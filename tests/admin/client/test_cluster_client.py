@@ -106,7 +106,7 @@ def test_only_the_first_node_of_all_must_answer(nodes: Nodes) -> None:
 
 def test_without_patience_each_node_is_asked_once(nodes: Nodes) -> None:
     nodes.leader = None
-    with pytest.raises(NoLeader, match="shop was not available for 0 s: no node leads it"):
+    with pytest.raises(NoLeader, match="shop was not available for 0 s: there is no leader"):
         ClusterClient(Access(port=2), patience_s=0).find_leader()
     assert sorted(nodes.connected) == [*PORTS]
 

@@ -62,5 +62,5 @@ def test_a_stalled_snapshot_is_given_up(stalls_at_s: int) -> None:
 
 
 def test_a_user_without_info_learns_what_is_missing() -> None:
-    with pytest.raises(TimeoutError, match=r"needs \+info"):
+    with pytest.raises(TimeoutError, match=r"permission \+info"):
         SlowNode(allows_info=False).save()

@@ -363,7 +363,7 @@ def test_overview_shows_a_failover_on_one_screen(page: Page, cluster: Cluster) -
     page.find("#findings", f"{leader.id} is down since")
     (text,) = page.texts("#findings")
     assert re.search(
-        r"is down since [\d :-]+\d\d:\d\d.*\. If one more fails, writes stop\. Start it with ", text
+        r"is down since [\d :-]+\d\d:\d\d.*\. If one more node fails, writes stop\. Start it with ", text
     )
     assert f"start {leader.id} now" in page.texts("#findings code")
     page.emulate(1280, 800)
@@ -418,7 +418,7 @@ def test_overview_shows_an_archive(page: Page, cluster: Cluster) -> None:
     page.log_in(url(leader), TOKEN)
     with leader.connect() as client:
         client.call("IRONKV", "ARCHIVED", "s3://backups/shop", 1, 1)
-        page.find("#archives", "behind, up to entry 1")
+        page.find("#archives", "behind, uploaded through log entry 1")
         client.call("IRONKV", "FORGET-ARCHIVE", "s3://backups/shop")
     page.wait("document.getElementById('archives').hidden")
 

@@ -69,7 +69,10 @@ def status_of(url: str) -> tuple[int, str]:
 def test_requests_to_a_hung_node_time_out(hung: tuple[Hung, int]) -> None:
     _, port = hung
     for path in ("metrics", "status", "readyz", "health"):
-        assert status_of(f"http://127.0.0.1:{port}/{path}") == (503, "the node's loop does not answer\n")
+        assert status_of(f"http://127.0.0.1:{port}/{path}") == (
+            503,
+            "the node's event loop does not respond\n",
+        )
 
 
 def test_stats_are_never_older_than_the_request(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -104,7 +107,7 @@ def test_node_that_hangs_for_30_s_is_not_live(hung: tuple[Hung, int]) -> None:
     node.silent = 31.0
     status, text = status_of(f"http://127.0.0.1:{port}/livez")
     assert status == 503
-    assert "[-]loop failed: the node's loop has not answered for 31 s" in text
+    assert "[-]loop failed: the node's event loop has not responded for 31 s" in text
 
 
 def test_connection_with_an_unfinished_request_is_closed(hung: tuple[Hung, int]) -> None:

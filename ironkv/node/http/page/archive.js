@@ -4,11 +4,11 @@ import { byId, make, update } from "/console/dom.js";
 import { count, duration, moment } from "/console/format.js";
 
 function described({ uploaded, lag_s: lag, gap_s: gap, loss_s: loss, problem }) {
-  if (problem) return `not archived: ${problem}`;
-  if (!uploaded) return "waits for its first snapshot";
-  const behind = lag ? `${lag < 1 ? "under 1 s" : duration(lag)} behind` : "has every write";
-  const events = [gap && `; last gap at ${moment(gap)}`, loss && `; objects were deleted before ${moment(loss)}`];
-  return `${behind}, up to entry ${count(uploaded)}${events.filter(Boolean).join("")}`;
+  if (problem) return `uploads are failing: ${problem}`;
+  if (!uploaded) return "waiting for the first snapshot";
+  const behind = lag ? `${lag < 1 ? "under 1 s" : duration(lag)} behind` : "up to date";
+  const events = [gap && `; some writes before ${moment(gap)} are missing`, loss && `; objects were deleted before ${moment(loss)}`];
+  return `${behind}, uploaded through log entry ${count(uploaded)}${events.filter(Boolean).join("")}`;
 }
 
 export function drawArchives(nodes) {

@@ -10,8 +10,8 @@ const soft = (text) => make("span", { class: "soft" }, text);
 const pill = (kind, text) => make("span", { class: `pill ${kind}` }, text);
 
 function stateOf({ dropping, group_behind: group, missed }) {
-  if (dropping) return pill("bad", "Drops its records");
-  const loss = missed > 0 && soft(` ${counted(missed, "record")} missed by groups`);
+  if (dropping) return pill("bad", "Dropping all records");
+  const loss = missed > 0 && soft(` ${counted(missed, "record")} trimmed before a consumer group read them`);
   return [group === null ? pill("good", "Recording") : pill("warn", ["Group ", name(group), " is behind"]), loss];
 }
 

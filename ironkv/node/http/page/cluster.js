@@ -13,8 +13,8 @@ const CHANGE_MS = 50000;
 const ELECTIONS_SHOWN = 6;
 const CHANGES = {
   transfer: (id) => ({ action: "Make leader", title: `Make ${id} the leader?`, text: "Writes will pause briefly.", done: `${id} is the leader` }),
-  promote: (id) => ({ action: "Promote", title: `Promote ${id}?`, text: "It gets its vote now.", done: `${id} has a vote` }),
-  remove: (id) => ({ action: "Remove", title: `Remove ${id} from the cluster?`, text: "It loses its vote at once.", done: `${id} was removed`, danger: true }),
+  promote: (id) => ({ action: "Promote", title: `Promote ${id}?`, text: "The node becomes a voter, and counts towards the majority.", done: `${id} is a voter now` }),
+  remove: (id) => ({ action: "Remove", title: `Remove ${id} from the cluster?`, text: "The node stops being a member immediately.", done: `${id} was removed`, danger: true }),
 };
 
 const changeMembers = (what, given) => change(`/api/members/${what}?${new URLSearchParams(given)}`, undefined, CHANGE_MS);
@@ -34,7 +34,7 @@ function addNode() {
   const [id, host, ...ports] = ["Node id", "Host", "Client port", "Cluster port"].map((label, index) => labelled(label, inputs[index]));
   openDialog({
     title: "Add a node", action: "Add",
-    body: [make("p", { class: "soft" }, "The node receives a copy of all data, and then its vote."), id, host, make("div", { class: "columns" }, ports)],
+    body: [make("p", { class: "soft" }, "The node first copies all data, and then becomes a voter."), id, host, make("div", { class: "columns" }, ports)],
     submit: () => changeMembers("add", inputs.map((each) => [each.name, each.value])).then(() => toast(`${inputs[0].value} was added`)),
   });
 }
@@ -53,7 +53,7 @@ function drawMembers({ nodes, mayChange }) {
 }
 
 function diskOf({ disk, snapshot }) {
-  const problem = snapshot.lacking ?? (snapshot.journal_waits ? "a write waits for disk space" : null);
+  const problem = snapshot.lacking ?? (snapshot.journal_waits ? "a write is waiting for disk space" : null);
   return [disk ? [bar(1 - disk.free / (disk.total || 1), problem ? "bad" : ""), `${size(disk.free)} free of ${size(disk.total)}`] : "–",
     problem && make("p", { class: "reason" }, sentence(problem))];
 }
@@ -74,7 +74,7 @@ function drawStorage({ nodes }) {
 }
 
 function drawElections(state) {
-  update(byId("witness"), `as ${witnessOf(state).id} saw them`);
+  update(byId("witness"), `as seen by ${witnessOf(state).id}`);
   const lasted = (seconds) => (seconds < 10 ? `${seconds.toFixed(1)} s` : duration(seconds, 2));
   const rows = reigns(state).filter((each) => each.leader || each.to - each.from > 0.1).slice(-ELECTIONS_SHOWN).reverse().map((each) => [
     moment(each.from), [dot(state.nodes.find((node) => node.id === each.leader)?.colour), each.leader ?? "no leader"], each.leader ? count(each.term) : "", lasted(each.to - each.from), ""]);

@@ -42,7 +42,7 @@ function drawCalls(state) {
   fill(byId("calls"), [
     ["Command", "code"], ["Calls", "number"], ["Total time", "number"], ["Mean", "number"], [hint("p50", "Upper bound of the median"), "number"],
     [hint("p99", "Upper bound of the 99th percentile"), "number"], ["Failed", "number"], ["Rejected", "number"],
-    [hint("Batched", "Calls that were not timed alone, but got an equal share of the time of their batch"), "number"], ["Share of time", "rest"],
+    [hint("Batched", "Fast calls that were timed together with others, so that their time is an average"), "number"], ["Share of time", "rest"],
   ], all.slice(0, showAll ? Infinity : FEW).map(([name, each]) => [
     name.replace("|", " ").toUpperCase(), count(each.calls), micro(1e6 * each.seconds), micro((1e6 * each.seconds) / (each.calls || 1)),
     ...[50, 99].map((rank) => micro(percentile(merged(each.histograms), rank))),

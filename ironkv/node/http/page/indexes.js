@@ -6,8 +6,8 @@ import { encode, isBinary, shown } from "/console/bytes.js";
 import { bar, byId, fill, iconButton, make, update } from "/console/dom.js";
 import { count, counted, percent, size } from "/console/format.js";
 
-const NO_INDEXES = "There are no search indexes. FT.CREATE makes one";
-const ON_SHARDS = "A cluster with shards has no search indexes";
+const NO_INDEXES = "There are no search indexes. Create one with FT.CREATE";
+const ON_SHARDS = "Search indexes are not available with shards";
 
 let view = null;
 // Only the answer to the latest request is shown. An earlier one may arrive later.
@@ -112,7 +112,7 @@ export function draw({ nodes, mine }) {
     open();
   }
   const copies = nodes.filter((node) => node.told).map((node) => [node.id, indexesOf(node.told)]);
-  update(byId("indexed-by"), indexes.size > 0 && `figures of ${mine.id}`);
+  update(byId("indexed-by"), indexes.size > 0 && `as reported by ${mine.id}`);
   fill(byId("index-list"),
     [["Index", "code"], ["Documents", "number"], ["State"], ["Failed", "number"], ["Memory", "number"], ["Type"], ["Prefixes", "code rest"]],
     [...indexes].map(([name, each]) => [

@@ -201,7 +201,7 @@ export class KeyTree {
     if (this.closed) return;
     const partial = this.cursor !== "0";
     const text = [counted(this.keys.size, "key"), partial && `scanned ${count(Math.min(this.visited, this.total))} of ${count(this.total)}`,
-      this.unlisted > 0 && `${count(this.unlisted)} not listed: name above 64 KB`];
+      this.unlisted > 0 && `${count(this.unlisted)} not listed, because their names exceed 64 KB`];
     update(byId("scanned"), make("span", { class: this.error ? "reason" : "" }, this.error ? sentence(this.error) : text.filter(Boolean).join(" · ")),
       (partial || this.error !== null) && make("button", { disabled: this.scanning, onclick: () => this.scan() }, this.error ? "Try again" : "Scan more"));
   }

@@ -9,7 +9,7 @@ function described({ phase, error, link, trouble, keys, total_keys: total, bytes
   if (lost) return `no connection to the source for ${duration(without)}, so reads are refused${trouble ? `: ${trouble}` : ""}`;
   if (link === undefined) return "the leader does not answer";
   if (trouble) return `no connection to the source: ${trouble}`;
-  if (phase === "following") return `${counted(keys, "key")} transferred, ${lag < 1 ? "under 1 s" : duration(lag)} behind the source. Writes go to the source until ironkv migrate --finish`;
+  if (phase === "following") return `${counted(keys, "key")} transferred, ${lag < 1 ? "under 1 s" : duration(lag)} behind the source. Writes go to the source until you run ironkv migrate --finish`;
   const parts = [`${count(keys)}${total ? ` of ${count(total)}` : ""} keys`, size(bytes), `${count(rate)} keys/s`];
   return [...parts, ...(left === null ? [] : [`${duration(left)} left`])].join(", ");
 }
@@ -23,7 +23,7 @@ export function drawMigration(nodes) {
   const { phase, source, keys, total_keys: total } = migration;
   const runs = phase === "transfer" && total;
   update(box,
-    make("h2", {}, phase === "following" ? `Following Redis at ${source}` : `Taking over Redis at ${source}`),
+    make("h2", {}, phase === "following" ? `Following Redis at ${source}` : `Migrating from Redis at ${source}`),
     ...(runs ? [make("progress", { max: total, value: Math.min(keys, total), "aria-label": "transferred keys" })] : []),
     make("p", {}, described(migration)));
 }

@@ -29,7 +29,7 @@ function card(node, me) {
       ["Keys", brief(told.keys.reduce((sum, each) => sum + each.keys, 0))],
       ["Memory", size(told.memory.used)],
       ["Clients", brief(told.clients.connected)],
-      node.lag === null ? ["Term", count(told.raft.term)] : ["Lag", make("span", { title: "Log entries that the node lacks" }, brief(node.lag))],
+      node.lag === null ? ["Term", count(told.raft.term)] : ["Lag", make("span", { title: "Log entries by which the node is behind the leader" }, brief(node.lag))],
       ["Uptime", duration(told.uptime)],
     ]),
     reasons.map((reason) => make("p", { class: "reason" }, sentence(reason))));

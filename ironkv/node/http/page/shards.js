@@ -85,7 +85,7 @@ function drawMoves({ moves }) {
 export function drawShards() {
   byId("shards").hidden = !known;
   if (!known) return;
-  update(byId("map-version"), `version ${count(known.version)} of the map; `, known.in_map ? `the rest of this console shows ${known.shard}` : `${known.shard} is not in it`);
+  update(byId("map-version"), `slot map version ${count(known.version)}; `, known.in_map ? `the rest of this console shows ${known.shard}` : `${known.shard} is not in the map`);
   drawMap(known);
   drawTable(known);
   drawMoves(known);

@@ -47,7 +47,7 @@ function drawHelp() {
     return make("button", { onclick: () => setLine(each === name ? line.value : `${each} `) },
       make("code", {}, make("b", {}, each), each === name && ` ${syntax}`), make("span", {}, summary), each === name && make("span", {}, complexity));
   });
-  update(byId("reference"), entries.length ? entries : make("p", { class: "empty" }, "No command has this name"));
+  update(byId("reference"), entries.length ? entries : make("p", { class: "empty" }, "Unknown command"));
 }
 
 function complete() {

@@ -186,7 +186,7 @@ def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl, tmp
         for tool in ("status", "doctor"):
             status, out, _ = ctl(tool, "-u", node.url)
             assert status
-            assert "serves no keys until it is a shard" in " ".join(out.split())
+            assert "its shard is not part of the cluster" in " ".join(out.split())
             out = " ".join(ctl(tool, *at)[1].split())
             assert "lost all their disks" in out
             assert "secret, and reach" not in out
@@ -356,7 +356,7 @@ def test_a_local_cluster_with_shards(ctl: Ctl, tmp_path: Path) -> None:
         shutil.rmtree(tmp_path / "data" / "node1")
         status, out, _ = ctl("cluster", "start", *at)
         assert status == 1
-        assert "shard1 is not a shard" in out
+        assert "shard1 is not part of the cluster" in out
         assert ctl("cluster", "test", *at)[0] == 1
         third = ClusterDirectory(tmp_path).open()["node3"]
         for words in (("add", *at), ("add", f"127.0.0.1:{port + 2}", "-p", third.port), ("rebalance", *at)):
