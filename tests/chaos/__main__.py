@@ -1,4 +1,20 @@
-"""`tools/chaos`: real nodes and disks under random faults, then a check of every reply to a client."""
+"""`tools/chaos`: real nodes and disks under random faults, then a check of every reply to a client.
+
+Each of five hosts gets a network namespace on a bridge, and three of them have a node at first. The run
+creates and removes all of this, and does not touch the machine's own network. A seed chooses one or two
+faults at a time:
+
+- `kill -9` of the leader, of another node or of all nodes, and SIGSTOP for longer than a lease.
+- An isolated node, a broken link, a split into halves, or a node that can only send or only receive.
+- Calls of fsync that take 5 to 1,500 ms longer or fail, and wall clocks that jump by half a second or by
+  eleven days. The preloaded library `weather.c` causes both.
+- Transfers of leadership, nodes that join with an empty disk, and the removal of dead or running nodes.
+
+Six clients send commands to any node, and record every reply. After the faults, all nodes must have the same
+log within a minute, their directories must verify, and the history of each key must be linearizable.
+
+Delay and loss of packets are left to the simulation, and full disks to `tests.storage`.
+"""
 
 from __future__ import annotations
 

@@ -9,6 +9,14 @@ too.
 The oracle needs only what the clients saw and the entries of the log. So it judges simulated nodes
 (`tests.sim.whole.serial_clients`) and real ones (`python -m tests.serial`) in the same way.
 
+The oracle also checks that a refused write is not in the log, that no transaction runs after a watched key
+has changed, and that keys and fields expire at the first entry whose time has reached their deadline.
+
+It ignores the order of unordered replies, random choices, remaining TTLs, and the intended differences in
+`tests.state.commands.compare`. It accepts that EXEC fails after WATCH without a change, as happens under a
+new leader. The clients do not send the SCAN commands, DUMP, RESTORE, OBJECT, or commands that Redis 8.8 does
+not have. The exceptions are the JSON and BF commands, which have models in Lua.
+
     grammar     random commands, sound and odd
     operations  what a client has sent, and what it was told
     workload    pipelines, transactions, WATCH and scripts, made so that the log can be matched with them

@@ -1,4 +1,23 @@
-"""Invariants of a sharded cluster. They are checked after each entry that changes the state of a shard."""
+"""Invariants of a sharded cluster. They are checked after each entry that changes the state of a shard.
+
+Together with `clients` and `proxies`, the simulation checks these rules:
+
+- No two shards ever serve the same slot, and no shard has a map that the first shard has not committed.
+- A shard begins to serve a slot with exactly the values and deadlines with which the previous owner stopped,
+  and its time is not earlier than that owner's.
+- The replies for each key are linearizable, and every error is one that clients of Redis Cluster know.
+- KEYS, SCAN, DBSIZE and RANDOMKEY show no arriving or leftover keys. A slot that stays is never refused.
+- The replicas of a shard have the same digest at each handover and at the end.
+- A deleted user never comes back.
+- After the faults, every move finishes, even under constant writes. No keys are left over, and all shards
+  have the same map, users and functions.
+- With `cluster.sharded`, a shard that loses all its disks refuses every key.
+- No node stops serving unless a log has gone back. No shard gains a slot that it has not imported, or loses
+  a slot that it has not frozen.
+- Through the proxy, each reply is the one that the requests for the slot give if they run once and in order.
+  No request gets UNKNOWN or a redirect, and SCAN misses no key that exists throughout. A subscriber gets no
+  message twice, and is disconnected if it misses one.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,22 @@
 
 The checks examine the messages that leave a node, the contents of its disk, and the replies to clients. They
 never rely on the node's own state, so they also find a node whose state is wrong.
+
+Together with the modules of the clients, `membership` and `cycles`, the simulation checks these rules:
+
+- Raft. A term has one leader. Leader completeness and log matching hold. Votes, terms and acknowledgements
+  are on disk before they are sent. Committed entries are on a majority of the disks, and are never replaced.
+  No leader is elected while the lease of another leader is valid.
+- State. Every node applies the same log, once and in order, and each entry gives the same replies on all
+  nodes. Snapshots at the same index have the same digest.
+- Memory. When a process exits, none of its unused objects form a cycle.
+- Clients. Each request gets exactly one reply. A node exits by itself only if its disk has failed.
+- The proxy. Each write takes effect once and gets the reply of that execution, and BLPOP loses no element.
+  UNKNOWN and closed connections are allowed only after a refused session or a failed effect, or if the seed
+  has drawn a short timeout, a tiny limit for sessions, or clocks that are minutes apart.
+- Members. An entry is committed on a majority of each set of voters that may be active at that time. Each
+  committed configuration follows from the previous one. Nodes and snapshots use the members that the log
+  has. OK means that the change has happened. A node that knows of its removal serves nothing.
 """
 
 from __future__ import annotations

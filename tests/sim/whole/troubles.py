@@ -1,4 +1,13 @@
-"""The faults of one run: their rates, and their effects on the machines."""
+"""The faults of one run: their rates, and their effects on the machines.
+
+- Crashes, orderly stops, power cuts in the middle of a commit, and commits that report an error.
+- Full disks, disks that stall, and lost or corrupt disks, one at a time.
+- Pauses. If reads trust no clock, the monotonic clock stops as well.
+- Partitions of every shape, broken connections, and transfers of leadership.
+- Wall clocks that are set by an hour or a year, on one, most or all machines (`clocks`).
+
+Clocks drift by at most 10 %, because the lease is built for 11 %.
+"""
 
 from __future__ import annotations
 
