@@ -1,4 +1,4 @@
-"""Bulks: applies consecutive calls of the same write command in one step.
+"""Bulks: applies consecutive calls of the same write command together.
 
 A *bulk* is a sequence of calls in an entry with the same command, and either the same collection or, for SET
 and MSET, any keys. Bulks are common, because many clients fill one queue or one set, and so do pipelines. A

@@ -21,7 +21,7 @@ class CommandUsage(Histogram):
         self.shared = 0
         """Calls that were not timed one by one: each got an equal share of the time of its batch."""
         self.unfinished = 0
-        """Attempts of blocked calls that found nothing. They are timed, but a call counts when it ends."""
+        """Attempts of blocked calls that found nothing. They are timed, but a call counts when it returns."""
 
     def took(self, ns: int, calls: int = 1) -> None:
         """Add `calls` calls that took `ns` nanoseconds together."""

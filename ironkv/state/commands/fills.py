@@ -1,7 +1,7 @@
 """Filled keys: where a write may put elements for which a blocked client waits.
 
-The row of such a write names one of these functions as `fills=`. Like all hooks, they may get a malformed
-request (`table`).
+The declaration of such a write names one of these functions as `fills=`. Like all hooks, they may get a
+malformed request (`table`).
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 https://redis.io/docs/latest/develop/reference/key-specs/
 
-Most rows have `keys` and `key_flags`. A row whose keys differ in their use has `key_specs` instead: full
-specifications, divided by `;`. Each has three parts, as in `2 keynum 0 1 1: RO access`:
+Most commands have `keys` and `key_flags`. A command that uses its keys in different ways has `key_specs`
+instead: full specifications, divided by `;`. Each has three fields, as in `2 keynum 0 1 1: RO access`:
 
 - its begin: a position, `WORD@n` (after the first WORD from position n on), or `?`
 - its extent: `range last step limit` relative to the begin, `keynum index first step` (the argument at
@@ -24,7 +24,7 @@ from ironkv.state.commands.table import Args, Command
 
 
 class KeySpec(NamedTuple):
-    """One group of keys among the arguments."""
+    """One range of keys among the arguments."""
 
     begin: str
     """A position, `WORD@n`, or `?`."""

@@ -1,7 +1,7 @@
-"""Rows of the LOCAL commands that need their client or the node. `ironkv.features` has their handlers.
+"""The LOCAL commands that need their client or the node. `ironkv.features` has their handlers.
 
-The rows are here so that the table is complete without a node: offline tools apply ACL rules that name them.
-A container that also has reads or writes is declared with those.
+They are declared here so that the table is complete without a node: offline tools apply ACL rules that name
+them. A container that also has reads or writes is declared with those.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def declare(
     secrets_from: int = 0,
     level: int = 0,
 ) -> None:
-    """Add the row of a LOCAL command that a feature serves. The arguments are those of `table.command`."""
+    """Declare a LOCAL command that a feature serves. The arguments are those of `table.command`."""
     enter = command(
         name, arity, LOCAL, flags, keys=keys, key_flags=key_flags, secrets_from=secrets_from, level=level
     )
@@ -428,7 +428,7 @@ declare(
     "admin noscript loading stale no_multi allow_busy +after_pending +not_repeated +audited",
 )
 declare("FAILOVER", -1, "admin noscript stale +not_repeated +audited +audits_arguments")
-# The row declares no keys, so a proxy could not send DEBUG OBJECT to the shard of its key.
+# DEBUG declares no keys, so a proxy could not send DEBUG OBJECT to the shard of its key.
 declare("DEBUG", -2, "admin noscript loading stale +after_pending +not_repeated +audited +not_with_shards")
 
 # -- the cluster

@@ -52,7 +52,7 @@ from ironkv.state.commands.table import TABLE, Handler, Route
 
 provided(lambda module: module.commands)
 
-# These add to the rows above, also to those of the modules.
+# These add to the commands above, also to those of the modules.
 from ironkv.state.commands import missing_keys  # noqa: E402, F401
 from ironkv.state.commands.costs import allocations, plain_forms, size_hints  # noqa: E402, F401
 

@@ -24,11 +24,11 @@ class ReplyFuture:
         self.on_cancel = on_cancel
         """Called if the client disconnects before the reply."""
         self.on_end_of_input: Callable[[], None] | None = None
-        """Called if the client ends its input before the reply. The client may still read."""
+        """Called if the client closes its sending side before the reply. The client may still read."""
         self._on_reply: Callable[[Reply], None] | None = None
         self.done = False
         self.interrupt: Callable[[Reply], None] | None = None
-        """Ends the wait with a reply, for CLIENT UNBLOCK. None if the wait cannot be interrupted."""
+        """Unblocks the client with a reply, for CLIENT UNBLOCK. None if the wait cannot be interrupted."""
         self.memory = 0
         """Approximate bytes that the wait holds. They count for `maxmemory-clients`."""
         self.waits = True

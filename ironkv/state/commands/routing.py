@@ -40,7 +40,7 @@ class Reach(Enum):
     ONE_SLOT = "one slot"
     """All its keys are in one slot, whose owner runs it."""
     SPLIT = "split"
-    """Each shard runs a part with its own keys, and the replies are merged. It is atomic only per shard."""
+    """Each shard runs the command for its own keys, and the replies are merged. Atomic only per shard."""
     ALL_SHARDS = "all shards"
     """It names no key, and concerns every shard."""
     FIRST_SHARD = "first shard"
@@ -99,7 +99,7 @@ def classify(
     if in_transaction or direct or not command.splits:
         return _refused(CROSS_SLOT)
     _, _, words_per_key = command.keys
-    if (len(args) - 1) % words_per_key:  # all parts but one would be valid, and take effect
+    if (len(args) - 1) % words_per_key:  # all shards but one would get a valid request, and run it
         return _refused(command.wrong_arity())
     return _SPLIT
 

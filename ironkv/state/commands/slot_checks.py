@@ -54,7 +54,7 @@ def not_in_cluster_mode(what: str) -> CommandError:
 
 
 def refuse_with_shards(db: Database, shard_refusal: ShardRefusal, args: Args) -> None:
-    """Raise the error of a row's `shard_refusal`, if it has one and this cluster is a shard."""
+    """Raise the error of a command's `shard_refusal`, if it has one and this cluster is a shard."""
     if db.keyspace.slot_ownership is not None and (refusal := shard_refusal(args)) is not None:
         raise refusal
 

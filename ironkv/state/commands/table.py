@@ -1,4 +1,4 @@
-"""Command table: one row per command, with all that the server needs to run it.
+"""Command table: one `Command` object per command, with all that the server needs to run it.
 
 A command is one decorator line and one function:
 
@@ -7,15 +7,15 @@ A command is one decorator line and one function:
 
 The fields are those of https://redis.io/docs/latest/commands/command/ : `arity` counts the name, and a
 negative one is a minimum. `keys` is (first, last, step), and a negative `last` counts from the end.
-Every fact about a command is a field of its row, or one of its `traits`. No other module lists names.
+Every fact about a command is a field of `Command`, or one of its `traits`. No other module lists names.
 The documentation of the commands is in `command_docs.json`, which `command_info` reads.
 
-The functions in a row are its hooks: `check`, `level`, `find_keys`, `key_flags_of`, `fills`, `size_hint`,
-`dry_run_when`, `small_form` and `allocates`. A hook must handle every request that has the right number of
-arguments, whether or not `check` has seen the request. Gates look for keys before any check, and scripts and
-migrations have checks of their own. For a malformed request, `fills`, `dry_run_when` and `key_flags_of`
-return any value of their type, and the other hooks may raise CommandError. `tests/rows` holds each row to
-this rule.
+The functions in a `Command` are its hooks: `check`, `level`, `find_keys`, `key_flags_of`, `fills`,
+`size_hint`, `dry_run_when`, `small_form` and `allocates`. A hook must handle every request that has the right
+number of arguments, whether or not `check` has seen the request. Gates look for keys before any check, and
+scripts and migrations have checks of their own. For a malformed request, `fills`, `dry_run_when` and
+`key_flags_of` return any value of their type, and the other hooks may raise CommandError. `tests/rows` checks
+this rule for every command.
 """
 
 from __future__ import annotations
@@ -166,7 +166,7 @@ DEADLINE_BUCKET_BYTES: Final = 250
 
 
 class Command(Traits):
-    """Row of the command table."""
+    """A command or subcommand in the command table."""
 
     __slots__ = (
         "acl_categories",
@@ -218,7 +218,7 @@ class Command(Traits):
     )
 
     is_cached: ClassVar[bool] = False
-    """Whether it stands for a row in a request whose reply the client may cache (`features.tracking`)."""
+    """Whether this stands in for a command whose reply the client may cache (`features.tracking`)."""
 
     def __init__(
         self,
@@ -246,7 +246,7 @@ class Command(Traits):
         traits = frozenset(word[1:] for word in words if word[0] == "+")
         super().__init__(**dict.fromkeys(traits.intersection(Traits.__slots__), True))
         self.own_traits = traits.difference(Traits.__slots__)
-        """The traits that are not common, and belong to the parts that read them (`traits`)."""
+        """The traits that are not common, and belong to the modules that read them (`traits`)."""
         self.name = name
         """Name in upper case; `CONTAINER|SUB` for a subcommand."""
         self.wire_name = name.partition("|")[0].encode()
@@ -286,7 +286,7 @@ class Command(Traits):
         self.leader_handler: Handler | None = None
         """With `uses_index`: runs on the leader's draft in place of `handler`, and records other effects.
 
-        It is a handler with a `context`. The row's own handler still applies what the log has.
+        It is a handler with a `context`. The command's own handler still applies what the log has.
         """
         self.key_flags = key_flags or ("RW access update" if "write" in self.flags else "RO access")
         """Use of the keys at (first, last, step), for ACL rules. The default is the widest of its kind."""
@@ -327,13 +327,13 @@ class Command(Traits):
         self.estimated_from = NEVER if self.adds_data else LONG_REQUEST
         """WRITE: number of arguments from which that work is charged. The memory is charged in any case."""
         self.dry_run_from = NEVER if self.plain else 0
-        """WRITE: number of arguments from which a request may need a trial (`server.dry_runs`)."""
+        """WRITE: number of arguments from which a request may need a dry run (`server.dry_runs`)."""
         self.dry_run_when: Callable[[Args], bool] | None = None
-        """Returns whether such a request needs the trial. None if all do."""
+        """Returns whether such a request needs the dry run. None if all do."""
         self.small_form: SmallForm | None = None
-        """WRITE: finds the requests that admission spares their trial (`costs.plain_forms`)."""
+        """WRITE: finds the requests that are small enough to skip the dry run (`costs.plain_forms`)."""
         self.allocates: Allocation | None = None
-        """WRITE: returns the memory that a trial would notice too late or never (`costs.allocations`)."""
+        """WRITE: returns the memory that a dry run would notice too late or never (`costs.allocations`)."""
         self.takes_memory = self.adds_data or (names_keys and not (self.deletes or self.never_grows))
         """WRITE: whether a request is charged for memory, and so is refused at the end of the margin.
 
@@ -406,8 +406,8 @@ class Command(Traits):
 def _categories(flags: frozenset[str], named: set[str]) -> frozenset[str]:
     """Return the named ACL categories, and those that the flags imply.
 
-    Redis derives no category from the flags of a module's command, so such a row names all of its own. For
-    example, FT.CREATE has the flag `write`, but `+@write` does not allow it.
+    Redis derives no category from the flags of a module's command, so such a command names all of them.
+    For example, FT.CREATE has the flag `write`, but `+@write` does not allow it.
     https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/
     """
     if not named.issubset(_CORE_CATEGORIES):
@@ -428,16 +428,16 @@ command_named: Final = TABLE.get
 
 
 UNSUPPORTED: Final[dict[bytes, str]] = {}
-"""Why a command of Redis is missing, by its name in upper case. It has no row, so COMMAND INFO lacks it."""
+"""Why a command of Redis is missing, by its name in upper case. COMMAND INFO does not list it."""
 
 
 def commands() -> list[Command]:
-    """Return the top-level rows, sorted by name."""
+    """Return the top-level commands, sorted by name."""
     return sorted(set(TABLE.values()), key=lambda command: command.name)
 
 
 def every() -> list[Command]:
-    """Return all rows, sorted by name. Subcommands follow their container."""
+    """Return all commands, sorted by name. Subcommands follow their container."""
     return [each for command in commands() for each in (command, *command.subcommands.values())]
 
 
@@ -533,7 +533,7 @@ def cost_of_arguments(word_ns: int, *names: str) -> None:
 
 
 def dry_run_when(*names: str, minimum: int) -> Callable[[Callable[[Args], bool]], Callable[[Args], bool]]:
-    """Add a function that finds the requests of these plain writes that need a trial after all.
+    """Add a function that finds the requests of these plain writes that need a dry run after all.
 
     `minimum` is the number of arguments, with the name, from which the function is asked.
     """
@@ -597,7 +597,7 @@ def _named(name: str) -> Command:
 
 
 def find(args: Args) -> Command:
-    """Return the row for a request, and check the arity. Raises CommandError with Redis's texts."""
+    """Return the command of a request, and check the arity. Raises CommandError with Redis's texts."""
     name = args[0]
     command = TABLE.get(name) or TABLE.get(name.upper())
     if command is None:
@@ -660,7 +660,7 @@ def _unknown(name: bytes, rest: Iterable[bytes]) -> str:
 
 
 def meant_by(args: Args) -> Command | None:
-    """Return the row that a request names, even if its arguments are invalid; None if there is none."""
+    """Return the command that a request names, even if its arguments are invalid; None if there is none."""
     command = TABLE.get(args[0].upper())
     if command is None or not command.subcommands:
         return command

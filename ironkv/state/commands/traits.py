@@ -1,14 +1,14 @@
 """Traits: the facts about a command that Redis's flags do not express.
 
-Each command has a *row* in the table of commands. The row names the traits among the flags, each with a
-leading `+`, as in "write denyoom +plain". Other code asks the row, and keeps no list of command names, which
-the author of a new command could overlook. COMMAND INFO does not show traits. There are two kinds:
+The declaration of a command names its traits among the flags, each with a leading `+`, as in
+"write denyoom +plain". Other code asks the `Command` object, and keeps no list of command names, which the
+author of a new command could overlook. COMMAND INFO does not show traits. There are two kinds:
 
-A *common* trait is read by several parts, or for every request. Such a trait is a field of `Traits`, and so
-an attribute of the row: `command.after_pending`.
+A *common* trait is read by several modules, or for every request. Such a trait is a field of `Traits`, and so
+an attribute of `Command`: `command.after_pending`.
 
-Any other trait belongs to the one part that reads it, and is declared and explained there. So a reader of GET
-need not learn about the console:
+Any other trait belongs to the one module that reads it, and is declared and explained there. So a reader of
+GET need not learn about the console:
 
     HARMLESS: Final = OwnTrait("harmless")
 
@@ -28,7 +28,7 @@ OwnTrait = NewType("OwnTrait", str)
 
 @dataclass(slots=True, kw_only=True, eq=False, repr=False)
 class Traits:
-    """The common traits. Each says something about "the command", which is the one whose row has the trait.
+    """The common traits. In each description, "the command" is the one that has the trait.
 
     A prefix says that the trait is only for commands with that route. A WRITE goes through the log, a READ is
     answered from the replicated state, and a LOCAL command concerns the connection or the node.
@@ -51,19 +51,19 @@ class Traits:
     never_grows: bool = False
     """WRITE: no request enlarges the state, so none is charged for memory. Examples: PERSIST, JSON.DEL.
 
-    A row with `deletes` does not need this trait.
+    A command with `deletes` does not need this trait.
     """
     deletes: bool = False
     """WRITE: the command only frees data, so it works above `maxmemory` and on a full disk. Example: DEL."""
     plain: bool = False
-    """WRITE: the cost follows from the request alone, so the write is logged without a trial.
+    """WRITE: the cost follows from the request alone, so the write is logged without a dry run.
 
     For example, INCR is plain. SUNIONSTORE is not, because a short request may name huge sets. The time to
     free removed data does not count, so DEL is plain, too. The stored values may add a constant
     (`costs.model.UNPACKED_BYTES`).
 
     A wrong claim lets one request stop all nodes. So leave the trait out unless the command is very common.
-    `costs.plain_forms` names the options that need a trial after all.
+    `costs.plain_forms` names the options that need a dry run after all.
     """
     ends_entry: bool = False
     """WRITE: the command changes rules that hold for a whole entry, so it must be the entry's last item.

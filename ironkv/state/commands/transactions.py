@@ -48,7 +48,7 @@ class Unlogged:
 
     @property
     def held_keys(self) -> Sequence[bytes]:
-        """Keys whose stored strings its reply would keep in memory. A trial holds these strings instead."""
+        """Keys whose stored strings its reply would keep in memory. A dry run holds these strings instead."""
         return ()
 
     def early_answer(self, db: Database) -> Reply:
@@ -64,7 +64,7 @@ class Unlogged:
 
 
 Part: TypeAlias = Args | int | Unlogged
-"""A write, the index of the database for the following parts, or a command that is not logged."""
+"""A write, the index of the database for the following commands, or a command that is not logged."""
 
 
 def aborted(reason: ReplyError) -> ReplyError:
@@ -140,7 +140,7 @@ def apply_part(db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
 
 
 def _answer(part: Unlogged, db: Database, now_ms: int) -> Reply:
-    """Return the reply to a part that only this node has. Its failure must not skip the later writes."""
+    """Return the reply to a command that only this node has. Its failure must not skip the later writes."""
     try:
         return part.answer(db, now_ms)
     except (ExpiryNotLogged, FatalError):

@@ -1,6 +1,6 @@
 -- Lua's own functions as scripts see them. Most are C functions. The others replace unsafe ones. With those, a script
--- could change what other scripts use, or catch the error that ends it. It could also work for long inside C, where no
--- hook runs.
+-- could change what other scripts use, or catch the error that aborts it. It could also work for long inside C, where
+-- no hook runs.
 
 local S = ...
 local catchable, need, resume, compile = S.catchable, S.need, S.resume, S.compile
@@ -137,7 +137,7 @@ function globals.next(...)
   return checked("next", pcall(next, ...))
 end
 
--- -- errors: a script must not catch the error that ends it
+-- -- errors: a script must not catch the error that aborts it
 
 local function outcome(ok, ...)
   if ok then return true, ... end
@@ -160,7 +160,7 @@ local function plain_outcome(ok, ...)
   return ok, ...
 end
 
--- Return whether a hook may have raised this error. No hook would run in its handler, so nothing could end that.
+-- Return whether a hook may have raised this error. No hook would run in its handler, so nothing could abort that.
 local function is_of_hook(problem)
   return S.stopped() or is_message(problem) and find(problem, "stack overflow$")
 end
@@ -259,7 +259,7 @@ local function formatted_length(form, ...) -- `%s` copies a long string at once,
 end
 
 -- C handles each byte by itself, which is slow. So scripts with long strings need a look for each call, and one
--- call has a limit. Otherwise SCRIPT KILL could not end the script for seconds.
+-- call has a limit. Otherwise SCRIPT KILL could not abort the script for seconds.
 for name, length_of in next, {
   format = formatted_length, lower = first_length, reverse = first_length, upper = first_length,
 } do
@@ -276,7 +276,7 @@ for name, f in next, table do tables[name] = f end
 
 local MOVED = 2 ^ 18 -- elements that C may move at once: in a sparse table, each can take a microsecond
 
-local SLOWLY = { -- the same as C does, but a hook can end it
+local SLOWLY = { -- the same as C does, but a hook can abort it
   insert = function(t, place, value)
     for i = #t, place, -1 do rawset(t, i + 1, rawget(t, i)) end
     rawset(t, place, value)
@@ -332,7 +332,7 @@ function tables.concat(...)
   return checked("concat", pcall(table.concat, ...))
 end
 
--- The comparison is always a Lua function, so that a hook can end the sort.
+-- The comparison is always a Lua function, so that a hook can abort the sort.
 function tables.sort(...)
   local t, order = ...
   if type(t) ~= "table" then checked("sort", pcall(table.sort, ...)) end

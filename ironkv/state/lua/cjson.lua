@@ -9,7 +9,7 @@ local error, floor, lower, min, next, rawequal, rawget, select, tonumber, type =
   error, math.floor, string.lower, math.min, next, rawequal, rawget, select, tonumber, type
 local concat, getmetatable, setmetatable = table.concat, getmetatable, setmetatable
 local HUGE, INT_MAX = math.huge, 2147483647
-local SLICE, MAX_BYTES = 2 ^ 16, 2 ^ 25 -- bytes that C may escape and read at once, because no hook can end it
+local SLICE, MAX_BYTES = 2 ^ 16, 2 ^ 25 -- bytes that C may escape and read at once, because no hook can abort it
 
 -- -- writing
 

@@ -1,11 +1,11 @@
 """Interpreter: runs scripts and library functions in one Lua state.
 
-An exception of the `Caller` ends a script at any instruction, and the script may then be started again.
+An exception of the `Caller` aborts a script at any instruction, and the script may then be started again.
 Whatever a script has changed in the Lua state is undone before the next one, except for a library's local
 variables.
 
 Python functions are only reachable as upvalues of the sandbox. They must not raise exceptions, because a
-script could catch them. Instead they store the exception in `_problem`, and Lua ends the script.
+script could catch them. Instead they store the exception in `_problem`, and Lua aborts the script.
 """
 
 from __future__ import annotations
@@ -97,13 +97,13 @@ class Caller(Protocol):
     """What a running script needs of the node."""
 
     def call(self, args: list[bytes]) -> Reply:
-        """Run one command. A CommandError becomes the script's error. Other exceptions end the script."""
+        """Run one command. A CommandError becomes the script's error. Other exceptions abort the script."""
 
     def may(self, args: list[bytes]) -> bool | None:
         """Return whether the user may run a command, or None if the command does not exist."""
 
     def poll(self) -> None:
-        """Check whether the script may continue. An exception ends it.
+        """Check whether the script may continue. An exception aborts it.
 
         This is called about every millisecond, also while a long text is compiled.
         """
@@ -116,7 +116,7 @@ class Interpreter:
         self._caller: Any = None
         """Caller of the running script, else None."""
         self._problem: BaseException | None = None
-        """The exception that ended the script. Lua code must not see it."""
+        """The exception that aborted the script. Lua code must not see it."""
         self._source, self._chunk = b"", b""
         """Text of the running script, and its name in Lua."""
         self._failed = b""
@@ -279,13 +279,13 @@ class Interpreter:
     def _enter(self, function: Any, args: tuple[Any, ...]) -> Any:
         try:
             return function(*args)
-        except lua51.LuaError:  # the hook ended the script while sandbox code was running
+        except lua51.LuaError:  # the hook aborted the script while sandbox code was running
             if self._problem is None and self._used() < self._limit // 2:
                 raise
             return b"", _STOPPED
 
     def _unpolled(self, name: bytes, *args: bytes) -> object:
-        """Call a short function of the sandbox. The hook fires there too, and must not end it."""
+        """Call a short function of the sandbox. The hook fires there too, and must not abort it."""
         caller = self._caller
         self._caller = None
         try:
@@ -441,7 +441,7 @@ class Interpreter:
             return _ABORTED
 
     def _poll(self) -> bool:
-        """Return whether the script must end."""
+        """Return whether the script must be aborted."""
         try:
             if self._caller is not None:
                 self._caller.poll()
@@ -459,7 +459,7 @@ def _abort_on_panic(runtime: Any) -> None:
     """Make the process abort where Lua would call exit(1).
 
     Memory may run out in a call that lupa makes without protection. After a signal, the node prints where
-    it has ended. An exit would look like an ordinary one.
+    it has crashed. An exit would look like an ordinary shutdown.
     """
     thread = str(runtime.eval("tostring(coroutine.create(function() end))"))  # `thread: 0x…`, its address
     library = ctypes.PyDLL(lua51.__file__)
@@ -474,7 +474,7 @@ def _returned_calls(source: bytes) -> list[re.Match[bytes]]:
 
 
 def _has_long_parameters(text: bytes, must_end: Callable[[], bool] = lambda: False) -> bool | None:
-    """Return whether a function has more than 3 parameters before `...`, or None once the script must end.
+    """Return whether a function has more than 3 parameters before `...`, or None after an abort.
 
     Lua 5.1 reserves no stack for them. A call that omits them writes beyond the stack (CVE-2014-5461). Three
     fit. The patterns take linear time for any text.

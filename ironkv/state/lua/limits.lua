@@ -1,4 +1,4 @@
--- Limits of a script call: time, memory, and how the host ends it.
+-- Limits of a script call: time, memory, and how the host aborts it.
 --
 -- Lua calls `look` every `step` instructions, and `look` polls the host every millisecond. No hook can interrupt a
 -- single instruction or a C function. The most expensive ones (`a .. b`, `a < b`, `text + 1`) take time in proportion
@@ -22,7 +22,7 @@ local WORK_KB = 1024 * 1024
 local STOP = "script stopped" -- the error that scripts cannot catch
 local OUT_OF_MEMORY = "not enough memory"
 
-local stopped = false -- whether the script must end
+local stopped = false -- whether the script must be aborted
 local step, armed = STEP, STEP -- instructions between two looks: as they should be, and as the hook is set
 local looks, next_poll = 0, 0
 local used_kb, largest_kb, allowance_kb = 0, 0, 0
@@ -120,7 +120,7 @@ end
 local PIECE = 16 * 1024
 
 -- Compile source text, but never bytecode. Return nil and a message if it is malformed. The parser reads the text in
--- pieces, so that the host can end a long compilation: some texts need quadratic time.
+-- pieces, so that the host can abort a long compilation: some texts need quadratic time.
 --
 -- The parser of Lua 5.1 does not protect the chunk's name from the garbage collector (CVE-2025-49844). Here `name`
 -- protects it, because Lua stores equal strings only once, and the parser's name ends at the first NUL.

@@ -1,8 +1,8 @@
 -- find, match, gmatch and gsub with bounded work.
 --
--- Lua's own matcher backtracks in C, where no hook can end it. Twenty repeats in a pattern can take it years, and many
--- more exhaust C's stack. So it is used only if it needs few steps. All other patterns are matched here, by the same
--- rules.
+-- Lua's own matcher backtracks in C, where no hook can abort it. Twenty repeats in a pattern can take it years, and
+-- many more exhaust C's stack. So it is used only if it needs few steps. All other patterns are matched here, by the
+-- same rules.
 
 local S = ...
 local checked, is_text, strings = S.checked, S.is_text, S.strings

@@ -85,8 +85,8 @@ local function caller(finish)
     return (finish(UNUSUAL[reply](...)))
   end
   return function(...)
-    -- Only `call_many` checks the room for arguments and reply. There is room if Lua's whole memory would pass as
-    -- each argument.
+    -- Only `call_many` checks whether the arguments and the reply fit into memory. They certainly fit if they would
+    -- even with each argument as large as Lua's whole memory.
     local count = select("#", ...)
     local fits = count <= INLINE and 2 * count * memory_kb() < S.limit_kb
     return (result((fits and call or call_many)(...)))

@@ -9,7 +9,7 @@ local concat, gsub, getmetatable, modf, rawget, sub, type =
   table.concat, string.gsub, debug.getmetatable, math.modf, rawget, string.sub, type
 
 local MB = 2 ^ 20 -- limit of an error or a status
-local DEPTH = 100 -- nested tables; Redis has room for about 2,000
+local DEPTH = 100 -- nested tables; Redis allows about 2,000
 local VALUE, TABLE = 16, 64 -- bytes that a value and a table count for: the host's objects are larger than their text
 local OK, WRITTEN = 0.5, 0 -- as in interpreter.py
 local STATUS, ERROR, BIG_NUMBER, VERBATIM, MAP, SET = 0, 1, 2, 3, 4, 5

@@ -354,7 +354,7 @@ class RdbWriter:
         self.keys += 1
 
     def end(self) -> None:
-        """End the file with its checksum."""
+        """Finish the file with its checksum."""
         self._add(bytes((_END,)))
         self._flush()
         self._write(self._crc.to_bytes(8, "little"))

@@ -4,20 +4,20 @@ A *sender* is a process that passes on the requests of clients: a follower or a 
 *session* (Raft thesis, section 6.3). The sender passes on a client's requests in *request groups*, and names
 each group by a `Ticket`. docs/internals/sessions.md follows one group through a change of leader.
 
-**Lanes.** Each group in flight occupies one *lane* of the session, and has a higher number than all earlier
-groups in that lane. A sender reuses a lane only when it has the replies of the previous group. For example,
-group 42 in lane 0 proves that the sender is done with group 41 in lane 0, and replaces those replies. So no
-message is needed to free replies. The slots of NFS 4.1 work in the same way.
+**Lanes.** Each request group in flight occupies one *lane* of the session, and has a higher number than all
+earlier groups in that lane. A sender reuses a lane only when it has the replies of the previous group. For
+example, group 42 in lane 0 proves that the sender is done with group 41 in lane 0, and replaces those
+replies. So no message is needed to free replies. The slots of NFS 4.1 work in the same way.
 
 **Dropped replies.** A reply that is too large or too old is dropped, but the number of requests that have
 happened stays: the replies [1, 2] become [None, None], and not []. The sender then learns that two outcomes
 are unknown. From an empty list, the sender would conclude that nothing has happened, and would send both
 requests a second time.
 
-**Forgotten groups.** One session carries the groups of many users, so memory is accounted by user. Above
-`KEPT_BYTES`, the user that holds most loses first: the replies of old groups, and then the groups themselves.
+**Forgotten groups.** One session carries the request groups of many users, so memory is accounted by user.
+Above `KEPT_BYTES`, the user that holds most loses the replies of old groups, and then the groups themselves.
 The session remembers only the number of each user's highest *forgotten* group. If that number is 41, every
-group of the user up to 41 has an unknown outcome, unless the group is still kept. Ending the session instead
+group of the user up to 41 has an unknown outcome, unless the group is still kept. Closing the session instead
 would hit all users.
 """
 
@@ -38,7 +38,7 @@ KEPT_MS: Final = 300_000
 """Time of the log after which replies are dropped, in ms. Changing it needs a feature level."""
 GROUP_BYTES: Final = 300
 REPLY_BYTES: Final = 40
-"""Approximate memory of a kept group and of a reply, beside their contents."""
+"""Approximate memory of a kept request group and of a reply, without their contents."""
 LANES: Final = 1 << 20
 """Number of lanes of a session."""
 GROUP_MAX: Final = 1 << 14
@@ -56,7 +56,7 @@ class Ticket(NamedTuple):
     session: bytes
     lane: int
     number: int
-    """Higher than that of every earlier group in the lane."""
+    """Higher than that of every earlier request group in the lane."""
 
 
 def names_in(user: bytes) -> list[bytes]:
@@ -88,15 +88,15 @@ class KeptGroup:
 
 
 class _KeptGroups:
-    """Kept groups of all users or of one, by place. Both tables have the least recently changed first."""
+    """Kept request groups of all users or of one, by place, with the least recently changed first."""
 
     __slots__ = ("bytes", "dropped", "recent")
 
     def __init__(self) -> None:
         self.recent: OrderedDict[Place, KeptGroup] = OrderedDict()
-        """Groups with replies."""
+        """Request groups with replies."""
         self.dropped: OrderedDict[Place, KeptGroup] = OrderedDict()
-        """Groups whose replies were dropped."""
+        """Request groups whose replies were dropped."""
         self.bytes = 0
 
 
@@ -115,13 +115,13 @@ class Sessions:
         self.opened = Counter[bytes]()
         """Number of sessions in `openers`, by user."""
         self.shared: set[bytes] = set()
-        """Sessions in `openers` that have kept a group of a user other than their opener."""
+        """Sessions in `openers` that have kept a request group of a user other than their opener."""
         self._forgotten: dict[bytes, dict[bytes, int]] = {}
-        """Number of the highest forgotten group, by session and user."""
+        """Number of the highest forgotten request group, by session and user."""
         self._all = _KeptGroups()
         self._by_user: dict[bytes, _KeptGroups] = {}
         self._places: dict[bytes, set[Place]] = {}
-        """Places that have a group, by session.
+        """Places that have a request group, by session.
 
         A set of bare lanes would be smaller, but a client chooses these integers, and could choose some that
         collide in a hash table (`hash_keys`).
@@ -137,7 +137,7 @@ class Sessions:
             self.opened[user] += 1
 
     def end(self, sessions: Collection[bytes]) -> None:
-        """Remove sessions with their groups. Unknown ones are ignored."""
+        """Remove sessions with their request groups. Unknown ones are ignored."""
         for session in sessions:
             if self.reply_limits.pop(session, None) is None:
                 continue
@@ -152,15 +152,15 @@ class Sessions:
                     del self.opened[user]
 
     def newest(self, ticket: Ticket) -> KeptGroup | None:
-        """Return the newest group in the lane of a ticket. The two may have different numbers."""
+        """Return the newest request group in the lane of a ticket. The two may have different numbers."""
         return self._all.recent.get(ticket[:2]) or self._all.dropped.get(ticket[:2])
 
     def may_be_forgotten(self, ticket: Ticket, user: bytes) -> bool:
-        """Return whether a group that is not kept may have happened all the same."""
+        """Return whether a request group that is not kept may have happened all the same."""
         return ticket.number <= self._forgotten.get(ticket.session, {}).get(user, 0)
 
     def keep(self, ticket: Ticket, user: bytes, first: int, replies: list[Kept], stamp_ms: int) -> None:
-        """Set the replies of a group from position `first` on. The caller must call `trim` afterwards.
+        """Set the replies of a request group from position `first` on. The caller must then call `trim`.
 
         A group whose writes are spread over several entries gets one call for each entry. For example,
         `first` = 0 with two replies, and then `first` = 2 with one, leave three replies. Nothing is kept if
@@ -206,7 +206,7 @@ class Sessions:
             self._take_from_largest_holders()
 
     def _take_from_largest_holders(self) -> None:
-        """Drop replies, and then groups, of whichever user holds most, until `KEPT_BYTES` is met."""
+        """Drop replies, and then request groups, of whichever user holds most, until `KEPT_BYTES` is met."""
         largest = [(-held.bytes, user) for user, held in self._by_user.items()]
         heapify(largest)
         while self._all.bytes > KEPT_BYTES:
@@ -284,7 +284,7 @@ class Sessions:
 
     @property
     def bytes(self) -> int:
-        """Approximate memory of all groups."""
+        """Approximate memory of all request groups."""
         return self._all.bytes
 
 

@@ -42,7 +42,7 @@ class Deadlines:
     The order is a sorted list in blocks, none of them empty. It holds exactly the deadlines of `by_name`, so
     no result depends on earlier changes, and no work is left for later ones.
 
-    Plain writes, such as HDEL, call these methods without a trial. So no method may read all deadlines, or
+    Plain writes, such as HDEL, call these methods without a dry run. So no method may read all deadlines, or
     compare two stored names. Names of megabytes that differ in their last byte take a millisecond to compare.
     A heap would do that for the short name of a request; a search compares only that name with others.
     """

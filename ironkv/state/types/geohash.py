@@ -170,7 +170,7 @@ def _centers(numbers: int, count: int, maximum: float) -> list[float]:
 
 
 def unsigned(score: float) -> int:
-    """Convert a double to 64 bits, as x86 processors do."""
+    """Convert a double to 64 bits, as x86 CPUs do."""
     if -(2.0**63) <= score < 2.0**64:
         return int(score) & _MASK64
     return 1 << 63 if score < 0 else 0

@@ -51,7 +51,7 @@ UNPACKED_FLAT_MAX: Final = 256
 UNPACKED_NAME_MAX: Final = 4096
 """Maximum bytes in the name of a key that stays unpacked."""
 PACKED_AT_ONCE: Final = 64
-"""Keys that are packed in one step, which takes less than a millisecond."""
+"""Keys that are packed without a pause, which takes less than a millisecond."""
 COPIES_MAX: Final = 256
 """Maximum copies that are kept for reads."""
 

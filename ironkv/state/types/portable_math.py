@@ -1,7 +1,7 @@
 """Portable math: the sine, cosine and arcsine of the GEO commands, with the same bits on every machine.
 
 Results of the C library differ. Their rounding depends on its version, and for the same build on the
-processor: with and without FMA, one sine in two thousand differs. If such results were written, replicas
+CPU: with and without FMA, one sine in two thousand differs. If such results were written, replicas
 would differ. Here all calculations use integers, with some hundred spare bits, and round once. The C library,
 and so Redis, nearly always gives the same result.
 

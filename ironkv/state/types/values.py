@@ -3,7 +3,7 @@
 A string is plain `bytes`, which saves an object for each key. Every other type is a class that implements
 `Structure`. While a small structure is not in use, its slot may hold it in packed form (`packing`).
 
-A structure knows its own contents. What other parts must know about its type, such as the format in RDB
+A structure knows its own contents. What other modules must know about its type, such as the format in RDB
 files, is in the type's entry of `value_types`.
 """
 

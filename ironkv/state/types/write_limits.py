@@ -8,7 +8,7 @@ client's write on a draft. Everywhere else that attribute is None, and the handl
     if limits is not None and size > limits.json_document_bytes:
         raise LimitExceeded("ERR the document is larger than ...")
 
-The row of such a command must not be `+plain`, because the leader logs a plain write without running it.
+Such a command must not be `+plain`, because the leader logs a plain write without running it.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from ironkv.errors import CommandError, NotInteger
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
-from ironkv.state.commands.admin import ironkv_container  # noqa: F401  (IRONKV's own row comes first)
+from ironkv.state.commands.admin import ironkv_container  # noqa: F401  (IRONKV itself must come first)
 from ironkv.state.commands.arguments import INT64_MAX, integer
 from ironkv.state.commands.table import Args, Route, command
 from ironkv.state.keyspace.keyspace import Database

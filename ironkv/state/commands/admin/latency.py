@@ -15,7 +15,7 @@ EVENTS: Final = {
     "expire-cycle": "the removal of expired keys, for example of very many at once",
     "fast-command": "a command that does little work: the machine lacks CPU time, or the value is very large",
 }
-"""Monitored events, with the cause and the next step for LATENCY DOCTOR."""
+"""Monitored events, with the cause and the advice for LATENCY DOCTOR."""
 
 
 class LatencyEvent:

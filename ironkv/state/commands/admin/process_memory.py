@@ -85,7 +85,7 @@ class _Allocators:
         return int(found.uordblks + found.hblkhd) + self._small()
 
     def _small(self) -> int:
-        """Return pymalloc's part, from the report that it writes to a C stream."""
+        """Return pymalloc's share, from the report that it writes to a C stream."""
         text = ctypes.c_void_p()
         size = ctypes.c_size_t()
         stream = self._libc.open_memstream(ctypes.byref(text), ctypes.byref(size))

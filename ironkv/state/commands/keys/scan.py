@@ -137,7 +137,7 @@ def routed_scan(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 ROUTED_SCAN: Final = copy(TABLE[b"SCAN"])
-"""The row of SCAN with `routed_scan` as its handler. The slot gate uses it for the links of proxies."""
+"""The SCAN command with `routed_scan` as its handler. The slot gate uses it for the links of proxies."""
 ROUTED_SCAN.handler = routed_scan
 
 

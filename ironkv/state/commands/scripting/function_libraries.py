@@ -89,7 +89,7 @@ class _LibraryLoad(NoCommands):
         self._deadline = clock.boot_s() + LOADING_S
 
     def poll(self) -> None:
-        """Raise CommandError if the code takes too long, or another exception that ends the script call."""
+        """Raise CommandError if the code takes too long, or another exception that aborts the script call."""
         super().poll()
         if clock.boot_s() > self._deadline:
             raise CommandError("ERR Error registering functions: ERR FUNCTION LOAD timeout")

@@ -94,11 +94,11 @@ MISSING_IN_SCRIPTS: Final = OwnTrait("missing_in_scripts")
 
 
 class ScriptInterrupt(BaseException):
-    """Ends a script call from outside. As a BaseException, it passes the handlers' `except Exception`."""
+    """Aborts a script call from outside. As a BaseException, it passes the handlers' `except Exception`."""
 
 
 class Abandoned(ScriptInterrupt):
-    """Ends a script call and discards its effects. `reply` is the reply to the client."""
+    """Aborts a script call and discards its effects. `reply` is the reply to the client."""
 
     def __init__(self, reply: CommandError | NotAvailable) -> None:
         super().__init__(str(reply))
@@ -124,9 +124,9 @@ class ScriptEnv(Protocol):
     def limited_read(
         self, client: Any, command: Command, handler: Callable[[], Reply], is_long: bool
     ) -> Reply:
-        """Call the bound handler of a script's read so that it can be ended.
+        """Call the bound handler of a script's read so that the read can be aborted.
 
-        Raises the handler's CommandError, or Refused if the read was ended.
+        Raises the handler's CommandError, or Refused if the read was aborted.
         """
 
     def queued_read(self, client: Any, command: Command, read: Callable[[], Reply], is_long: bool) -> Reply:
@@ -139,7 +139,7 @@ class Context(Struct):
     calls: CallStats = field(default_factory=CallStats)
     """Statistics of the commands that the script calls, for INFO. Several script calls may share them."""
     poll: Callable[[], None] = lambda: None
-    """Called every few milliseconds while the script runs. It raises an exception to end the script."""
+    """Called every few milliseconds while the script runs. It raises an exception to abort the script."""
     polls_at_s: float = 0.0
     """Time of the next poll, by `clock.stopwatch_s`."""
     lua: LuaState = field(default_factory=LuaState)
@@ -153,7 +153,7 @@ class Context(Struct):
     space_error: NotAvailable | None = None
     """Error for commands that add data while the memory or the disk is full, else None."""
     redirect: NotAvailable | None = None
-    """On a follower, the reply that ends the script before its first write; None on the leader."""
+    """On a follower, the reply that aborts the script before its first write; None on the leader."""
     is_cluster: bool = False
     """Whether the node presents itself to this client as part of a Redis Cluster."""
     is_routed: bool = False
@@ -256,7 +256,7 @@ class Context(Struct):
     def take_effects(self) -> bytes:
         """Remove the effects, and return them as an encoded item of the log; empty if there are none.
 
-        Their objects are still in the processor's caches now, but not at the end of a batch. Raises Abandoned
+        Their objects are still in the CPU caches now, but not at the end of a batch. Raises Abandoned
         if they are too large.
         """
         if not self.effects:
@@ -298,7 +298,7 @@ class NoCommands:
         raise AssertionError("there is no redis.acl_check_cmd")
 
     def poll(self) -> None:
-        """Raise an exception if the script must end."""
+        """Raise an exception if the script must be aborted."""
         self._context.poll()
 
 
@@ -351,12 +351,12 @@ class ScriptCommands:
             self._is_checked = True
 
     def poll(self) -> None:
-        """Raise an exception if the script must end."""
+        """Raise an exception if the script must be aborted."""
         self._context.poll()
 
     @runs_reads
     def call(self, args: Args) -> Reply:
-        """Run a command and return its reply. Raises CommandError, or an exception that ends the script.
+        """Run a command and return its reply. Raises CommandError, or an exception that aborts the script.
 
         Scripts mostly consist of such calls, so the common case needs few calls of functions.
         """
@@ -524,7 +524,7 @@ class ScriptCommands:
 
     @runs_reads
     def _read(self, command: Command, args: Args) -> Reply:
-        """Run a read where it can be ended, and record its keys if the client tracks them."""
+        """Run a read where it can be aborted, and record its keys if the client tracks them."""
         context = self._context
         if context.reads is not None:  # an error such as WRONGTYPE also tells about the key
             context.reads.add(command.key_args(args), self.db.index)

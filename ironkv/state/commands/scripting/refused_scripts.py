@@ -11,7 +11,7 @@ from typing import Final
 
 from ironkv.errors import CommandError
 from ironkv.resp.replies import OK, Reply
-from ironkv.state.commands.admin import ironkv_container  # noqa: F401  (IRONKV's own row comes first)
+from ironkv.state.commands.admin import ironkv_container  # noqa: F401  (IRONKV itself must come first)
 from ironkv.state.commands.table import Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables.registry import Tables

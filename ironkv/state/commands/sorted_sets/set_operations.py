@@ -294,7 +294,7 @@ def zintercard(db: Database, args: Args, now_ms: int) -> Reply:
     smallest, *others = sorted(sources, key=lambda source: source.size)
     count = 0
     members = map(itemgetter(0), smallest.scored())
-    while common := [*islice(members, 256)]:  # in parts, because LIMIT may end it early
+    while common := [*islice(members, 256)]:  # in chunks, because LIMIT may stop the loop early
         for other in others:
             assert other.value is not None, "it is not smaller than the first"
             common = [*filter(other.value.__contains__, common)]

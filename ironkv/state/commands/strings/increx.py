@@ -28,7 +28,7 @@ from ironkv.state.keyspace.keyspace import Database
 _WITH_VALUE: Final = frozenset({b"BYINT", b"BYFLOAT", b"LBOUND", b"UBOUND", *EXPIRY_UNITS})
 _WORDS: Final = frozenset({b"SATURATE", b"ENX", b"PERSIST"})
 _EXCLUSIVE: Final = ({b"BYINT", b"BYFLOAT"}, {b"PERSIST", *EXPIRY_UNITS}, {b"PERSIST", b"ENX"})
-"""Groups of options, of which a request may have one each."""
+"""Sets of mutually exclusive options."""
 
 
 # -- integers

@@ -130,7 +130,7 @@ class ValueType(ABC):
     is_immutable: bool
     """Whether a write replaces the value instead of changing it.
 
-    A snapshot then keeps a mere reference to the value, and a move sends many values in one step.
+    A snapshot then keeps a mere reference to the value, and a move sends many values together.
     """
     items_each: int = 1
     """Items of one element in the value's pieces. A piece is never divided within an element."""
@@ -171,8 +171,8 @@ class ValueType(ABC):
     def footprint(self, value: Value, samples: int) -> int:
         """Estimate the bytes of memory that a value takes, from about `samples` elements; 0 takes all.
 
-        This serves MEMORY USAGE, eviction, and the checks for room in migrations and moves. With few samples,
-        the time must not depend on the size of the value.
+        This serves MEMORY USAGE, eviction, and the checks of free memory in migrations and moves. With few
+        samples, the time must not depend on the size of the value.
         """
 
     def elements_to_free(self, value: Value) -> int:
