@@ -10,30 +10,30 @@ from ironkv.state.commands.table import UNSUPPORTED, Command, Route, every
 from tools.docs import markdown
 
 ABSENT: Final = {
-    "MIGRATE": "nodes do not connect to other servers: use DUMP and RESTORE, or `ironkv export`",
+    "MIGRATE": "nodes do not connect to other servers. Use DUMP and RESTORE, or `ironkv export`",
     "MODULE LOAD, MODULE LOADEX, MODULE UNLOAD": "modules are not supported",
-    "REPLICAOF, SLAVEOF": "Raft decides the members and the leader",
+    "REPLICAOF, SLAVEOF": "Raft elects the leader. Use `ironkv members` to change the nodes, or `ironkv migrate` to copy from Redis",
     "RESTORE-ASKING": "`ironkv shards` moves slots",
     "CLUSTER ADDSLOTS, CLUSTER ADDSLOTSRANGE, CLUSTER BUMPEPOCH, CLUSTER DELSLOTS, "
     "CLUSTER DELSLOTSRANGE, CLUSTER FAILOVER, CLUSTER FLUSHSLOTS, CLUSTER FORGET, CLUSTER MEET, CLUSTER REPLICATE, "
     "CLUSTER RESET, CLUSTER SAVECONFIG, CLUSTER SET-CONFIG-EPOCH, CLUSTER SETSLOT":
         "`ironkv shards` moves slots, and Raft elects the leader",
     # Redis 7.4 and later
-    "BLMOVEM": "not yet: new in Redis 8.10. Blocked clients are served when a list has an element, and EXACTLY needs several",
-    "HIMPORT": "not yet: new in Redis 8.10. Use HSET, in a pipeline",
-    "SFLUSH": "experimental in Redis 8: use FLUSHALL",
+    "BLMOVEM": "new in Redis 8.10, and not implemented yet",
+    "HIMPORT": "new in Redis 8.10, and not implemented yet. Use a pipeline of HSET commands",
+    "SFLUSH": "experimental in Redis 8. Use FLUSHALL",
     "SENTINEL CONFIG, SENTINEL DEBUG, SENTINEL FAILOVER, SENTINEL FLUSHCONFIG, SENTINEL INFO-CACHE, "
     "SENTINEL IS-MASTER-DOWN-BY-ADDR, SENTINEL IS-PRIMARY-DOWN-BY-ADDR, SENTINEL MONITOR, SENTINEL PENDING-SCRIPTS, "
     "SENTINEL REMOVE, SENTINEL RESET, SENTINEL SET, SENTINEL SIMULATE-FAILURE":
-        "for clients only, nodes answer like Sentinels: Raft elects the leader",
-    "XCFGSET, XIDMPRECORD": "not yet: new in Redis 8.6. Each stream would need a replicated list of its producers' messages",
-    "XNACK": "not yet: new in Redis 8.8. Pending messages without a consumer need another form of groups in snapshots",
+        "nodes answer only the Sentinel commands with which clients find the master. Raft does the failover",
+    "XCFGSET, XIDMPRECORD": "new in Redis 8.6, and not implemented yet",
+    "XNACK": "new in Redis 8.8, and not implemented yet",
     "ARCOUNT, ARDEL, ARDELRANGE, ARGET, ARGETRANGE, ARGREP, ARINFO, ARINSERT, ARLASTITEMS, ARLEN, ARMGET, ARMSET, ARNEXT, "
     "AROP, ARRING, ARSCAN, ARSEEK, ARSET": "arrays, a type of Redis 8.8, are not supported",
     "VADD, VCARD, VDIM, VEMB, VGETATTR, VINFO, VISMEMBER, VLINKS, VRANDMEMBER, VRANGE, VREM, VSETATTR, VSIM":
         "vector sets are not supported",
-    "CF.*, CMS.*, TDIGEST.*, TOPK.*, TS.*": "commands of modules, which are not supported",
-    "BACKUP": "`ironkv backup` does this",
+    "CF.*, CMS.*, TDIGEST.*, TOPK.*, TS.*": "these modules are not supported",
+    "BACKUP": "use `ironkv backup`",
     "HOTKEYS, HOTKEYS GET, HOTKEYS HELP, HOTKEYS RESET, HOTKEYS START, HOTKEYS STOP": "the console shows the hottest keys",
     "CLUSTER MIGRATION, TRIMSLOTS": "`ironkv shards` moves slots",
     # Valkey 8 and 9
@@ -47,75 +47,76 @@ ABSENT: Final = {
 DIFFERING: Final = {
     "ASKING, CLUSTER COUNTKEYSINSLOT, CLUSTER GETKEYSINSLOT, CLUSTER HELP, CLUSTER INFO, CLUSTER KEYSLOT, CLUSTER LINKS, "
     "CLUSTER MYID, CLUSTER MYSHARDID, CLUSTER NODES, CLUSTER REPLICAS, CLUSTER SHARDS, CLUSTER SLAVES, CLUSTER SLOTS, "
-    "CLUSTER COUNT-FAILURE-REPORTS": 'only with `on_follower_write = "redirect"`; otherwise like a Redis without cluster support',
-    "CLUSTER SLOT-STATS": 'only with `on_follower_write = "redirect"`; counts keys only, like Valkey with '
+    "CLUSTER COUNT-FAILURE-REPORTS": 'only with `on_follower_write = "redirect"`; in other modes, the reply is that of a Redis without cluster support',
+    "CLUSTER SLOT-STATS": 'only with `on_follower_write = "redirect"`; reports only the number of keys, like Valkey with '
     "`cluster-slot-stats-enabled no`",
     "SENTINEL CKQUORUM, SENTINEL GET-MASTER-ADDR-BY-NAME, SENTINEL GET-PRIMARY-ADDR-BY-NAME, SENTINEL HELP, "
     "SENTINEL MASTER, SENTINEL MASTERS, SENTINEL MYID, SENTINEL PRIMARIES, SENTINEL PRIMARY, SENTINEL REPLICAS, "
     "SENTINEL SENTINELS, SENTINEL SLAVES": "every node answers like a Sentinel that monitors this cluster",
-    "READONLY, READWRITE": "in every mode of `on_follower_write`: after READONLY, a node serves reads at once from its own "
+    "READONLY, READWRITE": "work in every mode of `on_follower_write`. After READONLY, a node serves reads immediately from its own "
     "data, which may be stale",
-    "CLIENT TRACKING": "keys are invalidated by the node that the client is connected to; after NOLOOP, a client still hears "
-    "of later changes by others",
+    "CLIENT TRACKING": "the node that the client is connected to sends the invalidations. With NOLOOP, a key that the client "
+    "itself has changed stays tracked, so the client is still told when others change it",
     "CLIENT INFO": "without `watch`, `io-thread`, and the counters of bytes and commands",
     "CLIENT HELP, MODULE HELP": "lists the subcommands that IronKV has",
     "COMMAND DOCS": "summaries and names of arguments differ, and there is no `history`",
     "CONFIG GET": "only the parameters that IronKV has",
-    "HGETALL, HKEYS, HVALS": "Redis lists the fields of a small hash with deadlines in another order",
-    "LSET": "an index beyond 32 bits is out of range; Redis truncates it",
-    "SET": "for ACL rules, IFEQ and its kind also read the key",
+    "HGETALL, HKEYS, HVALS": "if a small hash has fields with a TTL, the order of the fields differs from Redis",
+    "LSET": "an index that needs more than 32 bits is out of range, where Redis truncates it",
+    "SET": "with IFEQ or a similar condition, the user also needs the ACL permission to read the key",
     "HSETEX": "also accepts NX and XX of Valkey 9, which Redis rejects",
-    "DELEX": "for ACL rules, a condition also reads the key",
+    "DELEX": "with a condition, the user also needs the ACL permission to read the key",
     "SUBSCRIBE, PSUBSCRIBE, SSUBSCRIBE": "allowed above `maxmemory`, where Redis 8.8 replies OOM",
     "XINFO STREAM": "without the fields of Redis 8.6 and 8.8 for IDMP and XNACK",
     "GEOSEARCH, GEOSEARCHSTORE": "without BYPOLYGON of Valkey 9",
-    "ACL SETUSER": "without the permissions for databases of Valkey 9.1 (`db=`); a selector that begins within another one "
-    "replaces it",
+    "ACL SETUSER": "without Valkey 9.1's permissions for databases (`db=`). If a selector opens inside another selector, it "
+    "replaces the outer one",
     "CLIENT KILL, CLIENT LIST": "without the additional filters of Valkey 9, such as NAME and IP",
-    "SELECT": 'only database 0 with shards, and with `on_follower_write = "redirect"` except through the proxy',
-    "BGREWRITEAOF, BGSAVE, SAVE": "takes a snapshot, after any that is in progress; acknowledged writes are on disk anyway",
-    "CLIENT CAPA": "`redirect`: a node that cannot forward a write replies `REDIRECT` with the leader's address",
-    "CLIENT MAINT_NOTIFICATIONS": "a former leader sends its clients `MOVING` with the next leader's address; with `forward`, "
-    "a node that stops does, if addresses are announced. redis-py needs the same port on all nodes",
-    "COMMANDLOG GET, COMMANDLOG LEN, COMMANDLOG RESET": "large replies are those to reads and writes of data, from "
-    "1 kB on; replies to blocked commands are not recorded",
-    "CONFIG REWRITE": "writes changes by CONFIG SET to the node's file and keeps the rest of the file",
-    "CONFIG SET": "fixed parameters (`appendonly yes`, `appendfsync always` …) accept only their current value; "
-    "encoding limits apply to all nodes, through the log, and cannot be set in a transaction",
+    "SELECT": "with shards, only database 0 exists. The same holds for clients that connect directly to a node with "
+    '`on_follower_write = "redirect"`',
+    "BGREWRITEAOF, BGSAVE, SAVE": "takes a snapshot, after waiting for one that is in progress. Acknowledged writes are on disk even without a snapshot",
+    "CLIENT CAPA": "after `CLIENT CAPA redirect`, a node that cannot forward a write replies `REDIRECT` with the leader's address",
+    "CLIENT MAINT_NOTIFICATIONS": "after a handover, the old leader sends its clients `MOVING` with the new leader's address. In `forward` mode, "
+    "`MOVING` is sent only by a node that shuts down, and only if the other nodes have an `announce_host`. redis-py needs the same port on all nodes",
+    "COMMANDLOG GET, COMMANDLOG LEN, COMMANDLOG RESET": "the log of large replies records only replies of 1 kB or more to commands "
+    "that read or write data. Replies to blocked commands are not recorded",
+    "CONFIG REWRITE": "writes the changes made by CONFIG SET to the node's settings file, and keeps the rest of the file",
+    "CONFIG SET": "fixed parameters (`appendonly yes`, `appendfsync always` …) accept only their current value. "
+    "Encoding limits such as `hash-max-listpack-entries` are replicated to all nodes, and cannot be set in a transaction",
     "DEBUG": "DIGEST, ERROR, LOG, OBJECT, PROTOCOL, RELOAD, SET-ACTIVE-EXPIRE, SLEEP and STRINGMATCH-LEN only",
-    "EVAL, EVALSHA": "runs once, on the leader; its size and its memory have [ceilings](limits.md#ceilings)",
-    "DUMP": "in RDB version 10, which Redis 7.0 also restores; 7.2 writes version 11, which adds sets as listpacks and the "
-    "last activity of consumers. A hash with field deadlines needs version 12, that of Redis 7.4. RESTORE accepts versions up to 15 (Redis 8.10), and 80 (Valkey 9)",
-    "FCALL": "like EVAL. `no-cluster` has an effect only with shards or for direct clients in `redirect` mode, "
-    "`allow-cross-slot-keys` only with shards, and `allow-stale` never",
-    "FUNCTION DUMP": "in RDB version 10, which Redis 7.0 also restores; FUNCTION RESTORE accepts what RESTORE does",
-    "FAILOVER": "transfers the leadership; it gives up by itself, and ABORT is refused",
-    "FLUSHALL, FLUSHDB": "ASYNC and SYNC are the same: memory is freed gradually",
+    "EVAL, EVALSHA": "the script runs only on the leader. The size and the memory of a script have [ceilings](limits.md#ceilings)",
+    "DUMP": "writes RDB version 10, which Redis 7.0 and newer can restore. Unlike version 11 of Redis 7.2, it does not store sets as listpacks, nor the "
+    "last activity of consumers. A hash with field TTLs is written in version 12, which needs Redis 7.4. RESTORE accepts versions up to 15 (Redis 8.10), and 80 (Valkey 9)",
+    "FCALL": "like EVAL. The flag `no-cluster` has an effect only with shards, or for direct clients in `redirect` mode. "
+    "`allow-cross-slot-keys` has an effect only with shards, and `allow-stale` has none",
+    "FUNCTION DUMP": "writes RDB version 10, which Redis 7.0 and newer can restore. FUNCTION RESTORE accepts the same versions as RESTORE",
+    "FAILOVER": "transfers the leadership to another node. A transfer that does not succeed times out by itself, and ABORT is refused",
+    "FLUSHALL, FLUSHDB": "ASYNC and SYNC have the same effect: the memory is freed in the background",
     "INFO": "fields without a meaning in IronKV are missing",
-    "LATENCY": "events are command, fast-command, aof-fsync-always (the journal), expire-cycle and event-loop",
-    "MONITOR": "shows requests when they arrive, and those of a transaction when they are queued",
-    "SLOWLOG": "fast commands of one pipeline, or of one log entry, share its time equally",
+    "LATENCY": "the events are command, fast-command, aof-fsync-always (the fsync of the Raft log), expire-cycle and event-loop",
+    "MONITOR": "shows a request when it arrives, so the commands of a transaction appear when they are queued",
+    "SLOWLOG": "the fast commands of one pipeline or log entry are timed together, and each is given an equal share of that time",
     "MEMORY MALLOC-STATS": "like a Redis without jemalloc",
     "MEMORY STATS": "only fields that apply to IronKV",
-    "MEMORY USAGE": "an estimate of Python's memory",
+    "MEMORY USAGE": "an estimate of the memory that the value takes in Python",
     "MODULE LIST": "names the built-in `search`, `ReJSON` and `bf`",
-    "OBJECT ENCODING": "for a string, the encoding that Redis gives a newly set value: a change alone never makes it `raw`, nor does a long key",
-    "OBJECT IDLETIME": "0 without an LRU policy, because the time is recorded only for these policies",
-    "OBJECT FREQ, TOUCH": "each node records the reads of its own clients, and the writes of all",
-    "CLIENT NO-TOUCH": "applies to reads: a write always counts as a use of the key",
-    "PFCOUNT": "only reads: it does not update the cached count in the string",
-    "PSYNC, SYNC": "sends the state as an RDB file, for `redis-cli --rdb`, but no changes after it: a Redis server cannot be a "
-    "replica",
-    "PUBLISH, SPUBLISH": "reaches and counts the subscribers of all nodes; in `redirect` mode, it counts those of this node",
+    "OBJECT ENCODING": "for a string, reports the encoding that Redis would give the same value after a SET. Unlike in Redis, neither a change such as APPEND nor a long key name by itself makes a string `raw`",
+    "OBJECT IDLETIME": "returns 0 unless an LRU policy is set, because only then is the time of access recorded",
+    "OBJECT FREQ, TOUCH": "a node counts the reads of its own clients only, and the writes of all clients",
+    "CLIENT NO-TOUCH": "applies only to reads. A write always counts as a use of the key",
+    "PFCOUNT": "is a pure read, and does not update the count that is cached in the value",
+    "PSYNC, SYNC": "sends the data as an RDB file, for `redis-cli --rdb`, but no later changes. So a Redis server cannot be a "
+    "replica of IronKV",
+    "PUBLISH, SPUBLISH": "reaches the subscribers of all nodes, and the reply counts all of them. In `redirect` mode, the reply counts only the subscribers of this node",
     "RANDOMKEY, SPOP, SRANDMEMBER, HRANDFIELD, ZRANDMEMBER": "the random choice differs from that of Redis",
-    "ROLE": "offsets are indexes of log entries",
+    "ROLE": "the replication offsets are indexes of Raft log entries",
     "SCAN, HSCAN, SSCAN, ZSCAN": "the guarantees are those of Redis; cursors and order differ",
-    "SCRIPT FLUSH, SCRIPT LOAD": "apply to all nodes, through the log: a loaded script survives restarts",
-    "SHUTDOWN": "stops the node gracefully; SAVE, NOW and FORCE have no effect; NOSAVE also ends a running script",
-    "SWAPDB": "like Redis with 16 databases, which is a fixed number",
-    "WAIT": "counts followers that have this connection's writes on disk; a write is acknowledged only after a majority has it",
-    "WAITAOF": "the first number is 1 if this node's journal has the writes",
-    "XADD": "automatic ids contain the time of the cluster's clock; IDMP and IDMPAUTO of Redis 8.6 are missing",
+    "SCRIPT FLUSH, SCRIPT LOAD": "is replicated to all nodes, and a loaded script survives restarts",
+    "SHUTDOWN": "stops the node gracefully. SAVE, NOW and FORCE have no effect. NOSAVE also aborts a running script",
+    "SWAPDB": "the number of databases is fixed at 16",
+    "WAIT": "counts the followers that have this connection's writes on disk. Even without WAIT, a write is acknowledged only after a majority has it",
+    "WAITAOF": "the first number is 1 if this node has the writes on disk",
+    "XADD": "automatic ids use the time of the cluster clock. IDMP and IDMPAUTO of Redis 8.6 are missing",
     "XREAD, XREADGROUP": "without MAXCOUNT and MAXSIZE of Redis 8.10",
 }
 """Commands -> how they differ from Redis or Valkey. Modules say that in `differences` of their command_docs.json."""
@@ -123,16 +124,19 @@ DIFFERING: Final = {
 HEAD: Final = """\
 # Commands
 
-All commands of Redis up to 8.10 and of Valkey up to 9.1, and their state in IronKV. Of Redis's modules, IronKV has
-[JSON](../guides/json.md), search and [Bloom filters](../guides/bloom-filters.md). Their commands are compared with
-recorded answers of Redis.
+This page lists all commands of Redis up to 8.10 and of Valkey up to 9.1, and says whether IronKV supports them. Of Redis's modules, IronKV has
+[JSON](../guides/json.md), [search](../guides/search.md) and [Bloom filters](../guides/bloom-filters.md). Their commands are tested against
+recorded replies of Redis.
 
-- State *done*: replies, errors and events equal those of Redis 8.4, the version that IronKV reports, as far as tests beside a
-  real Redis 8.8 show. One exception holds for all writes: an error in the arguments comes before an error about the key.
-  Commands that Redis 8.8 lacks follow the published documentation of Redis 8.10 or Valkey.
-- Route *log*: the command goes through the log, and every replica applies it.
-- Route *read*: the command reads the replicated state. Reads are linearizable.
-- Route *node*: the queried node runs the command alone.
+The state *done* means that replies, errors and keyspace events are the same as in Redis 8.4, the version that IronKV reports. We test that against a
+real Redis 8.8. Commands that Redis 8.8 does not have follow the documentation of Redis 8.10 or Valkey. One exception applies to all writes:
+if both the arguments and the key are wrong, IronKV reports the error in the arguments.
+
+The *route* says where a command runs:
+
+- *log*: the command is written to the replicated log, and every node applies it.
+- *read*: the command reads the replicated data. Reads are linearizable.
+- *node*: the node that receives the command runs it.
 
 """
 
@@ -169,7 +173,7 @@ def text() -> str:
     done, differs = (sum(f"| {state} |" in line for line in lines) for state in ("done", "differs"))
     missing = absent()
     summary = (
-        f"{done} commands are done, {differs} differ as their notes say, "
+        f"{done} commands are done, {differs} differ as described in their notes, "
         f"and {len(missing)} are [absent](#absent-commands)"
     )
     table = "| command | state | route | notes |\n|---|---|---|---|\n" + "\n".join(lines)
