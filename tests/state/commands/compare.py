@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ironkv.errors import CommandError
+from ironkv.state.commands import registry  # noqa: F401  (importing fills the table)
 from ironkv.state.commands.table import Route, every, find
 from ironkv.state.rdb.payload import load
 from ironkv.state.types.values import type_name
