@@ -8,7 +8,7 @@ Every module has the same layout, and leaves out what it does not need:
     __init__.py   `MODULE`, which names the module's parts for each hook
     DESIGN.md     how the module works, and why
     state/        value types, tables, and all else that only computes
-    commands/     rows and handlers, with their documentation in `command_docs.json`
+    commands/     commands and handlers, with their documentation in `command_docs.json`
     node/         what runs in a node: features, gates, metrics
     proxy/        what runs in `ironkv proxy`
     cli/          subcommands of `ironkv`

@@ -36,7 +36,7 @@ class Module(NamedTuple):
     tables: Sequence[str] = ()
     """Instances of `Table`, for state outside the keys."""
     commands: Sequence[str] = ()
-    """Files that add rows to the command table. `commands/command_docs.json` must document each row."""
+    """Files that add commands to the command table. `commands/command_docs.json` must document each one."""
     write_guards: Sequence[str] = ()
     """Instances of `WriteGuard`, which refuse writes while an entry is applied."""
     recorders: Sequence[str] = ()
@@ -48,7 +48,7 @@ class Module(NamedTuple):
     redis_libraries: Sequence[str] = ()
     """Files that `loadmodule` may name because the module replaces them, without `lib` and `.so`."""
     interruptible: Mapping[str, bool] = MappingProxyType({"commands": True})
-    """Whether a read may be ended anywhere in a file or folder of the module (`ironkv.interruption`)."""
+    """Whether a read may be aborted anywhere in a file or folder of the module (`ironkv.interruption`)."""
 
     # -- a node
 

@@ -51,7 +51,7 @@ which could stall one leader after the other. So a larger state falls under the 
 GRACE_S: Final = 1.0
 """Seconds to wait for a former leader's replies to requests whose outcome no other node knows."""
 PAUSE_FIRST_S: Final = 0.01
-"""Seconds before a refused request of the proxy is tried again. Each further refusal doubles the pause."""
+"""Seconds before a refused request of the proxy is retried. Each further refusal doubles the pause."""
 PAUSE_MAX_S: Final = 0.25
 """Maximum seconds of that pause."""
 QUEUED_TIMEOUT_FACTOR: Final = 1.4
@@ -195,7 +195,7 @@ class Backend(LinkOwner):
         self.refusal = b""
         """Error of the last refusal; empty once the leader has accepted a request again."""
         self._failure = ""
-        """Why the last link has ended before its first reply; empty if the leader has replied since."""
+        """Why the last link failed before its first reply; empty if the leader has replied since."""
         self._refused_at = 0.0
         """Time of the first refusal in the present series."""
         self._pause_s = 0.0
@@ -402,7 +402,7 @@ class Backend(LinkOwner):
         """Send a request of the proxy itself, and call `then` with the reply.
 
         A refusal that may pass is not reported: the request is repeated, or the link is replaced. If the link
-        ends, `then` is never called, and the next link starts again from the client's state.
+        closes, `then` is never called, and the next link starts again from the client's state.
         """
         link = self.link
         assert link is not None
@@ -445,7 +445,7 @@ class Backend(LinkOwner):
         self.ask(request, answered)
 
     def try_again(self, refusal: bytes) -> None:
-        """End the link after a refusal that may pass. The next link is made after a pause."""
+        """Close the link after a temporary refusal. The next link is made after a pause."""
         self.drop_link()
         self._note_refusal(refusal)
 
@@ -545,7 +545,7 @@ class Backend(LinkOwner):
         """Return how many of the first open requests must not be sent again, and the error for them.
 
         A request is refused if two leaders were lost while they ran it. A read is already refused after one,
-        if the client has ended its input: such a client has usually left, and nobody would get the reply.
+        if the client has closed its sending side: that client has usually left, and would not get the reply.
         `is_abandoned_read` says that the first request is such a read.
 
         The error says that nothing was done, and that is true. Either resuming has shown that the request has
@@ -628,7 +628,7 @@ class Backend(LinkOwner):
 
     def _on_stopped(self) -> None:
         """Handle the shard's promise that the open requests have not run. They may go to any shard now."""
-        if self.is_ready and not self.in_flight:  # nothing was asked, so the shard's `timeout` has ended
+        if self.is_ready and not self.in_flight:  # nothing was asked, so the shard's `timeout` has expired
             self._owner.on_idle_timeout(self)
             self.drop_link()
             return
@@ -713,7 +713,7 @@ class Backend(LinkOwner):
             self._closed_by = leader
 
     def drop_link(self) -> None:
-        """End the link. An open group of the session stays, so that the next link can resume it."""
+        """Close the link. An open request group of the session stays, so that the next link can resume it."""
         if self.link is None:
             return
         in_flight_s = 0.0
@@ -730,7 +730,7 @@ class Backend(LinkOwner):
             self.abandon_group()
 
     def close(self) -> None:
-        """End the link and the open group, because the client is gone."""
+        """Close the link and discard the open request group, because the client is gone."""
         self._abort_link()
         self._end_group()
         self.shard.users.pop(self, None)

@@ -1,7 +1,7 @@
 """Backends: the backend of one client at each shard that it uses, and the shard of its transaction.
 
 Links are opened on first use. Each gets the client's connection state when it is restored, so after a change
-of that state the proxy simply ends the other links. A watch and an open transaction exist only on the link to
+of that state the proxy just closes the other links. A watch and an open transaction exist only on the link to
 one shard, to which they are *bound*.
 """
 
@@ -97,13 +97,13 @@ class ClientBackends:
             backend.close()
 
     def remove(self, backend: Backend) -> None:
-        """End a backend without an open request group, because its shard has left the map."""
+        """Close a backend without an open request group, because its shard has left the map."""
         backend.drop_link()
         backend.close()
         del self._by_shard[backend.shard]
 
     def drop_outdated(self) -> None:
-        """End the other links if the connection state has changed on the link of `current`."""
+        """Close the other links if the connection state has changed on the link of `current`."""
         changes = self._state.changes
         if changes != self._state_changes:
             self._state_changes = changes
@@ -114,7 +114,7 @@ class ClientBackends:
     # -- the transaction
 
     def note_transaction(self, shard: ProxyShard) -> None:
-        """Bind a watch or a transaction that has just begun at this shard, or release one that has ended."""
+        """Bind a watch or a transaction that has just begun at this shard, or release one that is over."""
         if not self._state.is_bound:
             self.bound = None
         elif self.bound is None:

@@ -179,7 +179,7 @@ class ProxyClient(ClientPart):
     def advance(self) -> None:
         """Do whatever can be done next, until the client has to wait.
 
-        Every event of the socket, the backend or the clock ends here. The decision depends only on the
+        Every event of the socket, the backend or the clock leads here. The decision depends only on the
         present state and never on the event, so a call too many does no harm.
         """
         socket = self._socket

@@ -132,7 +132,7 @@ class SocketOwner(Protocol):
         """Look at a chunk when it arrives. Return True if it is handled, so that the socket drops it."""
 
     def advance(self) -> None:
-        """Continue, because there is new input, the input has ended, or the output has drained."""
+        """Continue, because there is new input, the input is closed, or the output has drained."""
 
     def wait_for_tick(self) -> None:
         """Have `ClientSocket.check_progress` called at the next tick."""
@@ -201,7 +201,7 @@ class ClientSocket(asyncio.Protocol):
         self.ending = False
         """Whether no more requests are accepted. The connection closes after the last reply."""
         self.is_half_closed = False
-        """Whether the client itself has ended its input. TCP does not show whether it still reads."""
+        """Whether the client itself has closed its sending side. TCP does not show whether it reads."""
         self.closing = False
         """Whether the connection is closed, except that output may still be draining."""
 
@@ -424,7 +424,7 @@ class ClientSocket(asyncio.Protocol):
 
     def _close_transport(self) -> None:
         self._transport.close()
-        # The transport now waits for the client to read, or to end TLS. The client may never do that.
+        # The transport now waits for the client to read, or to close TLS. The client may never do so.
         if self._transport.get_write_buffer_size() or self._transport.get_extra_info("sslcontext"):
             self.proxy.network.call_later(LINGER_S, self._transport.abort)
 

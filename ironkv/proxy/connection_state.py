@@ -179,7 +179,7 @@ class ConnectionState:
         if transaction is None:
             if command is not None and reply[0] != ERROR:
                 self._apply(command, args, reply)
-        elif args[0].upper() == b"EXEC":  # by name, because even an invalid EXEC ends the transaction
+        elif args[0].upper() == b"EXEC":  # by name, because even an invalid EXEC closes the transaction
             self._end_transaction()
             if transaction.changes_connection and reply[0] == ARRAY:
                 for queued, result in zip(transaction.requests, items_of(reply), strict=False):

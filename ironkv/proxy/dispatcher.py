@@ -191,7 +191,7 @@ class Dispatcher(ClientPart):
             self._queue.stuck_at = proxy.now
         if not self._client.id:
             waited_s = proxy.now - self._opened_at
-        elif self._requests and self._queue.stuck_at is not None:  # without any, `advance` would not end
+        elif self._requests and self._queue.stuck_at is not None:  # without any, `advance` would loop
             waited_s = proxy.now - self._queue.stuck_at
         else:
             return False

@@ -37,7 +37,7 @@ class Frontend:
         return ()
 
     def close(self) -> None:
-        """End the frontend's own work, because the proxy stops."""
+        """Stop the frontend's own work, because the proxy is shutting down."""
 
 
 MakeFrontend: TypeAlias = Callable[

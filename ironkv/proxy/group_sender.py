@@ -71,7 +71,7 @@ class GroupSender(ClientPart):
             if self._withhold_requests():
                 return True
             if self._socket.is_half_closed:
-                # End the group before the next read, so that `_withhold_requests` gets to see that read.
+                # Cut the request group before the next read, so that `_withhold_requests` sees that read.
                 candidates = islice(candidates, attempts.before_next_read(candidates))
         size, recorded, handling = plan_group(candidates, self._state.transaction)
         if recorded and self._proxy.subscribing and self.waits_for_subscribers():
@@ -100,7 +100,7 @@ class GroupSender(ClientPart):
             self.log_withheld(suspects)
         self._responder.refuse(count, error.wire)
         if error is NOT_REPEATED or transaction is not None:
-            # The refusal may have opened, failed or ended a transaction or a watch, and the leader has seen
+            # The refusal may have opened, failed or closed a transaction or a watch, and the leader has seen
             # nothing of that. A new link brings the leader's view in line with the client's.
             self._backends.current.drop_link()
         return True
@@ -199,7 +199,7 @@ class GroupSender(ClientPart):
         self._queue.blocked_at = self._proxy.network.now()
 
     def leave_blocked(self) -> None:
-        """Tell the node that a blocked client has ended its input, by half-closing the link.
+        """Tell the node that a blocked client has closed its sending side, by half-closing the link.
 
         Otherwise the command would keep waiting, and would pop an element that nobody receives. Half-closing
         lets the node treat the client as it treats its own, and still deliver a reply that is under way.
@@ -219,7 +219,7 @@ class GroupSender(ClientPart):
             self._backends.current.drop_link()
 
     def prolongs_wait(self, began_at: float) -> bool:
-        """Return whether the WAIT of a client whose input has ended still gets time. If so, await a tick.
+        """Return whether the WAIT of a half-closed client still gets time. If so, await a tick.
 
         A node grants this time on a half-closed link. A wave or a link with TLS can only be closed.
         """

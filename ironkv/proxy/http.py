@@ -80,7 +80,8 @@ async def http_port(
         if frontend.problem:
             return web.Response(status=503, text=f"{frontend.problem}\n")
         if proxy.is_ready:
-            # Failures do not make it unready: without new clients, it would never learn that they have ended.
+            # The proxy stays ready despite failed connections. Without new clients, it would open no
+            # further connection, and so would never learn that the failures have stopped.
             failures = "".join(f"{text}\n" for _, text in proxy.failures())
             return web.Response(text=f"ok\n{failures}")
         problems = "".join(

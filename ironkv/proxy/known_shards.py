@@ -103,7 +103,7 @@ class KnownShards:
             if report.cluster == self._first_cluster:
                 is_newest = report.applied >= self._first_applied
             else:
-                # An empty cluster at the addresses of a lost first shard must not end the routing. It would
+                # An empty cluster at the addresses of a lost first shard must not disable routing. It would
                 # get the keys of all shards.
                 is_newest = self._map is None or bool(report.shard)
             if is_newest:

@@ -6,7 +6,7 @@ its connections stay open and silent, and only the other nodes can tell that it 
 
 The tracker starts with the addresses on the command line, the *seeds*, and learns the members from their
 answers. Any of these addresses may lead to a different server: 127.0.0.1 does from another machine, and the
-machine of a removed member may run a trial restore. So the tracker serves one cluster, which it chooses when
+machine of a removed member may run a test restore. So the tracker serves one cluster, which it chooses when
 it starts, and an answer counts only if it has that cluster's id. Otherwise the proxy could write to a
 stranger's database. Another cluster is followed only if it has taken the known one's place, as after a
 restore in place.

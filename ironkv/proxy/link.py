@@ -46,7 +46,7 @@ class ProxyNetwork(Protocol):
     """Why links have failed before their first reply. The target is the address, as `HOST:PORT`."""
 
     def now(self) -> float:
-        """Return the time of a steady clock, in seconds."""
+        """Return the time of a monotonic clock, in seconds."""
 
     def call_later(self, delay_s: float, work: Callable[[], None]) -> None:
         """Call `work` after `delay_s` seconds, and never from within this call."""
@@ -92,7 +92,7 @@ class LinkOwner:
 
 
 _NOBODY: Final = LinkOwner()
-"""Owner of a link that has ended. An owner may abort a link amid a chunk, and must not get the rest."""
+"""Owner of a closed link. An owner that aborts a link in the middle of a chunk must not get the rest."""
 
 _TABULATED: Final = 32
 """Number of words from which a request has no entry in `_ARRAY_HEADERS`."""
@@ -148,7 +148,7 @@ class NodeLink(asyncio.Protocol):
         self.is_stale = False
         """Whether `ip` was a stale address."""
         self.failure = ""
-        """Why the link has ended before its first reply; empty if it has not."""
+        """Why the link has failed before its first reply; empty if it has not."""
         self._failures = network.failures
         self._address = address
         self._has_replied = False
@@ -235,7 +235,7 @@ class NodeLink(asyncio.Protocol):
         transport.abort()
 
     def time_out(self) -> None:
-        """End the link as failed, because the node has been silent for too long. This calls `on_lost`."""
+        """Fail the link, because the node has been silent for too long. This calls `on_lost`."""
         reason = "no answer"
         if self.is_resolving:
             reason = f"DNS has not answered for {self._address.host}"
@@ -260,7 +260,7 @@ class NodeLink(asyncio.Protocol):
 
     def _fail(self, error: Exception | None) -> None:
         if not (self._has_replied or self.is_aborted):
-            # With TLS 1.3, a node rejects the proxy's certificate only after the handshake has seemed to end.
+            # With TLS 1.3, a node rejects the proxy's certificate only after the handshake seems complete.
             self.failure = "it closed the connection without a reply; check the TLS settings and its log"
             if error is not None and not isinstance(error, ConnectionResetError):
                 self.failure = reason_of(error)

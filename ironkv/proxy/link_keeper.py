@@ -1,7 +1,7 @@
 """Link keeper: does for one client all that concerns its request links, and not a particular request.
 
 It says how a new link gets the connection state, and judges the leader's answer. It also passes on the
-messages that arrive between replies, and prepares the client for the next link when one has ended.
+messages that arrive between replies, and prepares the client for the next link when one has closed.
 """
 
 from __future__ import annotations
@@ -122,7 +122,7 @@ class LinkKeeper(ClientPart):
         elif was_logged_in and not is_open and not state.login():
             self._socket.give_up("the default user now requires a password, and the client has not sent one")
         elif not is_new:
-            # The caches were emptied when the link ended. But the client may since have cached a kept reply,
+            # The caches were emptied when the link closed. But the client may since have cached a kept reply,
             # whose keys the new leader does not track.
             self._invalidations.invalidate_caches()
 
@@ -202,7 +202,7 @@ class LinkKeeper(ClientPart):
             self._socket.partial.restart()
         self._invalidations.invalidate_caches()
         self._subscriptions.abandon()
-        # Even if the input has ended, a blocked command may have taken an element. So the client stays until
+        # Even if the input is closed, a blocked command may have taken an element. So the client stays until
         # the next link tells what has happened, or until the close turns out to be the node's decision.
         if self._queue.is_blocked and reads_from_end(self._requests[0]):
             self._socket.give_up("a blocked XREAD with $ was interrupted, and retrying it could skip entries")
@@ -221,7 +221,7 @@ class LinkKeeper(ClientPart):
     def follow_shards(self) -> bool:
         """Bring the links in line with the map and the connection state. Return False after a close.
 
-        What cannot be done yet is tried again at the next tick, and requests go on meanwhile.
+        What cannot be done yet is retried at the next tick, and does not delay requests.
         """
         shards = self._proxy.shards
         backends = self._backends

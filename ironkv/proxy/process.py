@@ -173,7 +173,7 @@ class _ClientConnections:
 
 
 class _TunedClientSocket(ClientSocket):
-    """Client socket on a real connection, which needs the options of `tune`, and a gentle end."""
+    """Client socket on a real connection, which needs the options of `tune`, and a graceful close."""
 
     __slots__ = ("_connections",)
 
@@ -331,7 +331,7 @@ class _ProxyProcess:
         await asyncio.wait([offer])  # it must leave its socket before that is closed
 
     async def _wait_for_leader(self) -> None:
-        """Raise OSError unless a leader answers. Wrong options must not end a proxy that works."""
+        """Raise OSError unless a leader answers. Wrong options must not stop a proxy that works."""
         proxy = self._proxy
         timeout_s = proxy.options.failover_timeout_s
 
@@ -395,7 +395,7 @@ class _ProxyProcess:
                 self._connections.accepted_at + GRACE_S - self._network.now(),
             )
         proxy.drain()
-        # These polls tell the nodes that this proxy ends on purpose.
+        # These polls tell the nodes that this proxy exits on purpose.
         last_polls = {shard.tracker: shard.tracker.request_poll() for shard in proxy.shards.all}
         await self._wait(lambda: not (proxy.clients or any(map(is_delivering, transports))), limit_s)
         if late := [each for each in transports.values() if not each.closing]:

@@ -1,6 +1,6 @@
 """Requests: how the proxy must handle each command, and where a request group ends.
 
-The proxy has no list of commands of its own. It derives everything from the rows of the command table, so a
+The proxy has no list of commands of its own. It derives everything from the command table, so a
 new command needs no change here.
 """
 

@@ -28,8 +28,8 @@ NOT_NOW: Final = (b"-LIMITED ", b"-BUSY ")
 NO_ROOM: Final = (b"-OOM ", b"-MISCONF ")
 """Refusals for lack of memory or disk space.
 
-Resuming and restoring are tried again after these, because the client cannot continue without them. Opening a
-session is not, and so `is_passing` leaves them out: the write that would wait may be the DEL that makes room.
+Resuming and restoring are retried after these, because the client cannot continue without them. Opening a
+session is not, and so `is_passing` leaves them out: the waiting write may be the DEL that frees memory.
 """
 _PASSING: Final = (*NOT_NOW, b"-TRYAGAIN ", b"-ERR internal error", NODE_IS_FULL)
 

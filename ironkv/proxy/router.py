@@ -241,7 +241,7 @@ class _ExpectedConnection:
     def shards_for(self, command: Command, args: Args) -> list[ProxyShard] | bytes:
         """Return the shards that the next request needs, or the encoded error if it is refused.
 
-        The list is empty if any shard will do: a transaction needs none until it names a key or ends.
+        The list is empty if any shard will do: a transaction needs none until its first key or its EXEC.
         """
         table = self.table
         reach, slot, refusal = classify(

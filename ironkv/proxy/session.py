@@ -52,7 +52,7 @@ class OpenRequestGroup:
         return [b"IRONKV", b"SESSION-RUN", self.session, *(b"%d" % each for each in numbers)]
 
     def resume_request(self) -> Args:
-        """Return the request that ends the group for good, and whose reply lists the kept replies."""
+        """Return the request that stops the group for good, and whose reply lists the kept replies."""
         return [b"IRONKV", b"SESSION-RESUME", self.session, b"%d" % self.lane, b"%d" % self.number]
 
 

@@ -89,7 +89,7 @@ class ProxyShard:
             self._has_warned = True
             log.warning("no leader for %.1f s (%s)", self.silent_s, self.tracker.problems())
         if self.term and self.silent_s >= self._failover_timeout_s:
-            # Make the clients leave the silent leader. Their requests in flight would otherwise never end.
+            # Make the clients leave the silent leader. Their requests in flight would otherwise hang.
             self._change_term(0)
 
     def _on_leader(self) -> None:

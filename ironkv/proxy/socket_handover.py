@@ -1,13 +1,13 @@
 """Socket handover: `ironkv proxy --replace` takes the listening sockets of the running proxy on its port.
 
 Each proxy listens on a *handover socket*, whose name follows from its address. The name is in Linux's
-abstract namespace, so like a port it needs no file and ends with its last descriptor.
+abstract namespace, so like a port it needs no file and vanishes with its last descriptor.
 
     new: connects              old: sends all its listening sockets, and continues to serve
     new: finds the leader, begins to accept clients, and sends READY
-                               old: stops accepting, answers what it has accepted, and ends
+                               old: stops accepting, answers what it has accepted, and exits
 
-If the new process ends before READY, the old one is not affected. Anybody can connect to an abstract socket,
+If the new process exits before READY, the old one is not affected. Anybody can connect to an abstract socket,
 or take its name first. So both sides check that the other one runs as the same user.
 """
 

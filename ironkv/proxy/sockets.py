@@ -82,7 +82,7 @@ class ListeningSockets:
         return [sock.fileno() for sock in self.in_use]
 
     def end_loan(self) -> None:
-        """Note that the new proxy has ended without taking over."""
+        """Note that the new proxy has exited without taking over."""
         self._is_lent = False
 
     def close(self, *, remove_files: bool) -> None:

@@ -238,7 +238,7 @@ class SubscriptionLink(LinkOwner):
             self._on_error(wire)
 
     def _on_error(self, wire: bytes) -> None:
-        """Keep an established link through a rate limit or a busy script. Any other error ends the link.
+        """Keep an established link through a rate limit or a busy script. Any other error closes the link.
 
         Replacing an established link could cost the client messages, while a new link has nothing to lose.
         No node answers a request for the progress with LIMITED or BUSY. So that reply is still to come, and

@@ -48,7 +48,7 @@ UNUSED_S: Final = 5.0
 SILENT_S: Final = 1.0
 """Seconds without an answer after which a link is replaced, provided that the client can do without it."""
 RETRY_FIRST_S: Final = 0.2
-"""Seconds before a node is tried again after its link has failed. Each further failure doubles the pause."""
+"""Seconds before a node is retried after its link has failed. Each further failure doubles the pause."""
 RETRY_MAX_S: Final = 30.0
 """Maximum seconds of that pause."""
 RETRY_REFUSED_MAX_S: Final = 1.0
@@ -176,7 +176,7 @@ class SubscriptionLinks:
             self._on_changed()
 
     def release(self) -> None:
-        """End a change, and pass on the messages that had to follow its confirmations."""
+        """Complete a change, and pass on the messages that had to follow its confirmations."""
         held = self._held
         self._forget_change()
         for message in held:

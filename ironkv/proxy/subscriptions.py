@@ -227,7 +227,7 @@ class ClientSubscriptions:
         return one_by_one(b"subscribe", sorted(self._names))
 
     def clear(self) -> None:
-        """End all subscriptions without confirmations, after RESET or because the client is gone."""
+        """Drop all subscriptions without confirmations, after RESET or because the client is gone."""
         self._names.clear()
         for links in self._links.values():
             links.close()

@@ -1,7 +1,7 @@
 """Wave: requests of one client that are in flight at several shards, and whose replies must keep their order.
 
-Each shard gets a *share* of the wave, which its backend sends as a request group. If the link ends, the group
-is resumed at the shard to which it was sent, whoever owns the slots by then. Only what has not taken effect
+Each shard gets a *share* of the wave, which its backend sends as a request group. If the link fails, the
+group is resumed at the shard to which it was sent, whoever owns the slots now. Only what has not taken effect
 there is routed again. All open requests for one slot are in one share and move on together, so they keep
 their order.
 
@@ -234,7 +234,7 @@ class Wave:
             pieces = share.pieces
             stuck_at = share.stuck_at
             share.pieces = []
-            share.stuck_at = None  # the deadline goes with the pieces, and ends with their replies
+            share.stuck_at = None  # the deadline goes with the pieces, until they have replies
             plan = divide(pieces, table.owners)
             if plan.pieces.keys() != {shard}:
                 share.backend.forget_attempts()
@@ -297,7 +297,7 @@ class Wave:
                 if error is NOT_REPEATED:
                     self.owner.log_withheld(requests[:count])
                 self._refuse(share, count, error.wire)
-            elif is_half_closed:  # end the group before the next read, which must come here, too
+            elif is_half_closed:  # cut the group before the next read, which must come here, too
                 return backend.attempts.before_next_read(requests) or len(requests)
             else:
                 break

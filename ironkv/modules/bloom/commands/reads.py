@@ -31,7 +31,7 @@ _REDIS_LAYER_BYTES: Final = 64
 
 
 def _read(name: str, arity: int, flags: str = "") -> Callable[[F], F]:
-    """Add the row of a read."""
+    """Declare a read command."""
     return command(name, arity, Route.READ, f"readonly fast @read @bloom {flags}", keys=ONE_KEY)
 
 

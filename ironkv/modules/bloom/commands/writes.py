@@ -1,7 +1,7 @@
 """Writes of Bloom filters: BF.RESERVE, BF.ADD, BF.MADD, BF.INSERT and BF.LOADCHUNK.
 
 A request of a few bytes can allocate hundreds of megabytes. So each write first computes the layout that it
-would produce. The leader asks for the same layout (`allocation_of`), and checks its memory before the trial.
+would produce. The leader asks for the same layout (`allocation_of`), and checks memory before the dry run.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from ironkv.state.tables.feature_level import BLOOM_FILTERS
 def _write(
     name: str, arity: int, check: Check | None = None, *, flags: str = "", key_flags: str = "RW insert"
 ) -> Callable[[F], F]:
-    """Add the row of a write."""
+    """Declare a write command."""
     flags = f"write denyoom @write @bloom +counts_changes {flags}"
     return command(
         name, arity, Route.WRITE, flags, keys=ONE_KEY, key_flags=key_flags, check=check, level=BLOOM_FILTERS

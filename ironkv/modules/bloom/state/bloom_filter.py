@@ -112,7 +112,7 @@ class BloomFilter:
 def layout_after(layout: Layout, items: Sequence[bytes], present: BloomFilter | None) -> Layout:
     """Return a layout with all layers that adding the items may need. Raises CommandError at a limit.
 
-    `present` is the filter that has `layout`, or None if it does not exist yet. Its own items need no room.
+    `present` is the filter that has `layout`, or None if it does not exist yet. Its own items need no space.
     Otherwise a client that repeats an item at a full filter would be charged for a new layer each time.
     """
     if not layout.scales or len(items) <= layout.layers[-1].room:

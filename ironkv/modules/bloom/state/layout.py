@@ -55,7 +55,7 @@ In an old filter, the last field is the logarithm of the number of bits.
 def _bits_per_item(error_rate: float) -> float:
     """Return the optimal number of bits for each item.
 
-    The last bit of `math.log` depends on the C library and the processor, and the result is stored. So
+    The last bit of `math.log` depends on the C library and the CPU, and the result is stored. So
     replicas could differ. The logarithm of `decimal` is correctly rounded on every machine.
     """
     return -float(Context(prec=40).ln(Decimal.from_float(error_rate))) / _LN2_SQUARED

@@ -1,6 +1,6 @@
 """Paged bits: a long array of bits, of which a draft and a snapshot copy only what changes.
 
-The obvious form would be one `bytearray`. But the leader tries each BF.ADD on a draft, and a snapshot in
+The obvious form would be one `bytearray`. But each BF.ADD gets a dry run on a draft, and a snapshot in
 progress must not see later writes. Both would have to copy the whole array, which may have 100 MB.
 
 So the array is a list of immutable pages, and setting a bit replaces its page. A snapshot copies the list,

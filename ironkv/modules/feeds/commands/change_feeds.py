@@ -200,7 +200,7 @@ def _start_of_chain(stream: Stream | None, now_ms: int) -> int:
     key_flags="RW update",
 )
 def changefeed_drop(db: Database, args: Args, now_ms: int) -> Reply:
-    """End a rule of the selected database: CHANGEFEED DROP stream. Returns 1 if it existed, otherwise 0."""
+    """Drop a rule of the selected database: CHANGEFEED DROP stream. Returns 1 if it existed, otherwise 0."""
     tables = db.keyspace.tables
     dropped = tables.contents(FEEDS).by_stream.get((db.index, args[2]))
     if dropped is None:

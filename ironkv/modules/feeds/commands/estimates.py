@@ -29,7 +29,7 @@ FIELD_BYTES: Final = 100
 USUAL_FIELD: Final = 8
 """Bytes of a hash's field and its value that an estimate assumes at least. Few hashes have less."""
 SMALL_RECORD: Final = 256
-"""Bytes of its key and value up to which the record of a delete needs no room."""
+"""Bytes of its key and value up to which the record of a delete is accepted without free memory."""
 _FIELDS_OF_ANY_TYPE: Final = max(each.record_fields_max for each in VALUE_TYPES.values())
 
 
@@ -70,7 +70,7 @@ def needs_room(command: Command, size: int) -> bool:
 def bound_of_records(feeds: ChangeFeeds, command: Command, requests: Sequence[Args]) -> Cost:
     """Return an upper bound for the records of requests of one write, whose values are not known yet.
 
-    The bound has no memory for records that need no room (`needs_room`).
+    The bound omits the records that are accepted without free memory (`needs_room`).
     """
     if command.has_one_key:
         keys = [args[1] for args in requests]
@@ -117,12 +117,12 @@ def _fields_max(command: Command) -> int:
 def costs_on_draft(draft: Keyspace, effects: Sequence[Any]) -> Iterator[Cost]:
     """Yield the cost of each record that effects will cause, from the values that they have left on a draft.
 
-    Only records that need room count (`needs_room`), and none of a deleted key. The bound of
+    Only records that need free memory count (`needs_room`), and none of a deleted key. The bound of
     `bound_of_records` would not do here: for many small values it may be a thousand times too high, and
-    the leader would evict that much to make room.
+    the leader would evict that much data.
     """
     feeds = FEEDS.of(draft)
-    # By database and key: a write of that key, if possible one whose records always need room.
+    # By database and key: a write of that key, if possible one whose records always need free memory.
     keys: dict[int, dict[bytes, Command]] = {index: {} for index in feeds.prefixes_by_database}
     selected = 0
     for effect in effects:

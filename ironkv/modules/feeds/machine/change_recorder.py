@@ -39,7 +39,7 @@ from ironkv.state.types.values import Value, type_name
 PURGE_STEP: Final = 8
 """Expired keys that are purged between two looks at the cost of their records."""
 PURGE_WORK_NS: Final = 50_000_000
-"""Estimated work for records at which the purge of an entry ends. The next entry continues it."""
+"""Estimated work for records at which the purge of an entry stops. The next entry continues it."""
 
 _EXPIRED: Final = b"expired"
 _UNNAMED: Final = SIDE_EVENTS | {UNANNOUNCED}
@@ -65,7 +65,7 @@ class _PendingRecords:
         self.records: deque[Record] = deque(maxlen=feed.rule.maxlen)
         """The newest records, without `prev`. The trim would remove older ones at once."""
         self.count = 0
-        """Number of records, including those that `records` has no room for."""
+        """Number of records, including those that do not fit into `records`."""
 
     def wants(self, events: list[bytes]) -> bool:
         """Return whether a change with these events gets a record."""
@@ -174,7 +174,7 @@ class ChangeRecorder(Recorder, Observer):
         """Purge up to `maximum` expired keys and fields, and record them.
 
         The records of a thousand large hashes would take seconds, in which no heartbeat is sent. So the purge
-        ends early once its records are costly. It counts as one item, or a hash would get a record for each
+        stops early once its records are costly. It counts as one item, or a hash would get a record for each
         step that removes some of its fields.
         """
         notes_ns = 0
@@ -262,7 +262,7 @@ def _count_missed(feed: ChangeFeed, stream: Stream, excess: int, skipped: int, n
     """Count the records that a consumer group is about to lose.
 
     `excess` is the number of entries that the trim will remove, and `skipped` that of the records for which
-    the stream had no room at all. The consumers of a group each see only some of the records, so they cannot
+    the stream had no space at all. The consumers of a group each see only some of the records, so they cannot
     follow the chain of `prev` themselves.
     """
     read_id, name = min((group.last_id, name) for name, group in stream.groups.items())

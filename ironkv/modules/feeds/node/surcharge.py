@@ -56,7 +56,7 @@ class RecordSurcharge(Feature, Observer):
             self._follow_rules()
             for _, feeds in self._coming_rules:
                 total += bound_of_records(feeds, command, requests)
-        # Records that need no room never keep a delete from running, but their work still closes the batch.
+        # Records that need no free memory never block a delete, but their work still closes the batch.
         return total if total.memory else Cost(min(total.work, ENTRY_WORK_NS))
 
     def on_draft(self, draft: Keyspace, effects: Sequence[Any]) -> Iterable[Cost]:

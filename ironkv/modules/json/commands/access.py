@@ -21,7 +21,7 @@ from ironkv.state.keyspace.keyspace import Database
 CHECKED_BYTES_MAX: Final = 128 << 10
 """Bytes of paths and values up to which a write is parsed before it is logged.
 
-A check runs before the trial, so nothing else would bound its time. The handler finds the same mistakes.
+A check runs before the dry run, so nothing else would bound its time. The handler finds the same mistakes.
 """
 
 NO_KEY: Final = "ERR could not perform this operation on a key that doesn't exist"
@@ -43,18 +43,18 @@ def wrong_kind(expected: str) -> CommandError:
     return CommandError(f"WRONGTYPE wrong type of path value - expected {expected}")
 
 
-# -- rows
+# -- declaring commands
 
 
 def json_read(name: str, arity: int) -> Callable[[F], F]:
-    """Add the row of a read whose first argument is its key."""
+    """Declare a read command whose first argument is its key."""
     return command(name, arity, Route.READ, "readonly @read @json", keys=ONE_KEY)
 
 
 def json_write(
     name: str, arity: int, check: Check, flags: str = "", *, keys: tuple[int, int, int] = ONE_KEY
 ) -> Callable[[F], F]:
-    """Add the row of a write.
+    """Declare a write command.
 
     No JSON write has the trait `deletes`, because removing a part of a document stores a new one.
     """

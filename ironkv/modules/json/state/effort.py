@@ -1,4 +1,4 @@
-"""Effort: counts the work and the memory of a path, and ends one that needs too much.
+"""Effort: counts the work and the memory of a path, and aborts one that needs too much.
 
 The length of a path says little about its cost. `$..*..*..*` selects each value of a deep document thousands
 of times, and each further `[0,0]` doubles the matches. Only running the path shows what it needs.
@@ -19,7 +19,7 @@ WORK_FLOOR_NS: Final = 500_000_000
 WORK_PER_BYTE_NS: Final = 2_000
 """Work that paths may always take, and what each byte of their documents adds to that."""
 CALL_NS_MAX: Final = 250_000_000
-"""Maximum work of one call into C. Meanwhile the node can neither end a read nor send a heartbeat."""
+"""Maximum work of one call into C, during which the node can neither abort a read nor send a heartbeat."""
 HELD_FLOOR: Final = 32 << 20
 HELD_PER_BYTE: Final = 4
 """Bytes that the matches and the reply may always take, and what each byte of the documents adds to that."""
@@ -35,7 +35,7 @@ DECODE_BYTE_NS: Final = 15
 
 
 class TooMuchEffort(LimitExceeded):
-    """A path was ended before it had found all its matches."""
+    """A path was aborted before it had found all its matches."""
 
     def __init__(self, resource: str, limit: str) -> None:
         super().__init__(f"ERR this JSON request needs too much {resource} ({limit}): use a narrower path")
@@ -59,7 +59,7 @@ class Effort:
         self.opened_max = opened_max
         self.work_ns = 0
         self.held_bytes = 0
-        """Memory of the matches and of the reply, which stays in use until the request ends."""
+        """Memory of the matches and of the reply, which stays in use until the request is done."""
         self.opened_bytes = 0
         """Bytes of the containers that the present path has opened, each with all its contents."""
 

@@ -31,7 +31,7 @@ PROGRAM_BYTES_MAX: Final = 4 << 20
 """Memory that RE2 may use for an expression of a read or on a draft. Applying a write gets twice as much.
 
 A class of hundreds of letters that is repeated hundreds of times reaches this limit. The exact point may
-differ between versions and processors. Without the margin, a write that the leader has accepted could fail on
+differ between versions and CPUs. Without the margin, a write that the leader has accepted could fail on
 another replica.
 """
 UNICODE_CLASS_SIZE: Final = 40

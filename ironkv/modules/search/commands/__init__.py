@@ -1,7 +1,7 @@
 """The FT.* commands. The module's `state` has the query engine, and its `node` the work between entries.
 
 Reading order
-    flags         what the rows of all these commands share
+    flags         the flags that all these commands share
     schema        parses the definition of an index
     definitions   FT.CREATE, FT.ALTER and the aliases: writes to `modules.search.state.indexes`
     views         what a query sees of an index: on the keyspace, within an entry, or on a draft

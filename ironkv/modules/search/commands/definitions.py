@@ -59,7 +59,7 @@ DOCUMENT_BYTES: Final = 250
 FIELD_BYTES: Final = 50
 """Memory of one field of a document, without its text or vector."""
 PREFIXES_MAX: Final = 50_000
-"""Maximum prefixes of all indexes together. Each takes 220 bytes in `CoveredKeys`, which no trial builds."""
+"""Maximum prefixes of all indexes together. Each takes 220 bytes in `CoveredKeys`, unseen by dry runs."""
 
 _WRITE: Final = f"write {OF_SEARCH} +uses_index"
 
@@ -80,7 +80,7 @@ def _store(db: Database, definitions: dict[bytes, IndexDefinition], aliases: dic
 
 
 def _preview(args: Args) -> IndexDefinition:
-    """Parse FT.CREATE before its trial, where nothing would bound the time. Raises CommandError."""
+    """Parse FT.CREATE before its dry run, where nothing would bound the time. Raises CommandError."""
     return parse_create(args, LongPaths.SKIP)
 
 

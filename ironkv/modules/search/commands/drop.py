@@ -109,7 +109,7 @@ def _decide(context: Context, db: Database, args: Args) -> list[bytes]:
     read = partial(_documents, db, args[1], limit_ns)
     if context.env is None:
         return read()
-    # A trial may end a write at any line, which would damage the contents. A read ends only between two
+    # A dry run may be aborted at any line, which would corrupt the index. A read stops only between two
     # documents.
     keys: list[bytes] = context.env.limited_read(context.client, find(args), read, True)
     return keys

@@ -1,4 +1,4 @@
-"""The part of a row that all FT commands share."""
+"""The flags that all FT commands share."""
 
 from typing import Final
 

@@ -71,7 +71,7 @@ class LongPaths(Enum):
     COMPILE = auto()
     """For a logged write, which may come from an older version or from the source of a migration."""
     SKIP = auto()
-    """For code that looks at a request before its trial. `check` must not refuse what a log may contain."""
+    """For code that inspects a request before its dry run. `check` must not refuse what a log may contain."""
 
 
 class _SchemaReader:

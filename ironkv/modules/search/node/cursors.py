@@ -68,7 +68,7 @@ class AggregationCursor:
         Its id would not do, because a new connection of the proxy takes over the id of the lost one.
         """
         self.ends_ms = 0.0
-        """Steady time at which it has been idle for too long."""
+        """Monotonic time at which the cursor has been idle for too long."""
 
 
 class Cursors(Feature):
@@ -94,7 +94,7 @@ class Cursors(Feature):
         return self.group.scheduler.run_on_loop(partial(self._open, client, request, result))
 
     def _open(self, client: Client, request: Args, result: PagedResult) -> Reply:
-        """Return the first page with the id of the next one. Raises CommandError if there is no room."""
+        """Return the first page with the id of the next one. Raises CommandError at a cursor limit."""
         page = _next_page(client, result)
         if not result:
             return page, 0

@@ -57,7 +57,7 @@ RETRY_S: Final = 1.0
 MEMORY_CHECK_NS: Final = 25_000_000
 """Time of indexing between two looks at the machine's memory. It adds a few megabytes."""
 RESERVE_SHARE: Final = 0.25
-"""Share of the machine's reserve that indexing may take. Writes end earlier, so their keys get indexed."""
+"""Share of the machine's reserve that indexing may take. Writes stop earlier, so their keys get indexed."""
 BACKLOG_NS: Final = 50_000_000
 """Work for the dirty keys above which writers and queries wait."""
 BACKLOG_KEYS: Final = 2_000
@@ -144,7 +144,7 @@ class Indexing(Feature, Observer):
         server.blocked.subscribe(self._on_blocked)
 
     def _on_blocked(self, frame: FrameType) -> None:
-        """End the extraction of a document if it takes too long. This runs in a signal handler."""
+        """Abort the extraction of a document if it takes too long. This runs in a signal handler."""
         if (extraction := running_timer(frame)) is not None:
             # Every other leader would have to index the same document.
             self.group.links.send_busy_heartbeat()
@@ -197,7 +197,7 @@ class Indexing(Feature, Observer):
         self._after_turn()
 
     def _has_memory(self) -> bool:
-        """Return whether the machine has room for another slice.
+        """Return whether the machine has enough free memory for another slice.
 
         No estimate knows how large an index becomes: different words take ten times their text, and any
         number of indexes may cover a key. Without this check, the system would kill every node, and again

@@ -11,7 +11,7 @@ Reading order
     contents         the documents of an index, each with a number, and a store for each field:
                      `postings` for tags and words, `columns` for numbers and places, and `vectors`
     extraction       what an index takes from a document, by `loading`, `text` and `literals`.
-                     `extraction_timer` ends one that takes too long
+                     `extraction_timer` aborts one that takes too long
     view             an index as one query sees it
     query            the tree of clauses, which `query_parser` builds from the tokens of `query_scanner`
     evaluation       the documents that match a clause, by `term_selectors` and `proximity`

@@ -1,4 +1,4 @@
-"""Extraction timer: ends the extraction of a document that has taken too much processor time.
+"""Extraction timer: aborts the extraction of a document that has taken too much CPU time.
 
 Every node extracts the values of each document for each index, and does so again after each start. Limits
 bound the work that can be counted, and a document beyond them is left out on every node. This timer is
@@ -6,8 +6,8 @@ for the work that no count has foreseen. Its verdict may differ between nodes, s
 document: two replicas would then give different results. It breaks the whole index on this node instead.
 
 The timer costs nothing while extraction is fast, because only the busy signal looks at it
-(`node.busy_signal`). It counts the processor time of the thread, so a pause of the process or a crowded
-machine breaks no index. An extraction changes only its own variables, and may be ended at any point.
+(`node.busy_signal`). It counts the CPU time of the thread, so a pause of the process or a crowded
+machine breaks no index. An extraction changes only its own variables, and may be aborted at any point.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 LIMIT_S: Final = 3.0
-"""Seconds of processor time for one document in one index. The counted limits allow about one second."""
+"""Seconds of CPU time for one document in one index. The counted limits allow about one second."""
 
 
 class ExtractionOverrun(Exception):
-    """The extraction of one document was ended for its time."""
+    """The extraction of one document was aborted because it took too long."""
 
     def __init__(self) -> None:
         super().__init__(f"took more than {LIMIT_S:g} s")
@@ -36,7 +36,7 @@ class ExtractionTimer:
 
     def __init__(self) -> None:
         self._first_seen_s: float | None = None
-        """Processor time at the first signal that has met the running extraction."""
+        """CPU time at the first signal that has met the running extraction."""
 
     def run(self, extract: Callable[..., T], document: object) -> T:
         """Return the result of `extract` for a document. Raises ExtractionOverrun."""
@@ -44,7 +44,7 @@ class ExtractionTimer:
         return extract(document)
 
     def check(self, cpu_s: float) -> None:
-        """Raise ExtractionOverrun if the time is up. `cpu_s` is the thread's processor time in seconds."""
+        """Raise ExtractionOverrun if the time is up. `cpu_s` is the thread's CPU time in seconds."""
         if self._first_seen_s is None:
             self._first_seen_s = cpu_s
         elif cpu_s - self._first_seen_s >= LIMIT_S:

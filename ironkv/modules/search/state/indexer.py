@@ -3,7 +3,7 @@
 Applying an entry only notes which keys have changed. Those keys are *dirty* until the node reads them again,
 which it does in slices between entries (`modules.search.node.indexing`), or right before a query
 (`commands.search.views`). A new index, a restart and a new state are one case: the contents begin empty, and
-a *scan* visits all slots. The index is *built* once its scan has ended. A key that many indexes cover is
+a *scan* visits all slots. The index is *built* once its scan is done. A key that many indexes cover is
 noted only once, and waits in `SharedKeys`. It counts as dirty in all of them.
 
 If indexing a key raises an exception or overruns its timer (`extraction_timer`), the index is *broken* on
@@ -16,7 +16,7 @@ Invariant
         the key or a field expires.
 
 Nothing here may be interrupted (`ironkv.interruption`), and each method does little at a time. So a query
-that is ended for taking too long stops between two documents, and leaves no document half indexed.
+that is aborted for taking too long stops between two documents, and leaves no document half indexed.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def import_engine() -> None:
     They need numpy, which takes 18 MB and a tenth of a second. So a node imports them only for its first
     index.
     """
-    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # otherwise numpy starts a thread for each processor
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # otherwise numpy starts a thread for each CPU core
     import_module(_ENGINE)
 
 
@@ -139,7 +139,7 @@ class LocalIndex:
 
     @property
     def is_built(self) -> bool:
-        """Whether the scan has ended, so that only the dirty keys are not current."""
+        """Whether the scan is complete, so that only the dirty keys are not current."""
         return self._next_slot >= SLOTS and not self._unscanned
 
     @property
@@ -200,7 +200,7 @@ class LocalIndex:
     def step(self) -> bool:
         """Index one dirty key, and one key of the scan. Return whether any work is left.
 
-        Both get a turn. If dirty keys came first, the scan would never end under a steady load of writes.
+        Both get a turn. If dirty keys came first, the scan would never finish under a steady load of writes.
         """
         if self.dirty:
             self.index_dirty_key()
@@ -472,7 +472,7 @@ class Indexer(Observer):
     # -- while an entry is applied
 
     def table_changed(self, table: Table[Any]) -> None:
-        """Only note the change. Following it takes time for all prefixes, and no trial measures that.
+        """Only note the change. Following it takes time for all prefixes, and no dry run measures that.
 
         For example, one transaction may change an alias 3,000 times. No write is missed meanwhile, because a
         new index begins with a scan.

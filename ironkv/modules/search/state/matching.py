@@ -1,6 +1,6 @@
 """Matches: the documents that a query finds in a view, and the orders in which a reply lists them.
 
-Every order ends with the key. So it does not depend on the numbers of the documents, and the pages of a
+Ties are broken by key. So the order does not depend on the numbers of the documents, and the pages of a
 result fit together even if different nodes answer them.
 """
 

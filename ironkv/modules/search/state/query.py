@@ -36,7 +36,7 @@ class HasTerm(Clause, frozen=True):
 
 
 class InRange(Clause, frozen=True):
-    """The clause `@field:[minimum maximum]`. An exclusive end is replaced by the next double inside."""
+    """The clause `@field:[minimum maximum]`. An exclusive bound is replaced by the next double inside."""
 
     field: int
     minimum: float

@@ -115,7 +115,7 @@ class _Selection(NamedTuple):
 class VectorRows:
     """Vectors of one field, as the rows of a matrix that is divided into blocks.
 
-    The rows have no gaps: the last row moves into the place of a removed one. So deleting documents frees
+    Rows are contiguous: the last row moves into the place of a removed one. So deleting documents frees
     blocks, which eviction relies on.
     """
 
@@ -286,7 +286,7 @@ class VectorRows:
 
     def remove(self, number: int) -> None:
         rows = self._rows_of(number)
-        # In descending order, the row that fills a gap never belongs to this document.
+        # In descending order, the row that fills a hole never belongs to this document.
         for row in sorted(rows, reverse=True):
             self._remove_row(row)
         self._row_of[number] = _NO_ROW

@@ -74,7 +74,7 @@ class IndexView:
             self.total_length += apart.total_length
 
     def check_room(self, size: int) -> None:
-        """Raise CommandError unless the machine has room for a query that takes `size` bytes in all.
+        """Raise CommandError unless the machine has free memory for a query that takes `size` bytes in all.
 
         A short request can make hundreds of megabytes, for which the system would kill a node in a container.
         """

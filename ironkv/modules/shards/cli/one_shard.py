@@ -119,7 +119,7 @@ def enter_history(keyspace: Keyspace, reply: Any) -> None:
 def rejoined(old: Sharding, current: ShardMap) -> Sharding:
     """Return an old state with the map of the running cluster. Raises Refused if its slots have changed.
 
-    No move of a shard ends while it is down, so the result stays true until the shard runs.
+    No move of a shard completes while the shard is down, so the result stays true until the shard runs.
     """
     new = Sharding(old.name, old.token, current, shared_index=old.shared_index)
     if current.id != old.map.id or new.own is None:

@@ -1,6 +1,6 @@
 """Changes of `ironkv shards`: each shows its plan, asks, hands it to the first shard, and watches.
 
-The cluster does the work. So the program may end at any time, and a second run continues to watch.
+The cluster does the work. So the program may exit at any time, and a second run continues to watch.
 """
 
 from __future__ import annotations
@@ -175,7 +175,7 @@ class Change:
         self.status = current(first)
         self.earlier = shard_plan.under_way(self.status)
         self.owners = shard_plan.after(shard_plan.owners(self.status), self.earlier)
-        """Owners once the moves under way have ended."""
+        """Owners once the moves in progress have completed."""
         self.feeds = self._read_feeds()
         """Stream of a change feed, by its slot. Such a slot cannot move."""
         self.transfers: Sequence[PlannedTransfer] = ()

@@ -1,4 +1,4 @@
-"""The report of the check before growing, for `ironkv shards check` and `ironkv shards add`.
+"""The report of the preflight check, for `ironkv shards check` and `ironkv shards add`.
 
 The nodes count the requests that would be refused or split with shards (`modules.shards.node.growth_check`).
 """

@@ -34,7 +34,7 @@ def under_way(status: ShardingStatus) -> list[PlannedTransfer]:
 
 
 def after(before: Owners, transfers: Sequence[PlannedTransfer]) -> Owners:
-    """Return the owners once these transfers have ended."""
+    """Return the owners once these transfers have completed."""
     result = dict(before)
     for source, target, slots in transfers:
         result[source] &= ~slots

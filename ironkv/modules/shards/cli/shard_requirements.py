@@ -169,12 +169,12 @@ class FreeMemory(NamedTuple):
 
 
 class ShardContents(NamedTuple):
-    """Size of a shard's data, and its room for more."""
+    """Size of a shard's data, and the memory that is free for more."""
 
     keys_by_slot: Sequence[int]
     bytes_by_slot: Sequence[float]
     room: FreeMemory | None
-    """Least room among the nodes that answer, because each of them holds all data of the shard."""
+    """Lowest free memory among the nodes that answer, because each node holds all data of the shard."""
 
     @classmethod
     def read(cls, leader: ClusterClient) -> ShardContents:

@@ -62,7 +62,7 @@ def started(directory: ClusterDirectory, name: str) -> ClusterClient:
         shard = directory.shards(cluster)[name]
         try:
             lifecycle.start(directory, cluster, shard.nodes)
-        except RuntimeError as error:  # a node ended at once
+        except RuntimeError as error:  # a node exited immediately
             raise Refused(str(error)) from None
     return shard.follow_leader()
 

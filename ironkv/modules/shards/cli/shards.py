@@ -245,7 +245,7 @@ def _advice(status: ShardingStatus, rows: Sequence[dict[str, Any]]) -> Iterator[
                 leaders.update({shard.leader.host: -1, idle.host: 1})
 
 
-# -- the check before growing
+# -- the preflight check
 
 
 def check(options: argparse.Namespace) -> int:

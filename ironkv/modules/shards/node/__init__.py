@@ -4,7 +4,7 @@ The rules that keep the data safe are in `ironkv.modules.shards.machine`. This p
 decides which step to log next. Messages between shards may be lost, repeated or late, and a node may crash
 and forget everything that is kept here. So no part has a queue of work. Each has a method `poll`, which
 compares the replicated state with the latest messages and takes the next step. A cluster without shards runs
-none of this, apart from `unjoined` and the check before growing if it has `cluster.sharded`.
+none of this, apart from `unjoined` and the preflight check if it has `cluster.sharded`.
 
 DESIGN.md follows one slot move through the code. Read the files in this order:
 
@@ -32,7 +32,7 @@ DESIGN.md follows one slot move through the code. Read the files in this order:
     monitor, status, access_report, facts, metrics    inform operators
     map_report      informs proxies
 
-    growth_check    the check before growing: which requests would be refused if this cluster had shards
+    growth_check    the preflight check: which requests would be refused if this cluster had shards
     growth_gate     finds these requests
     request_counts  counts them, in a form that nodes can merge
 """

@@ -30,9 +30,9 @@ class Contact:
         self._directory = directory
         self._scheduler = own.group.scheduler
         self._current_ms: float | None = None
-        """Steady time at which this node was last known to be current; None if never since its start."""
+        """Monotonic time at which this node was last known to be current; None if never since its start."""
         self._doubt_until_ms = -inf
-        """Steady time until which every change counts as late, because a gap has only just ended."""
+        """Monotonic time until which every change counts as late, because a gap has only just ended."""
         directory.on(Heartbeat, self._on_heartbeat)
 
     def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:

@@ -1,4 +1,4 @@
-"""Coordinator: ends slot moves at the first shard, and brings the map to all other shards.
+"""Coordinator: completes slot moves at the first shard, and sends the map to all other shards.
 
 The leader of the first shard reads the heartbeats of the other leaders. When a target reports a complete
 import, the leader logs `Finish`, which changes the owner of the slots. When a heartbeat shows an old map, it

@@ -52,7 +52,7 @@ class Heard(NamedTuple):
     leader: ShardMember
     heartbeat: Heartbeat
     at_ms: float
-    """Steady time at which the heartbeat arrived."""
+    """Monotonic time at which the heartbeat arrived."""
 
 
 class Directory:
@@ -73,11 +73,11 @@ class Directory:
         self._turn = 0
         """Index into `other_nodes` of the next node whose turn it is to get a heartbeat."""
         self._due_ms = 0.0
-        """Steady time of the next regular heartbeat."""
+        """Monotonic time of the next regular heartbeat."""
         self._urgent_ms = 0.0
-        """Steady time of the next urgent heartbeat, if one is needed."""
+        """Monotonic time of the next urgent heartbeat, if one is needed."""
         self._ask_ms = 0.0
-        """Steady time at which missing heartbeats are requested next."""
+        """Monotonic time at which missing heartbeats are requested next."""
         self._version = 0
         """Version of the map when missing heartbeats were last requested."""
         self.silent_ms = SILENT_ROUNDS * HEARTBEAT_MS

@@ -40,7 +40,7 @@ RESEND_MS: Final = 500.0
 RESEND_BYTES_PER_MS: Final = 2_000
 """A large update extends `RESEND_MS` at this rate, because its receiver may still be logging it."""
 BYTES_PER_MS: Final = 50_000
-"""Limit on the rate of all updates together.
+"""Limit on the throughput of all updates together.
 
 Without it, the first shard would hold a copy of the update for every other shard in its send buffers at once.
 """
@@ -63,7 +63,7 @@ class _SyncRound(NamedTuple):
     cause: tuple[object, ...]
     """Leader, term and digest of the other shard when the round began."""
     again_ms: float
-    """Steady time at which the round is repeated. A change of `cause` repeats it sooner."""
+    """Monotonic time at which the round is repeated. A change of `cause` repeats it sooner."""
 
 
 class Distribution:
@@ -87,7 +87,7 @@ class Distribution:
         self._image: tuple[Holdings, bytes] | None = None
         """The last encoded update, with the holdings that it was made for. Most shards need the same one."""
         self._sent_until_ms = 0.0
-        """Steady time until which the bytes sent so far use up the rate `BYTES_PER_MS`."""
+        """Monotonic time until which the bytes sent so far use up the budget `BYTES_PER_MS`."""
         directory.on(Holdings, self._on_holdings)
         directory.on(Compare, self._on_compare)
         directory.on(SharedUpdate, self._on_update)

@@ -60,7 +60,7 @@ RESEND_MAX_MS: Final = 5_000.0
 LEFT_KEYS: Final = 400
 """The slots are frozen once at most this many changed keys remain to be copied."""
 LEFT_BYTES: Final = 4 << 20
-"""Bytes of changed keys for which the target is assumed to have room after the freeze."""
+"""Bytes of changed keys for which the target is assumed to have free memory after the freeze."""
 CATCH_UP_MIN: Final = 20_000
 """Minimum number of changed keys that the source copies again before it gives up catching up.
 
@@ -134,7 +134,7 @@ class _SlotTransfer:
         self.obstacle = ""
         """Reason that the target gave in its last answer for refusing a part, or an empty string."""
         self.taken_at_ms = 0.0
-        """Steady time at which `part` was taken from the backlog."""
+        """Monotonic time at which `part` was taken from the backlog."""
         self.sent_to: ShardMember | None = None
         self.resend_at_ms = 0.0
         self.resend_ms = RESEND_MS
@@ -152,7 +152,7 @@ class _Setback:
     wait_ms: float
     retry_at_ms: float
     is_frozen: bool
-    """Whether the slots were frozen at the failure. They stay frozen until the first shard ends `move`."""
+    """Whether the slots were frozen at the failure. Only the first shard can then unfreeze them."""
 
 
 class Export(Observer):
@@ -190,7 +190,7 @@ class Export(Observer):
         transfer = self._transfer
         if transfer is None:
             return None
-        # Clients add and delete keys during the copy, so the count does not end exactly at `transfer.keys`.
+        # Clients add and delete keys during the copy, so the final count may not be `transfer.keys`.
         if transfer.backlog.has_copied_all:
             copied = transfer.keys
         else:
@@ -275,7 +275,7 @@ class Export(Observer):
             self._fail(transfer, f"the source has failed to copy a value: {error!r}")
 
     def _fail(self, transfer: _SlotTransfer, reason: str) -> None:
-        """End an attempt, and record a setback that delays the next one."""
+        """Abort an attempt, and record a setback that delays the next one."""
         self._abandon()
         wait_ms = RETRY_MS
         if self._setback is not None:
@@ -296,13 +296,13 @@ class Export(Observer):
         """Return whether copying now would probably fail as the last attempt did.
 
         Without this check, a move that does not fit would fill the target's memory, be discarded, and start
-        again in an endless loop. The setback ends early if the target has been upgraded or given more memory.
+        again in an endless loop. The wait is cut short if the target is upgraded or given more memory.
         """
         setback = self._setback
         now = self._group.scheduler.monotonic_ms()
         if setback is None or not setback.reason:
             return False
-        # The estimate of `_lack_of_room` may be too high. So if the target has gained much room, try again
+        # The estimate of `_lack_of_room` may be too high. So if the target has much more memory, try again
         # whatever the estimate says.
         has_more_room = (
             transfer.room is not None
@@ -374,7 +374,7 @@ class Export(Observer):
                 transfer.resend_ms = min(2 * transfer.resend_ms, RESEND_MAX_MS)
 
     def _probe(self, transfer: _SlotTransfer, leader: ShardMember | None) -> None:
-        """Send the opening again from time to time, to learn the target's current room, level and clock.
+        """Send the opening again from time to time, to learn the target's free memory, level and clock.
 
         The target reports these only in answer to a part. Without the probe, a waiting source would never
         notice that the obstacle has gone.
@@ -389,7 +389,7 @@ class Export(Observer):
         """
         has_large = transfer.backlog.has_large_changes()
         # A new copy of a key frees the memory of the old one, whose size is not known here. So the target's
-        # present room says little. Compare the whole slots with the room that it had before the first key.
+        # free memory says little. Compare the whole slots with the free memory before the first key.
         may_not_fit = has_large or transfer.backlog.changed_bytes() > max(transfer.room or 0, LEFT_BYTES)
         if may_not_fit and (reason := self._lack_of_room(transfer.move, transfer.first_room)):
             self._fail(transfer, reason)
@@ -428,7 +428,7 @@ class Export(Observer):
     def _obstacle(self, transfer: _SlotTransfer) -> str:
         """Return why the slots must not be frozen now, or an empty string.
 
-        Only the first shard can end a freeze, and normally only after the target has the last part. So
+        Only the first shard can lift a freeze, and normally only after the target has the last part. So
         freezing while either of them is unreachable would make the slots unavailable for an unknown time.
         """
         shards = self._own.sharding.map.shards
@@ -495,7 +495,7 @@ class Export(Observer):
             self._directory.send([to], PartOffer(part, self._own.shared_digest(), transfer.level))
 
     def _on_ack(self, envelope: Envelope, ack: PartAck) -> None:
-        """Note what the target reports about its import, its room and its clock."""
+        """Note what the target reports about the import, its free memory and its clock."""
         transfer = self._transfer
         if transfer is None or ack.move != transfer.move.id:
             return

@@ -62,7 +62,7 @@ class SlotGate(Gate):
         self._held: Move | None = None
         """The move whose slots are being handed over. Requests for these slots wait."""
         self._held_ms = 0.0
-        """Steady time at which `_held` last changed."""
+        """Monotonic time at which `_held` last changed."""
         self._refuses = False
         """Whether the hand-over has lasted longer than `HOLD_MS`."""
         self._stopped: NotAvailable | None = None
@@ -78,7 +78,7 @@ class SlotGate(Gate):
     def renew(self, sharding: Sharding, freezing: Move | None) -> None:
         """Recompute the open slots from a new state. `freezing` is `Export.freezing`.
 
-        When a hand-over ends, the waiting requests pass the gate again, and either run or get MOVED.
+        After a handover, the waiting requests pass the gate again, and either run or get MOVED.
         """
         if self._stopped is not None:
             return
@@ -134,7 +134,7 @@ class SlotGate(Gate):
         if SHOWS_EPOCH in command.own_traits and self._awaits_slots:
             return None
         if command.changes_subscriptions and not command.subscribes:
-            return command  # a subscription ends on the node that has it, whatever its slot
+            return command  # a client unsubscribes on its own node, whatever the slot
         if command.on_every_shard and command.route is not LOCAL and is_routed(client):
             return stop_if_routed(client, self._verdict_without_keys(client, command, args))
         if command.name == "EXEC":

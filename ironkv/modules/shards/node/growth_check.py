@@ -1,4 +1,4 @@
-"""The check before growing: counts the requests that would be refused or split if the cluster had shards.
+"""The preflight check: counts the requests that would be refused or split if the cluster had shards.
 
 It runs on a node with `cluster.sharded` for as long as its cluster is no shard. `ironkv shards add` reads the
 counts of all nodes with SHARDS CHECK, and stops if any request would be refused.

@@ -5,7 +5,7 @@ replicated, and a new leader of the target continues where the old one stopped.
 
 Arriving keys take memory, but no client can use, delete or evict them. If an import could fill the memory,
 the target's own clients could no longer write. So an import stops well below `limits.maxmemory`. If it makes
-no progress from there, the target discards it, and the source begins again when there is room.
+no progress from there, the target discards it, and the source begins again when memory is free.
 
 Keys are left over at the source after a move, and at the target after a cancelled move or a failed attempt.
 The leader deletes them with a series of small `Sweep` steps, so that no single entry stalls the shard.
@@ -45,7 +45,7 @@ SWEEP_KEYS: Final = 500
 SWEEP_ELEMENTS: Final = 500_000
 """Number of elements in their values after which a `Sweep` takes no further key."""
 DISCARD_MS: Final = 6_000.0
-"""Time without progress after which a target that lacks room discards the keys that have arrived.
+"""Time without progress after which a target that is too full discards the keys that have arrived.
 
 This is longer than `export.RESEND_MAX_MS`, so even a new leader has received an offer before it decides.
 """
@@ -79,9 +79,9 @@ class Importer:
         self._room: int | None = None
         """Bytes that could still be imported at the last offer."""
         self._lacks_room = False
-        """Whether the last offer was refused for lack of room."""
+        """Whether the last offer was refused for lack of memory or disk space."""
         self._discard_at_ms = 0.0
-        """Steady time from which an import without progress may be discarded."""
+        """Monotonic time from which an import without progress may be discarded."""
         directory.on(PartOffer, self._on_offer)
 
     def _on_offer(self, envelope: Envelope, offer: PartOffer) -> None:
@@ -125,7 +125,7 @@ class Importer:
         if offer.level > keyspace.feature_level:
             return needs_level(offer.level, keyspace.feature_level)
         # Do not begin while the shards have different users or functions: clients that follow their keys
-        # would fail to log in, or to call a function. But if the slots are frozen, ending the pause comes
+        # would fail to log in, or to call a function. But if the slots are frozen, unfreezing them comes
         # first.
         is_frozen = offer.part.frozen_at_ms > 0
         if offer.part.number == 0 and not is_frozen and offer.shared != self._own.shared_digest():
@@ -136,7 +136,7 @@ class Importer:
         """Log a part if it fits into `room` bytes. Return why it does not, or an empty string."""
         cost = _cost_of(part, self._group.keyspace.database(0))
         # Two parts are logged even if the memory is full. The opening frees the keys of an earlier attempt,
-        # and an empty part after the freeze only ends the clients' wait.
+        # and an empty part after the freeze only completes the handover for which clients wait.
         if part.number == 0 or (part.frozen_at_ms and not cost.memory):
             need = Need.NOTHING
         elif cost.memory > room:

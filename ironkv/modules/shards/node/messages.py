@@ -103,7 +103,7 @@ class ShownMap(Struct, frozen=True, array_like=True):
 
 
 Evidence: TypeAlias = ShardHistory | ShownMap | ShardMap
-"""Fact that may prove that the history of a shard has ended (`histories`)."""
+"""Fact that may prove that the history of a shard is obsolete (`histories`)."""
 
 
 class Objection(Struct, tag=40, array_like=True):

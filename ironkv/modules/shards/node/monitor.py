@@ -25,9 +25,9 @@ class ShardMonitor:
         self._now_ms = own.group.scheduler.monotonic_ms
         self._version = 0
         self._version_ms = self._now_ms()
-        """Steady time at which this node first saw `_version` of the map."""
+        """Monotonic time at which this node first saw `_version` of the map."""
         self._strays: dict[str, tuple[ShardMember, float]] = {}
-        """For each running shard outside the map: its leader, and the steady time of its last heartbeat.
+        """For each running shard outside the map: its leader, and the monotonic time of its last heartbeat.
         """
         self._silent: set[str] = set()
         """Other shards whose heartbeats have stopped."""

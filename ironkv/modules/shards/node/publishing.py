@@ -35,7 +35,7 @@ class ShardPublishing:
         """(channel, message) of the messages that were published in this turn of the event loop."""
         self._began_ms = self._scheduler.monotonic_ms()
         self._published_ms = self._began_ms
-        """Steady time at which the last message was sent."""
+        """Monotonic time at which the last message was sent."""
         self._announce_at_ms = self._began_ms
         self._heard: dict[tuple[str, str], tuple[int, int]] = {}
         """(shard, node) -> (origin of the node's present process, number of its last message)."""

@@ -1,4 +1,4 @@
-"""Request counts: what the check before growing has found, in a form that nodes can merge.
+"""Request counts: what the preflight check has found, in a form that nodes can merge.
 
 Each node counts only its own requests, in rows with its id. A row only grows. So two copies are merged by
 taking the larger count of each row, in any order and any number of times. Rows are removed only by a new

@@ -155,7 +155,7 @@ def _target(node: str, address: Address) -> str:
 
 
 class _ToShard(PeerLink):
-    """Connection to a node of another shard. Messages wait here until the handshake has ended."""
+    """Connection to a node of another shard. Messages wait here until the handshake is complete."""
 
     dialled = True
 

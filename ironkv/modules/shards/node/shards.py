@@ -81,7 +81,7 @@ class Shards(Feature, Observer):
         self.began: Event[[ShardNode]] = Event()
         """This node has begun to run as a node of a shard."""
         self._links: list[ShardLinks] = []
-        """Links of each `ShardNode` so far. Those of a closed one end when they have been idle."""
+        """Links of each `ShardNode` so far. The links of a closed one close when they are idle."""
         self.unjoined = Unjoined(server.clients)
         neighbours.config.submit.provide(self._submit_settings)
         server.writes.beyond_group.provide(self._wait_for_other_shards)
@@ -252,7 +252,7 @@ class ShardNode:
         self.own.wake()
 
     def close(self) -> None:
-        """End all parts, because the cluster has ceased to be this shard."""
+        """Stop all components, because the cluster is no longer this shard."""
         log.info("this cluster is no longer a shard")
         self.own.close()
         self.directory.ignore_all()
@@ -269,7 +269,7 @@ class ShardNode:
         """Stop serving clients and other shards, and take no further step of a move."""
         self.gate.stop(self.history_check.reason)
         self.directory.ignore_all()
-        self._polls.clear()  # this also ends a round of `poll` that is under way
+        self._polls.clear()  # this also stops a running round of `poll`
         self._neighbours.tracking.invalidate_all()
         # A proxy must not carry a subscriber over to another history, whose messages have other positions.
         for client in self._clients.by_id.values():
@@ -282,7 +282,7 @@ class ShardNode:
         self._end_uses()
 
     def poll(self) -> None:
-        """Let each part take its next step."""
+        """Let each component do its next piece of work."""
         if self._group.is_serving and not self.own.is_closed:
             self._end_uses()
             for poll in self._polls:
@@ -295,7 +295,7 @@ class ShardNode:
             self.monitor.report_silence()
 
     def _end_uses(self) -> None:
-        """End what clients hold on slots that this shard has stopped serving.
+        """Release what clients hold on slots that this shard has stopped serving.
 
         Further writes to these keys happen at another shard, and this node will not see them. A WATCH would
         miss a change, a blocked client would wait for ever, and a client-side cache would never be

@@ -99,7 +99,7 @@ class _Asked:
     """The client's user when this node checked the command; None for an unchanged default user."""
     retry_until_ms: float
     retry_ms: float | None = None
-    """Steady time at which a refused request is sent again; None while an answer is expected."""
+    """Monotonic time at which a refused request is sent again; None while an answer is expected."""
 
 
 class SharedCommands:
@@ -116,7 +116,7 @@ class SharedCommands:
         directory.on(SharedResponse, self._on_response)
 
     def run(self, here: Executor, client: Client, command: Command, args: Args) -> bool:
-        """Send a command to the first shard, or run the step `here` for it. This is an `Executor`."""
+        """Send a command to the first shard, or run it with the executor `here`. This is an `Executor`."""
         if isinstance(client, _ForAllShards):
             return self._run_here(here, client, command, args)
         if client.pending:

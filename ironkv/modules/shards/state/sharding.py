@@ -9,7 +9,7 @@ From the point of view of one shard, each slot is in one of five states:
     foreign     Another shard owns the slot. Any keys in it are left over, and are deleted step by step.
 
 Frozen and imported slots are *undecided*, and requests for them wait. Only a newer map from the first shard
-ends these two states. A timeout must never do so: the shard cannot know how the first shard has decided, and
+lifts these two states. A timeout must never do so: the shard cannot know how the first shard has decided, and
 a wrong guess would give the slot two owners.
 """
 
@@ -243,8 +243,8 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
     def unexplained_slots(self, newer: ShardMap) -> int:
         """Return, as a bit set, the slots that `newer` takes without a freeze or gives without an import.
 
-        Normally there are none. A move ends only after its freeze and its import were committed, and a shard
-        begins its next move only after it has learned of that end. So any such slot proves that a log was set
+        Normally there are none. A move completes only after its freeze and its import were committed, and a
+        shard begins its next move only after it has learned of that. So such a slot proves that a log was set
         back. Recording the map would then delete keys that were never copied, or serve a slot without its
         keys.
         """
@@ -257,7 +257,7 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
         """Return the state after recording a map. A map that is not newer changes nothing.
 
         A shard may skip versions, so it never sees whether its move was finished or cancelled. It need not:
-        once the move is gone from the map, the freeze and the import end, and the map says who owns the
+        once the move is gone from the map, the freeze and import are over, and the map says who owns the
         slots.
         """
         if newer.id != self.map.id or newer.version <= self.map.version:

@@ -1,7 +1,7 @@
-"""Allowance: counts the memory and the work of one pipeline, and ends one that needs too much.
+"""Allowance: counts the memory and the work of one pipeline, and aborts one that needs too much.
 
 The length of a request says little about either. Thirty APPLY steps that each double a string make a
-gigabyte, and a GROUPBY on three lists visits every combination of their elements. A node ends a query after
+gigabyte, and a GROUPBY on three lists visits every combination of their elements. A node aborts a query after
 some seconds, but that is too late for memory, and a setting may remove that limit.
 """
 

@@ -132,7 +132,7 @@ class ValueComparison(Expression, frozen=True):
 
 
 class LogicalChain(Expression, frozen=True):
-    """A chain of `&&` or of `||`. It ends at the first operand that decides the result."""
+    """A chain of `&&` or of `||`. Evaluation stops at the first operand that decides the result."""
 
     decisive: bool
     """Truth of such an operand: True for `||`, and False for `&&`."""

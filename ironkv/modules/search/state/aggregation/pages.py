@@ -14,7 +14,7 @@ from ironkv.resp.replies import ByProtocol, Reply
 from ironkv.state.commands.reply_future import PagedReply
 
 PAGE_BYTES_MAX: Final = 16 << 20
-"""Memory of a reply from which its page ends, whatever COUNT says. Nothing can interrupt its encoding."""
+"""Maximum memory of one page, whatever COUNT says. Nothing can interrupt the encoding of a page."""
 REPLY_ROW_BYTES: Final = 700
 """Further memory of a row while it is part of a reply, in the forms for both protocols and encoded."""
 
