@@ -96,6 +96,6 @@ def test_data_of_a_missing_module_is_refused_and_left_untouched(tmp_path: Path, 
     assert len(errors) == 2
     for error in errors:
         assert "run a build that includes the missing modules" in error
-        assert name in error.partition("lacks")[2]
+        assert name in error.partition("missing modules")[2]
     after = stored(tmp_path)
     assert [path for path in before | after if before.get(path) != after.get(path)] == []
