@@ -1,6 +1,6 @@
 """`ironkv serve` and `ironkv-server`: reads the settings, runs a node, and reports why it stopped.
 
-The exit statuses are in `ironkv.exit_status`. Only after 69 may another start help.
+The exit statuses are in `ironkv.exit_status`. Only after status 69 can a plain restart help.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def serve(arguments: Sequence[str], program: str) -> int:
     _fit_maxclients(settings)
     try:
         return _serve(settings)
-    except ConfigError as error:  # the ACL file, which only the parts of the node can check
+    except ConfigError as error:  # the ACL file, which only the node's features can check
         return error.report(program)
 
 
@@ -134,7 +134,7 @@ def _begin_log(settings: Settings) -> None:
 
 @contextlib.contextmanager
 def _free_ports(settings: Settings) -> Iterator[None]:
-    """Replace port 0 by a free port in the settings, from which the node's parts take their addresses."""
+    """Replace port 0 by a free port in the settings, from which the node takes its addresses."""
     server = settings.server
     http = settings.http
     with contextlib.ExitStack() as held:

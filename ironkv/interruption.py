@@ -1,16 +1,17 @@
-"""Interruption: ends a read from a signal handler, at a point where that cannot leave anything half done.
+"""Interruption: aborts a read from a signal handler, at a point where that cannot leave anything half done.
 
-Python runs a signal handler between any two steps of the interrupted code, and an exception that the handler
-raises continues from there. But reads do change things: access times, tracked keys, the index of a list, and
-within an entry also the form of a value and the slots that a snapshot still needs. An exception amid such a
-change would corrupt the node. So code is not interrupted unless it is known to change only its own variables:
+Python runs a signal handler between any two bytecode instructions of the interrupted code, and an exception
+that the handler raises continues from there. But reads do change things: access times, tracked keys, the
+index of a list, and within an entry also the form of a value and the slots that a snapshot still needs. An
+exception amid such a change would corrupt the node. So code is not interrupted unless it is known to change
+only its own variables:
 
     the handlers of commands, which reach the state only through `keyspace`
     the encoders of replies and of DUMP payloads, and a few modules that only compute
     functions with the mark `interruptible`
 
 Any other function finishes first, together with all that it calls, and the exception is raised when it
-returns. A missing mark therefore delays the end of a read, but never damages the state.
+returns. A missing mark therefore delays the abort of a read, but never corrupts the state.
 `tests/server/test_interruption.py` finds both a missing mark and a wrong one.
 """
 
@@ -48,7 +49,7 @@ _readers: Final[set[CodeType]] = set()
 
 
 def interruptible(function: F) -> F:
-    """Mark a function that may end with an exception at any point, because it changes nothing that lasts.
+    """Mark a function that may be aborted at any point, because it changes nothing that lasts.
 
     The mark includes its comprehensions and inner functions, but not the functions that it calls.
     """
@@ -83,7 +84,7 @@ def reader_of(frame: FrameType | None) -> FrameType | None:
 
 
 def unfinished_frame(frame: FrameType) -> FrameType | None:
-    """Return the frame that must return before the running read may end, or None if it may end at once.
+    """Return the frame that must return before the running read can be aborted, or None if there is none.
 
     `frame` is the innermost frame of the stack. The result is the outermost frame within the read that is not
     interruptible. It is the reader itself while that runs its own statements.

@@ -7,7 +7,7 @@ check types while it decodes, so it serves the paths that every write takes.
 Most names are the libraries' own functions, because a wrapper would cost a call for each use.
 
 All functions here raise MemoryError if memory runs out. The `encode` functions of `msgspec`, also those for
-JSON, end the process with a segmentation fault instead (version 0.23). Its `encode_into` is safe.
+JSON, crash the process with a segmentation fault instead (version 0.23). Its `encode_into` is safe.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class ReusablePacker:
     """A packer with a reused buffer that grows to the largest object.
 
     A buffer above `BUFFER_KEPT` bytes is released. Otherwise, a value of 500 MB would occupy memory until the
-    process ends.
+    process exits.
     """
 
     __slots__ = ("_packer",)

@@ -29,15 +29,15 @@ Looks are counted instead of seconds, so that a stall of this process is not tak
 SILENT_LOOKS: Final = 4
 """Number of looks in a row without new input, after which the client's pipeline counts as complete."""
 LOOKS_MAX: Final = 12
-"""Number of looks after which the gathering ends although the client keeps sending."""
+"""Number of looks after which gathering stops although the client keeps sending."""
 GATHERED_BYTES: Final = 8 << 20
-"""Bytes after which no more input is gathered. More requests could hardly run before the process ends."""
+"""Bytes after which no more input is gathered. More requests could hardly run before the process exits."""
 BLOCKED_MAX_S: Final = 1.0
 """Seconds after the gathering for which the blocking commands within a pipeline may still wait."""
 
 
 class PipelineEnd:
-    """Wait for the end of the pipeline that a client may be sending. It begins with its creation."""
+    """Waits, from its creation on, for the end of the pipeline that a client may be sending."""
 
     def __init__(
         self,
@@ -45,7 +45,10 @@ class PipelineEnd:
         gathered: Callable[[], int],
         done: Callable[[], None],
     ) -> None:
-        """Call `done` at that end. `gathered` returns the bytes of the client's input that wait to be run."""
+        """Call `done` when the pipeline is complete.
+
+        `gathered` returns the bytes of the client's input that wait to be run.
+        """
         self._call_later = call_later
         self._gathered = gathered
         self._done = done

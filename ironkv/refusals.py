@@ -19,13 +19,14 @@ this table:
       any other EXEC                       the transaction ends      the transaction ends
 
 Only the reasons of Redis are listed: by their codes, and by their words if the code is ERR, which nearly any
-error may have. So a new refusal is safe from the start.
-An unknown outcome counts as another reason, too. So do users that may be out of date: a node gives WRONGPASS
-or NOPERM to such a request only once it knows that its users are current (`features.acl.stale_denials`).
+error may have. So a new refusal is safe from the start. An unknown outcome counts as another reason, too. So
+do users that may be out of date: a node gives WRONGPASS or NOPERM to such a request only once it knows that
+its users are current (`features.acl.stale_denials`).
 
 **The client of a blocking command may have left.** Workers give up during a failover or a pause, and TCP
 shows their `close()` only as the end of their input. Their BLPOPs would take jobs that nobody receives. So no
-blocking command begins once that end has arrived, whatever has delayed the command (`is_abandoned`).
+blocking command starts after the client has closed its side, whatever has delayed the command
+(`is_abandoned`).
 
 `ironkv.retry_limit` limits the number of leaders that one request may reach. Decision 32 gives the reasons.
 """
@@ -42,7 +43,7 @@ from ironkv.state.commands.table import Args, Command
 from ironkv.state.commands.transactions import ABORTED
 
 WAIT_GRACE_S: Final = 1.0
-"""Minimum seconds that a WAIT or WAITAOF gets although its client's input has ended. It may still read."""
+"""Minimum seconds that a WAIT or WAITAOF gets after its client has half-closed, and so may still read."""
 _OF_REDIS: Final = (
     b"-NOAUTH ", b"-NOPERM ", b"-WRONGPASS ", b"-NOPROTO ", b"-MISCONF ", OUT_OF_MEMORY.wire,
     # Any command.
@@ -67,7 +68,7 @@ _HARMLESS_IN_MULTI: Final = (b"-ERR MULTI calls can not be nested", b"-ERR WATCH
 
 
 class Consequence(Enum):
-    """What must happen beside the error reply, before the client's next request runs."""
+    """What must happen in addition to the error reply, before the client's next request runs."""
 
     NOTHING = auto()
     FAIL_WATCH = auto()

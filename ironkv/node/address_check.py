@@ -77,7 +77,7 @@ class AddressCheck:
         return group.peer_events.cluster_exists
 
     async def wait(self, is_stopping: Callable[[], bool]) -> bool:
-        """Wait until the node may dial and serve. Return False if it is stopped meanwhile."""
+        """Wait until the node may dial and serve. Return False if it is shut down first."""
         if self.may_be_copy:
             self._warn()
             while not self.is_called:

@@ -1,9 +1,9 @@
 """Busy signal: what a node does while its event loop is blocked.
 
-`replication.peers.probes.CpuTimer` interrupts the loop's thread about ten times a second of processor time.
-The node then sends its peers a busy heartbeat. It ends any read that has blocked it for too long, or that is
-taking the last of its free memory. If other requests block it, the next ones wait for the Raft timer.
-A leader also ends a write on a draft that exceeds its limits (`server.dry_runs`).
+`replication.peers.probes.CpuTimer` interrupts the loop's thread about ten times per second of CPU time. The
+node then sends its peers a busy heartbeat. The node also aborts any read that has blocked it for too long, or
+that is taking the last of its free memory. If other requests block the event loop, further requests wait for
+the Raft timer. A leader also aborts a write on a draft that exceeds its limits (`server.dry_runs`).
 """
 
 from __future__ import annotations
@@ -25,11 +25,14 @@ from ironkv.system import clock
 OTHER_WORK_S: Final = 2.0
 """Seconds after which a leader that is blocked by neither a read nor a write lets itself be replaced."""
 GROWTH_BYTES: Final = 256 << 10
-"""Growth of the process between two signals from which a read is blamed for a lack of memory."""
+"""Growth of the process between two signals from which a read is blamed when memory runs out."""
 
 
 class BusySignal:
-    """Handler of the signal. It may run between any two steps of other code, and so changes very little."""
+    """Handler of the signal.
+
+    It may run between any two instructions of other code, and so changes very little.
+    """
 
     def __init__(self, server: Server, runner: Runner, exchange: MessageExchange) -> None:
         self._group = server.group
@@ -45,9 +48,9 @@ class BusySignal:
         """Whether the process has grown by `GROWTH_BYTES` since the signal before that one."""
 
     def handle(self, frame: FrameType | None, used_s: float) -> None:
-        """Handle a signal that has interrupted `frame`. Raises the exception that ends a request, if any.
+        """Handle a signal that has interrupted `frame`. Raises the exception that aborts a request, if any.
 
-        `used_s` is the processor time of this thread since the last signal.
+        `used_s` is the CPU time of this thread since the last signal.
         """
         blocked_s = clock.boot_s() - self._group.cron.now_s
         size = process_memory.resident_bytes()
@@ -59,7 +62,7 @@ class BusySignal:
             self._on_write(meter)
 
     def _on_write(self, meter: WriteMeter) -> None:
-        """End a write on a draft that exceeds a limit, or whose script must leave the event loop."""
+        """Abort a write on a draft that exceeds a limit, or whose script must leave the event loop."""
         meter.check_running()
         if self._runner.context is not None and self._runner.running is None and self._runner.is_overdue:
             raise TakesLong
@@ -97,8 +100,8 @@ class BusySignal:
         command = reader.f_locals["command"]
         timer.count(reader.f_locals["client"].id, command, used_s)
         self._reads.budget.hold()
-        # The heartbeats cover the time that a read needs to end and to free its memory. They stop if the
-        # reads cannot be ended, so that the followers replace this leader after all.
+        # The heartbeats cover the time that an aborted read needs to unwind and to free its memory. They stop
+        # if the reads cannot be aborted, so that the followers replace this leader after all.
         if not (timer.is_overrun and timer.is_replaceable):
             self._group.links.send_busy_heartbeat()
         if timer.is_up:

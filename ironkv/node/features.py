@@ -101,19 +101,19 @@ GATES: Final = (
     TrackedClient,  # records the keys of reads
     NoTouch,  # hides reads from eviction
 )
-"""Every check between a valid request and its step, in the order of Redis's `processCommand`.
+"""Every check between a valid request and its executor, in the order of Redis's `processCommand`.
 
 Modules place their own gates among these (`ModulePart.gates`).
 """
 
 WRAPPERS: Final = (
-    Audit,  # first, because each of the others may answer a request without calling the step
+    Audit,  # first, because each of the others may answer a request without calling the executor
     Forwarding,  # a LOCAL command that only the leader can answer goes there
     ReplicaForwarding,  # in its place with `redirect`: only a CONFIG SET that must be logged
     ConfigCommands,  # CONFIG SET waits for changes of users
     ConnectionCommands,  # a login that fails waits until the users are known to be current
 )
-"""Features that wrap the steps of some commands, outermost first. A request meets them after the gates."""
+"""Features that wrap the executors of some commands, outermost first. They run after the gates."""
 
 
 class Features:

@@ -1,8 +1,9 @@
 """Graceful stop: a stopping node transfers leadership, and then closes each client between two pipelines.
 
-No step ends a single request. An error for a running script would let the requests behind it run without its
-work. Instead, all that is not logged is refused together: by the end of the term, after which it continues
-at the next leader, or by `_cancel_rest`, when its clients are gone.
+The shutdown never aborts a single request. If a running script got an error, the requests after it would run
+without the script's changes. Instead, all requests that are not logged yet are rejected together. That
+happens either when the node steps down, after which they continue at the next leader, or in `_cancel_rest`,
+when their clients are gone.
 """
 
 from __future__ import annotations
@@ -89,7 +90,7 @@ async def _close_clients(server: Server, features: Features) -> None:
     """Close the connections of applications by the rule of `ironkv.planned_close`."""
     group = server.group
     connections = [each for each in server.clients.by_id.values() if isinstance(each, Connection)]
-    # A proxy resumes its requests itself, and could take the early end of one link for a CLIENT KILL.
+    # A proxy resumes its requests itself, and could mistake the early close of one link for a CLIENT KILL.
     links = [each for each in connections if each.is_proxied]
     applications = [each for each in connections if not each.is_proxied]
     for application in applications:

@@ -32,7 +32,7 @@ class ModulePart:
     Gates that follow the same one keep the order of the modules, and within a module that of this mapping.
     """
     wrappers: ClassVar[Mapping[type, type]] = {}
-    """Each feature that wraps steps, with the one in `node.features.WRAPPERS` that it follows."""
+    """Each feature that wraps executors, with the one in `node.features.WRAPPERS` that it follows."""
 
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
         """Build the part after all `features` of the core. `earlier` has those of the needed modules."""
@@ -59,7 +59,7 @@ class ModulePart:
         """Complete the last work of an orderly stop. No client can write any more."""
 
     async def close(self) -> None:
-        """Free threads, processes and connections. This also follows a fault, and a start that has failed."""
+        """Free threads, processes and connections. This also runs after a fatal error or a failed start."""
 
 
 P = TypeVar("P", bound=ModulePart)

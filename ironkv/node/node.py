@@ -1,4 +1,4 @@
-"""Node: builds the parts of one server process, starts them, and stops them in reverse.
+"""Node: builds the components of one server process, starts them, and stops them in reverse order.
 
 Start: lock the data directory, open the client port (it answers LOADING), replay the journal, connect to the
 peers. The node takes part in elections only after the replay, so what it reports about its state is true.
@@ -44,14 +44,14 @@ ALL_WRAPPERS: Final = merged(WRAPPERS, [part.wrappers for part in _PARTS])
 
 
 class Node:
-    """One server process: a group, the server in front of it, the features, and the parts of the modules."""
+    """One server process: a Raft group, the server in front of it, the features, and the modules."""
 
     def __init__(
         self,
         settings: Settings,
         open_http: Callable[[Node, ssl.SSLContext | None], HttpPort | None] = lambda node, context: None,
     ) -> None:
-        """Build the parts. Raises FatalError or OSError."""
+        """Build the components. Raises FatalError or OSError."""
         self.settings = settings
         self._open_http = open_http
         self._stopping = asyncio.Event()
@@ -79,7 +79,7 @@ class Node:
     def run_for_console(
         self, args: list[bytes], database: int, address: str, done: Callable[[bytes, int], None]
     ) -> Callable[[], None]:
-        """Run a command of the console, and return a function that ends it early.
+        """Run a command of the console, and return a function that cancels the command.
 
         `done` gets the encoded reply and the database that is selected then.
         """

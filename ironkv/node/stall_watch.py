@@ -1,8 +1,8 @@
-"""Stall watch: reports a node that stays in one entry, and lets SIGTERM end such a node.
+"""Stall watch: reports a node that is stuck in one entry, and lets SIGTERM terminate that node.
 
-The leader's trials should keep every such entry out of the log. If one gets through, it blocks the event loop
-of every node, and again after each start. The event loop can then neither log nor handle SIGTERM. But Python
-runs the handler of a signal between two steps of the blocked code, so a timer signal does both.
+The leader's dry runs should keep every such entry out of the log. If one gets through, it blocks the event
+loop of every node, and again after each start. The event loop can then neither log nor handle SIGTERM. But
+Python runs the handler of a signal between two instructions of the blocked code, so a timer signal does both.
 
 The watch counts those signals, one a second, and not the time on the clock. A process that was paused gets
 only one signal for the whole pause, and so its entry is not blamed.
@@ -43,7 +43,7 @@ class StallWatch:
         self._ticks = 0
         """Number of ticks in that entry, without the first."""
         self._first_cpu_s = 0.0
-        """Processor time at the first tick. A long call into C also gets only one signal."""
+        """CPU time at the first tick. A long call into C also gets only one signal."""
         self._has_reported = False
         self._must_stop = False
         self._handlers_of_loop: dict[int, Any] = {}
@@ -65,7 +65,7 @@ class StallWatch:
         self._handlers_of_loop[number](number, frame)
 
     def tick(self, frame: FrameType | None) -> None:
-        """Handle the timer's signal, which has interrupted `frame`. This may end the process."""
+        """Handle the timer's signal, which has interrupted `frame`. The process may exit here."""
         while frame is not None and frame.f_code is not StateMachine.run.__code__:
             frame = frame.f_back
         if frame is None:
@@ -114,6 +114,6 @@ def _running(items: Sequence[Any], replies: Sequence[object] | None) -> tuple[st
     item = answered[len(replies)]
     request = item.request if isinstance(item, Item) else item
     name = f"the command {request[0].decode('latin-1')}" if request else "a reply"
-    # The leader also applies items that the entry lacks, such as the reads of a pipeline.
+    # The leader also applies items that are not in the entry, such as the reads of a pipeline.
     logged = [not isinstance(each, Item) or each.is_logged for each in answered[: len(replies) + 1]]
     return name, sum(logged) if logged[-1] else 0

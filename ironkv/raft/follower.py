@@ -41,7 +41,7 @@ class Follower:
         self._acked = 0
         self._ack_owed = False
         self._recovery_end: int | None = None
-        """Index at which recovery ends, once everything up to it is durable.
+        """Index that must be durable before this node stops being a recovering node.
 
         None until the leader names it.
         """
@@ -84,7 +84,7 @@ class Follower:
         log.commit = max(log.commit, min(message.commit, self._matched))
         if message.recovery_complete and self._hard.recovering and self._recovery_end is None:
             self._recovery_end = message.commit  # keep the first: later ones would delay recovery under load
-        # Answer a heartbeat at once, with what is durable so far. Answer entries once they are durable.
+        # Answer a heartbeat immediately, with what is durable so far. Answer entries once they are durable.
         if not message.entries or last <= log.durable:
             self._ack_owed = True
 

@@ -42,9 +42,10 @@ EARLY_MS: Final = 2.0
 """Time in ms by which a heartbeat may be early. Timers of an event loop are up to a millisecond early."""
 
 LONG_ENTRY: Final = 4 << 10
-"""Minimum bytes whose commit followers learn at once.
+"""Size in bytes from which followers are told of a commit immediately.
 
-Otherwise they would apply them when the next entry arrives, and its acknowledgement would wait for that.
+Otherwise they would apply those bytes when the next entry arrives, which would delay the acknowledgement of
+that entry.
 """
 
 
@@ -92,7 +93,7 @@ class Leader:
         self._heartbeat_at = now
         self._notice_at = inf
         self.awaited = 0
-        """Index of an entry whose commit a follower waits for, so that it is told at once."""
+        """Index of an entry whose commit a follower waits for, so that it is announced immediately."""
         self._paused_ms = 0.0
         """Time in ms for which this node's event loop was blocked since a majority last answered a round."""
         self.first_of_term = log.last_index + 1
@@ -203,7 +204,8 @@ class Leader:
     def _in_sync(self, learner: str, now: float) -> bool:
         """Return whether a learner may become a voter: connected, with nine tenths of the log, as in etcd.
 
-        An unreachable voter, or one that lacks much of the log, would only make a majority harder to reach.
+        An unreachable voter, or one that is missing much of the log, would only make a majority harder to
+        reach.
         """
         progress = self.followers[learner]
         if progress.recovering_since or self._is_silent(learner, now):
@@ -259,7 +261,7 @@ class Leader:
         )
 
     def hand_over_after_removal(self, now: float) -> None:
-        """Send the final commit index, and let the best successor start an election at once."""
+        """Send the final commit index, and let the best successor start an election immediately."""
         for peer, progress in self.followers.items():
             self._send(peer, progress, ())
         successor = self.best_successor(now)
@@ -341,7 +343,7 @@ class Leader:
         return voters.may_count(peer, {**forgot, self._me: False})
 
     def _may_complete_recovery(self, peer: str) -> bool:
-        """Return whether a recovering follower may be told where its recovery ends.
+        """Return whether a recovering follower may be told the index that completes its recovery.
 
         A learner has no promises to keep if a majority confirms that this node still leads (voters.py).
         """
@@ -414,7 +416,7 @@ class Leader:
         return now < self.lease_until()
 
     def lease_until(self) -> float:
-        """Return the time in ms when the lease ends without further replies; -inf if there is none."""
+        """Return the time in ms when the lease expires without further replies; -inf if there is none."""
         if not self._config.lease_reads or self.transfer is not None or self._log.commit < self.first_of_term:
             return -inf
         if self._members.voters.alone:
@@ -524,7 +526,7 @@ class Leader:
 
         This is one election timeout after the oldest unanswered round was sent, and after a majority was last
         known to run. Time in which this node's event loop was blocked does not count, as it could read no
-        reply. All this only keeps a leader in office. It confirms no round and renews no lease.
+        reply. All this only keeps a leader in office. It confirms no round and extends no lease.
         """
         followers = self.followers
         counts = self.counts

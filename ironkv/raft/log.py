@@ -1,7 +1,7 @@
 """The replicated log: the newest entries in memory, older ones in the journal.
 
 Invariants, true between calls
-    G1  first_index - 1 <= handed <= commit <= last_index
+    G1  first_index - 1 <= applying_index <= commit <= last_index
     G2  durable <= written <= last_index
     G3  an entry at or below `commit` is never replaced (§5.4.3)
     G4  the tail in memory holds every entry that is not durable. The core reads from the journal only below
@@ -235,7 +235,7 @@ class Log:
     # -- the journal's side -------------------------------------------------------------------
 
     def begin_write(self) -> tuple[tuple[int, int] | None, tuple[Entry, ...]]:
-        """Return what the journal lacks: the snapshot that replaces its entries, if any, and new entries."""
+        """Return what to write: the snapshot that replaces the journal's entries, if any, and new entries."""
         reset = None if self._base_given else self._base
         entries = tuple(self._tail[max(self.written + 1 - self._tail_first, 0) :])
         self.written = self._writing = self.last_index

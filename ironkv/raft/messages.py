@@ -101,7 +101,7 @@ class Append(Value, frozen=True):
     `round` numbers the leader's broadcasts within its term. The reply repeats the newest number seen. This
     confirms leadership at the moment when that round was *sent* (leases, ReadIndex, CheckQuorum).
 
-    `recovery_complete` ends the recovery of a follower once everything up to `commit` is on its disk.
+    `recovery_complete` completes the recovery of a follower once everything up to `commit` is on its disk.
     """
 
     sender: str
@@ -137,7 +137,7 @@ class AppendReply(Value, frozen=True):
 
 
 class TimeoutNow(Value, frozen=True):
-    """TimeoutNow, the leadership transfer (thesis §3.10): the receiver starts an election at once.
+    """TimeoutNow, the leadership transfer (thesis §3.10): the receiver starts an election immediately.
 
     The leader never again relies on a lease from round `round` or an earlier one.
     """
@@ -214,7 +214,7 @@ class ReadGrant(Value, frozen=True):
 class Ready(Value, frozen=True):
     """Work for the driver after an event.
 
-    Every message here may be sent at once. The core holds back promises (votes, acknowledgements) until
+    Every message here may be sent immediately. The core holds back promises (votes, acknowledgements) until
     `persisted` reports the write that they depend on.
     """
 

@@ -34,7 +34,7 @@ class PersistentState:
         self.written = self.durable = False
 
     def finish_recovery(self, leader: str) -> None:
-        """End recovery. If no vote of this term is known, record one for `leader`, which has won it."""
+        """Finish recovery. If no vote of this term is known, record one for `leader`, which has won it."""
         self.recovering = False
         self.set(self.term, self.voted_for or leader)
 
@@ -50,7 +50,7 @@ class PersistentState:
             self._held.clear()
 
     def send_when_durable(self, message: Message, outbox: list[Message]) -> None:
-        """Send the message at once if the hard state is durable, else hold it back until then."""
+        """Send the message now if the hard state is durable, else hold it back until then."""
         if self.durable:
             outbox.append(message)
         else:

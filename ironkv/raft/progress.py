@@ -56,7 +56,7 @@ class Progress:
         self.commit_sent = 0
         """Highest commit index sent to it."""
         self.question = False
-        """Whether a probe is due at once, not with the next heartbeat."""
+        """Whether a probe is due immediately, not with the next heartbeat."""
         self.recovering_since = 0
         """First round that began after the follower was found to be recovering; 0 if it is not."""
         self.lost = False
@@ -119,7 +119,7 @@ class Progress:
         """Forget the entries in flight, and look for the last common entry from `next_index` on.
 
         It is better to start too far ahead than too far back. The follower's hint leads back exactly as far
-        as needed. A probe at `match` would succeed at once, and every later entry would be sent again.
+        as needed. A probe at `match` would succeed immediately, and every later entry would be sent again.
         `match` is 0 for a follower that has not answered in this term.
         """
         self.flow = PROBE

@@ -3,11 +3,11 @@
 All other modules ask `Voters` and never count nodes themselves. A joint configuration (§6, configuration.py)
 has two sets of voters. Whatever needs a majority then needs one of each set.
 
-A node is *recovering* while it started with an empty directory and has not caught up since. It may
-be new. It may have lost its disk, and with it the votes it gave and the entries it acknowledged. It may have
-been removed, and its directory deleted. The rules below keep it from breaking a forgotten promise. They hold
-if no second member loses its disk before the first has caught up. Removed nodes do not count as members: any
-number of them may run again with an empty directory and their old settings.
+A node is *recovering* while it started with an empty directory and has not caught up since. It may be new. It
+may have lost its disk, and with it the votes it gave and the entries it acknowledged. It may have been
+removed, and its directory deleted. The rules below keep it from breaking a forgotten promise. They hold if no
+second member loses its disk before the first has caught up. Removed nodes do not count as members: any number
+of them may run again with an empty directory and their old settings.
 
 Elections
     Rule: from each set, a candidate needs a majority of voters that remember. In a set of two of which one
@@ -31,7 +31,7 @@ Founding
 
     If no founder has its disk, other members may still have the data. A founder that hears one of them does
     not vote for a founding (`RaftCore.cluster_exists`). So a node waits after its start before it founds a
-    cluster: the members call it meanwhile.
+    cluster: the members connect to it in that time.
 
 Replies of a recovering follower
     Rule: they count, for commits and for rounds, once every other voter has answered the same leader. That
@@ -64,7 +64,7 @@ Learners
     have made the learner a voter. Say X was a voter, lost its disk, was removed, and is a learner now. A
     majority of the voters of that time committed its removal J. Whatever X had acknowledged is below J in
     their logs. Consider a candidate that X voted for, in any term. If it has J, X is not one of its voters.
-    If it lacks J, it needs a majority of the old voters. One of them is not X and has J, because X counted
+    Without J, it needs a majority of the old voters. One of them is not X and has J, because X counted
     for J only by the rule above. That voter refuses.
 """
 

@@ -31,9 +31,9 @@ class AddressSource(Enum):
     LOG = auto()
     """The log, and the settings for members that have no address there."""
     SETTINGS = auto()
-    """The settings and the reply to `join`, and the log for members that these lack."""
+    """The settings and the reply to `join`, and the log for members that those do not list."""
     ONLY_SETTINGS = auto()
-    """The settings alone. A member that they lack is not dialled."""
+    """The settings alone. A member that they do not list is not dialled."""
 
 
 class AddressBook:

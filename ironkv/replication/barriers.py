@@ -9,8 +9,8 @@ AUTH, ACL LIST, INFO, whether a request is allowed, whether a new client needs a
 
 Without a barrier, a client could get OK for a new password, and then fail to log in with it.
 
-Unless the write's index is known, a barrier uses a ReadIndex round (`replication.read_index`). It ends when
-all entries that were committed at its start are applied.
+Unless the write's index is known, a barrier uses a ReadIndex round (`replication.read_index`). The barrier
+opens when all entries that were committed at its start are applied.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Barriers:
         group.events.peer_connected.subscribe(self._on_peer_connected)
         group.events.peer_lost.subscribe(self._on_peer_lost)
         self.waiting: list[tuple[int, float, Callable[[], None]]] = []
-        """Calls of `at`: the index, the steady time in ms at which the wait ends anyway, and the work."""
+        """Calls of `at`: the index, the monotonic time in ms at which the wait times out, and the work."""
         group.cron.every(0.0, self.release)
 
     def at(self, index: int, work: Callable[[], None]) -> None:
@@ -68,7 +68,7 @@ class Barriers:
             self.waiting.append((index, group.scheduler.monotonic_ms() + group.timeout_ms, work))
 
     def release(self) -> None:
-        """End the waits of `at` that are over."""
+        """Run the calls of `at` that have reached their index or have timed out."""
         if self.waiting:
             applied = self._group.machine.applied
             now = self._group.scheduler.monotonic_ms()

@@ -32,7 +32,7 @@ from ironkv.state.machine.items import (
 from ironkv.state.machine.receipts import Receipt, Recorded, Recorder
 
 Decision: TypeAlias = Callable[[], Reply]
-"""Returns the reply to an item that must not be logged, else None. This is how WATCH ends a transaction.
+"""Returns the reply to an item that must not be logged, else None. This is how WATCH aborts a transaction.
 
 It is called once, after all earlier entries are applied.
 """
@@ -171,11 +171,11 @@ class Batch:
         self.is_late = False
         """Whether an item has run in a thread, so that `stamp_ms` is too old for reads that arrive now."""
         self.held_from_ms = inf
-        """Steady time in ms at which `replication.write_pacing` first held the batch back."""
+        """Monotonic time in ms at which `replication.write_pacing` first held the batch back."""
         self.began_ms = 0.0
-        """Steady time in ms of the proposal."""
+        """Monotonic time in ms of the proposal."""
         self.deadline = inf
-        """Steady time in ms at which the outcome is reported as unknown.
+        """Monotonic time in ms at which the outcome is reported as unknown.
 
         It is set when this node steps down.
         """

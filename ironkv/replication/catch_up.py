@@ -1,8 +1,8 @@
-"""Catch-up: whether a node that has started still lacks entries that it may have applied before.
+"""Catch-up: whether a node that has started is still missing entries that it may have applied before.
 
 After a crash, a node applies its last entries only once a leader has confirmed them. With an empty directory,
 it has none at all. Reads wait for a current state anyway. But the node checks logins against its own users,
-which may lack even a password that was set long ago.
+which may not even include a password that was set long ago.
 """
 
 from __future__ import annotations

@@ -140,8 +140,8 @@ class Channel:
     def _check_position(self, peer: str, fragment: wire.Fragment) -> None:
         """Raise FragmentsLost unless a fragment begins a message, or continues the current one.
 
-        Two nodes have two connections. If one of them breaks, either side drops its part of a message,
-        while the other connection still delivers.
+        Two nodes have two connections. If one of them breaks, either side drops the fragments that it has of
+        a message, while the other connection still delivers.
         """
         number, offset = fragment.position
         if fragment.position != self._expected.get(peer):

@@ -12,8 +12,9 @@ hands over leadership first. Without a majority, no node can know which state is
 metrics report the difference, and all nodes continue.
 
 A member on which an effect has failed is *suspect*, and serves no data until its digest is confirmed. The
-other members may not have met the failure. So the leader requests a comparison at once, by an entry of its
-own (`effects.CHECK`). If all voters have answered and no majority agrees, a state that is not suspect wins.
+other members may not have met the failure. So the leader requests a comparison immediately, by an entry of
+its own (`effects.CHECK`). If all voters have answered and no majority agrees, a state that is not suspect
+wins.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ REPORT_EVERY_MS: Final = 5_000.0
 SUSPECT_MS: Final = 2_000.0
 """Time in ms after its last message for which the leader takes a member for suspect."""
 RETRY_MS: Final = 1_000.0
-"""Time in ms after which the leader requests a comparison again, if a reachable member lacks the digest.
+"""Time in ms after which the leader requests a comparison again, if a reachable member has sent no digest.
 
 It doubles each time, because a new request aborts the hashing of a slow member.
 """
@@ -53,7 +54,7 @@ VERSION: Final = __version__.encode()
 
 
 class ReplicaComparison(ReplyReceiver):
-    """This node's part in the comparisons."""
+    """This node's role in the comparisons."""
 
     def __init__(self, group: Group) -> None:
         super().__init__()
@@ -79,7 +80,7 @@ class ReplicaComparison(ReplyReceiver):
         self._suspect_index = 0
         """Value of `StateMachine.suspect_index` for which this node has stopped serving."""
         self._suspects: dict[str, tuple[int, float]] = {}
-        """Suspect members: the index of their newest failure, and the steady time in ms of their report."""
+        """Suspect members: the index of their newest failure, and when they reported (monotonic ms)."""
         self._requested_at = 0
         """Applied index at this node's last request for a comparison."""
         self._retry_at = 0.0
@@ -105,7 +106,7 @@ class ReplicaComparison(ReplyReceiver):
     def left_out(self) -> list[str]:
         """Reachable voters that the recent comparisons have not included. Only the leader knows them."""
         names = {name for name, missed in self._missed.items() if len(missed) == MISSED_MAX}
-        # If all nodes lack the memory for a check, there is no comparison that any of them could miss.
+        # If no node has enough memory for a check, there is no comparison that any of them could miss.
         if self._group.leading and self._hasher.failures >= MISSED_MAX:
             names.add(self._me)
         return sorted(names)
@@ -168,7 +169,7 @@ class ReplicaComparison(ReplyReceiver):
             group.links.send_snapshot_part(leader, [transfer.DIGEST, VERSION, *self._reports[self._me]])
 
     def received(self, peer: str, content: list[object]) -> None:
-        """Handle a snapshot part if it is about digests, else ignore it.
+        """Handle a snapshot message if it is about digests, else ignore it.
 
         Raises FatalError as `check` does.
         """

@@ -16,22 +16,22 @@ log = logging.getLogger(__name__)
 IDLE_EVERY_MS: Final = 1_000.0
 """Interval in ms at which an idle node checks the space on its disk."""
 CHECK_BYTES: Final = 1 << 20
-"""Bytes of new entries after which a node checks the space at once."""
+"""Bytes of new entries after which a node checks the space immediately."""
 HEADROOM_SHARE: Final = 0.1
 """Growth of its files that a node must have space for in order to take over the leadership."""
 UNPACED: Final = 1 << 60
 """Allowance in bytes of a node that does not slow down writes (`replication.write_pacing`)."""
 PACED_SHARE: Final = 0.42
-"""Share of the room for unsaved entries that may be logged before a snapshot, and again during it.
+"""Fraction of the disk space for unsaved entries that may be logged before a snapshot, and again during it.
 
-The rest is for the writes that are already on their way when the allowance ends.
+The rest is for the writes that are already in flight when the allowance is used up.
 """
 FIRST_SHARE: Final = 0.2
 """Share of a snapshot's allowance that it grants at its beginning. The rest follows its progress."""
 
 
 class DiskMonitor:
-    """Compares the sizes of the journal and the snapshots with `space`. Times are steady times in ms."""
+    """Compares the sizes of the journal and the snapshots with `space`. Times are monotonic, in ms."""
 
     def __init__(
         self, space: DiskSpace, journal: Journal, snapshots: SnapshotStore, policy: SnapshotPolicy
@@ -46,7 +46,7 @@ class DiskMonitor:
         self.lacking: str | None = None
         """Reason why the disk is too full for commands that add data, or None."""
         self.keeps_for_followers = True
-        """Whether the disk has space to keep the journal entries that followers and archives still lack."""
+        """Whether the disk has space to keep the journal entries that followers and archives still need."""
         self.is_journal_too_long = False
         """Whether the journal has outgrown its share of the disk, the quota or its map."""
         self._paced_bytes = 0
@@ -72,7 +72,7 @@ class DiskMonitor:
 
     @property
     def is_pressed(self) -> bool:
-        """Whether writes are refused, or soon will be unless the snapshot in progress ends."""
+        """Whether writes are refused, or soon will be unless the snapshot in progress completes."""
         return self.lacking is not None or self.usage.unsaved > 1.5 * self.usage.growth_max
 
     @property
@@ -89,8 +89,8 @@ class DiskMonitor:
         """Return the bytes that may be logged for now, or UNPACED if waiting for a snapshot would not help.
 
         `done_share` is the progress of the current snapshot from 0 to 1, or None if none is being taken. For
-        example, there is room for 100 MB of unsaved entries. Then 42 MB may be logged before a snapshot
-        begins, and another 42 MB by its end. These are the unsaved entries when the next one begins.
+        example, there is disk space for 100 MB of unsaved entries. Then 42 MB may be logged before a snapshot
+        begins, and another 42 MB until it completes. These are the unsaved entries when the next one begins.
         """
         policy = self._policy
         paced = self._paced_bytes
@@ -166,7 +166,7 @@ class DiskMonitor:
         growth_max = usage.growth_max
         self.may_pace = 0 < FIRST_SHARE * self._paced_bytes <= 2 * (usage.unsaved + CHECK_BYTES)
         if self._paced_bytes:
-            # A snapshot must be due before the allowance ends, or writes would wait in vain.
+            # A snapshot must be due before the allowance is used up, or writes would wait in vain.
             growth_max = min(growth_max, self._paced_bytes * 4 // 5)
         self._policy.fit(growth_max=growth_max, tail_max=usage.journal_room // 4)
         lacking = self.space.shortage(usage, refusing=self.lacking is not None)
@@ -177,8 +177,8 @@ class DiskMonitor:
                 log.error("%s: commands that add data are refused", lacking)
         self.lacking = lacking
         self.is_journal_too_long = not self.space.for_followers(usage)
-        # Trimming makes no room for snapshots, because the journal's file keeps its pages. If only that room
-        # is lacking, it would give a working archive a gap for nothing.
+        # Trimming frees no space for snapshots, because the journal's file keeps its pages. If only snapshots
+        # are short of space, trimming would leave a gap in a working archive for nothing.
         without_snapshots = usage._replace(saved=0, unsaved=0)
         must_trim = lacking is not None and self.space.shortage(without_snapshots, refusing=True) is not None
         self.keeps_for_followers = not (self.is_journal_too_long or must_trim)

@@ -13,7 +13,7 @@ class DriverEnv(Protocol):
     """What the driver needs from outside."""
 
     def monotonic_ms(self) -> float:
-        """Return the time of the steady clock (`clock.boot_ms`)."""
+        """Return the time of the monotonic clock (`clock.boot_ms`)."""
 
     def wall_ms(self) -> float:
         """Return the time of this machine's wall clock."""
@@ -40,7 +40,7 @@ class DriverEnv(Protocol):
         """Handle applied entries up to `index`, which together have `size` bytes and took `took_ms`."""
 
     def cannot_apply(self, entry: Entry, fault: FatalError) -> FatalError:
-        """Return the fault with advice for the operator about the entry."""
+        """Return the fatal error, extended by advice for the operator about the entry."""
 
     def hold_writes(self, held: bool) -> None:
         """Suspend clients' writes during a leadership transfer, or resume them."""

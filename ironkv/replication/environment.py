@@ -1,4 +1,4 @@
-"""Environment: connects the parts of a group, which know each other only through small protocols."""
+"""Environment: connects the components of a Raft group, which only know small protocols of each other."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 
 class Environment:
-    """Implements `DriverEnv`, `MembershipEnv`, `PersistenceEnv` and `RelocationEnv` for one group."""
+    """Implements `DriverEnv`, `MembershipEnv`, `PersistenceEnv` and `RelocationEnv` for one Raft group."""
 
     def __init__(self, group: Group, requests_seen: Callable[[], int]) -> None:
         self._group = group
@@ -103,7 +103,7 @@ class Environment:
             index,
         )
         group.keyspace.discard_keys()
-        process_memory.return_pages()  # the new keys may not fit into the gaps
+        process_memory.return_pages()  # the freed memory may be too fragmented for the new keys
         return True
 
     # -- the journal
@@ -159,8 +159,8 @@ class Environment:
         before = self._led_term
         self._led_term = core.term if group.leading else 0
         if self._led_term != before:
-            # End a script in the thread, even a follower's read-only one. A new leader could apply nothing
-            # until the script ends.
+            # Abort a script that runs in a thread, even a follower's read-only one. A new leader could apply
+            # nothing until the script has finished.
             group.end_hold(group.redirects.write_lost())
             if before:
                 self._events.stepped_down()

@@ -1,4 +1,4 @@
-"""Events: what the group reports to the layers above it, which it does not know."""
+"""Events: what the Raft group reports to the layers above it, which it does not know."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Event(Generic[P]):
 
 
 class GroupEvents:
-    """Events of a group. All of them happen on the event loop.
+    """Events of a Raft group. All of them happen on the event loop.
 
     Changes of the state are not among them: the keyspace reports these (`state.keyspace.observers`).
     """
@@ -43,7 +43,7 @@ class GroupEvents:
         self.role_changed: Event[[]] = Event()
         """The role, the term or the leader has changed."""
         self.stepped_down: Event[[]] = Event()
-        """A term has ended in which this node led. It may already lead in a later one."""
+        """This node has stopped leading a term. It may already lead a later one."""
         self.transfer_changed: Event[[bool]] = Event()
         """A leadership transfer begins (True), or the next leader is known (False). Writes must wait."""
         self.successor_wanted: Event[[float]] = Event()

@@ -1,4 +1,4 @@
-"""Group: this node's replica of the replicated state machine.
+"""Group: this node's member of the Raft group, and so its replica of the replicated state machine.
 
 It knows nothing of connections or of Lua. The layers above it use four things:
 
@@ -93,7 +93,7 @@ class Group:
         self.leading = False
         """Whether this node accepts writes, because it leads as far as it knows."""
         self.loading = True
-        """Whether the node still recovers its state from disk. Only `serve` ends this."""
+        """Whether the node still recovers its state from disk. Only `serve` clears this."""
         self.waits_for_operator = ""
         """Why `loading` continues although the state is recovered, and what the operator must do; or ""."""
         self.replayed = 1 << 63
@@ -112,7 +112,7 @@ class Group:
         self.read_mode = mode_of(settings.raft.reads)
         self.time = ClusterClock(clock.boot_ms(), clock.wall_ms())
         self.abort_hold: Callable[[NotAvailable], None] | None = None
-        """While a thread reads the state (`hold_state`), the function that asks it to end; otherwise None."""
+        """While a thread reads the state (`hold_state`), the function that aborts it; otherwise None."""
         self._wakes = False
         self.cron = Cron(scheduler, self._run_raft_timer, settings.raft.heartbeat_ms)
         self.stall_meter = StallMeter(scheduler)
@@ -200,7 +200,7 @@ class Group:
             environment.members_changed()
 
     def serve(self) -> None:
-        """End `loading`."""
+        """Clear `loading`, so that clients are served."""
         self.loading = False
         self.events.serving_changed()
 
@@ -277,19 +277,19 @@ class Group:
     def hold_state(self, abort: Callable[[NotAvailable], None] | None) -> None:
         """Apply no commands until the next call with None, because another thread reads the state.
 
-        If the state must change, `abort` is called with the reason. That thread must then end soon.
+        If the state must change, `abort` is called with the reason. That thread must then finish soon.
         """
         self.abort_hold = abort
         if abort is None:
             self.wake()
 
     def end_hold(self, reason: NotAvailable) -> None:
-        """Ask the thread that holds the state to end, if there is one."""
+        """Ask the thread that holds the state to abort, if there is one."""
         if self.abort_hold is not None:
             self.abort_hold(reason)
 
     def stop_serving(self) -> None:
-        """End everything that would still use the state, which has just become suspect."""
+        """Abort everything that would still use the state, which has just become suspect."""
         self.end_hold(LOADING)
         self.events.state_suspect()
         self.proposals.refuse(LOADING)

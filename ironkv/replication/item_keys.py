@@ -45,7 +45,7 @@ def may_touch(batches: Sequence[Batch], keys: set[bytes], recording: Recording |
         return True
     for batch in batches:
         if batch.needs_dry_run and batch.state < PREPARED:
-            return True  # a write that lacks room in its trial puts an eviction of any keys ahead of itself
+            return True  # a write that runs out of memory in its dry run may evict any key
         for item in batch.items:
             if isinstance(item, NeedsState):
                 return True
@@ -57,7 +57,7 @@ def may_touch(batches: Sequence[Batch], keys: set[bytes], recording: Recording |
 def may_have_touched(entries: Sequence[Entry], keys: set[bytes], recording: Recording | None) -> bool:
     """Return whether entries of the log may have changed one of these keys, in any database.
 
-    `recording` is that after the last entry. An entry that has ended the recording of a stream names it.
+    `recording` is that after the last entry. An entry that has stopped the recording of a stream names it.
     """
     if recording is not None and recording.last_ids(keys):
         return any(entry.kind is BATCH for entry in entries)

@@ -142,7 +142,7 @@ class Membership:
         ):
             respond(str(self._env.not_leader()))
             return
-        # The leader's own timeout ends before this one, so that the leader reports the outcome.
+        # The leader's own timeout expires before this one, so that the leader reports the outcome.
         deadline = self._env.monotonic_ms() + 1.2 * TIMEOUT_MS
         self._passed_on[self._number] = _PendingChange(
             arguments, respond, deadline, yielded=yielded, leader=leader
@@ -173,7 +173,7 @@ class Membership:
             request.respond(answer.error)
 
     def is_lost(self, peer: str) -> None:
-        """Handle a broken connection to `peer`. A leader that has removed itself closes it at once."""
+        """Handle a broken connection to `peer`. A leader that has removed itself closes it immediately."""
         for request in self._passed_on.values():
             if request.leader == peer and not request.is_lost:
                 request.is_lost = True
@@ -242,7 +242,7 @@ class Membership:
         return False
 
     def _advance(self, request: _PendingChange, now: float) -> bool:
-        """Begin a request or check its progress. Return True if it has ended."""
+        """Begin a request or check its progress. Return True if it is finished."""
         # Removing a node that is not a member is an error, not a success.
         sought = request.begun or request.arguments[0] != b"REMOVE"
         if sought and self._is_done(request):

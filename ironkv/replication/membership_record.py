@@ -1,4 +1,4 @@
-"""Membership record: a file beside the data directory, for the case that this directory is lost.
+"""Membership record: a file next to the data directory, in case that directory is lost.
 
 DIR.members/record   JSON: name of the cluster and its members. It exists while the cluster has members that
                      this node's settings do not name.

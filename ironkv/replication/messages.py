@@ -1,10 +1,9 @@
 """Messages of the channel between nodes (`replication.channel`). Most belong to `features.forwarding`.
 
-A message is a list that begins with its kind. `remote` is a random number from the sender of the requests.
-It names a remote connection, and is practically unique for the life of the cluster. `serial` numbers the RUNs
+A message is a list that begins with its kind. `remote` is a random number from the sender of the requests. It
+names a remote connection, and is practically unique for the life of the cluster. `serial` numbers the RUNs
 and RESUMEs of that connection. A `ticket` is [session, lane, number] and names a request group
-(`state.tables.sessions`).
-docs/internals/forwarding.md shows the messages of one request.
+(`state.tables.sessions`). docs/internals/forwarding.md shows the messages of one request.
 
     to the leader
         RUN      remote, serial, flags, database, protocol, [user, name, address], [request, …], record
@@ -21,7 +20,7 @@ docs/internals/forwarding.md shows the messages of one request.
         LEFT     0                      Reply to LEAVING: no more requests follow.
         TICK     time_ms                Asks for an entry with this timestamp or a later one (`ticks`).
         OPEN     0                      Asks for a session.
-        RESUME   remote, serial, ticket, user   Asks which requests of a group have happened.
+        RESUME   remote, serial, ticket, user   Asks which requests of a request group have run.
         OFFER    priority, applied, is_fit   Whether the sender would lead (`priority`).
                  If not, its priority is 0. Version 0.6.0 sends no `is_fit`.
         FREE_MEMORY  applied, bytes, has_extra   What the sender's limit leaves, and whether a snapshot or
@@ -57,7 +56,7 @@ docs/internals/forwarding.md shows the messages of one request.
         PRESENT  ready, applied, tls_port   The sender runs. `tls_port` is 0 if it has none.
         TOPOLOGY bytes                The sender's view of all shards, for a node that is loading.
     between any two nodes (`modules.shards.node.growth_check`)
-        REQUEST_COUNTS  round, bytes  All rows that the sender has of the check before growing.
+        REQUEST_COUNTS  round, bytes  The sender's counts of the preflight check for sharding.
     from the leader; `index` is its applied index, and only present for a RUN with a record
         PART     remote, serial, bytes, index   Part of large replies.
         DONE     remote, serial, refused, bytes, index
@@ -72,7 +71,7 @@ docs/internals/forwarding.md shows the messages of one request.
         LEAVING  0                      The node is about to stop: ask another one.
         OPENED   0, session             Empty if the leader cannot log one, and nil if the node does not lead.
         RESUMED  remote, serial, [reply, …], index   The kept replies, or nil if the session has ended.
-        INTERRUPTED  remote             The connection has ended, and its request group must be resumed.
+        INTERRUPTED  remote             The connection was lost, and its request group must be resumed.
         AUDIT    0, user, address, command, [argument, …], result
                  A script of the receiver's client has called an audited command (`features.audit`).
 """

@@ -1,4 +1,4 @@
-"""Peer events: passes messages from other nodes to the parts of this node that handle them."""
+"""Peer events: passes messages from other nodes to the components of this node that handle them."""
 
 from __future__ import annotations
 

@@ -91,14 +91,14 @@ class PersistenceEnv(Protocol):
         """Log an entry without commands if this node leads."""
 
     def install(self, manifest: Manifest, keyspace: Keyspace) -> bool:
-        """Continue from this state and its entry. Return False if the log has caught up meanwhile."""
+        """Continue from this state and its entry. Return False if the log has already caught up."""
 
     def discard_keys(self, index: int) -> bool:
         """See `TransferEnv.discard_keys`."""
 
 
 class Persistence:
-    """Persistence of one node. Implements `WriterEnv`, `TransferEnv` and `RefetchEnv` for its parts."""
+    """Persistence of one node. Implements `WriterEnv`, `TransferEnv` and `RefetchEnv` for its components."""
 
     def __init__(
         self, settings: Settings, machine: StateMachine, env: PersistenceEnv, first: Configuration
@@ -114,7 +114,7 @@ class Persistence:
         path = Path(settings.node.data_dir)
         self.directory = DataDirectory(path, settings.node.id, cluster.name, first)
         self.locked_ms = env.monotonic_ms()
-        """Steady time in ms since which no other process has used the data directory."""
+        """Monotonic time in ms since which no other process has used the data directory."""
         self.configured = first
         """Members that the settings name."""
         self.members: list[tuple[int, Configuration]] = []
@@ -159,12 +159,12 @@ class Persistence:
         self._waiting: list[ReplyFuture] = []
         """Replies that wait for the current snapshot."""
         self._queued: list[ReplyFuture] = []
-        """Replies that wait for the next one, because the current one may lack the latest writes."""
+        """Replies that wait for the next one, because the current one may not include the latest writes."""
         self._is_requested = False
         """Whether the next snapshot begins as soon as it can."""
         self._armed = False
         self._is_hurried = False
-        """Whether the snapshot or the check in progress must end before the memory runs out."""
+        """Whether the snapshot or the check in progress must finish before the memory runs out."""
         self._is_awaited = False
         """Whether a member serves nothing until the current check is complete."""
         self._request_at = self._saved_ms = 0.0
@@ -173,7 +173,7 @@ class Persistence:
         """Values of `counters.changes` when the newest snapshot began, and when the current one did."""
 
     def cannot_apply(self, entry: Entry, fault: FatalError) -> FatalError:
-        """Return the fault with advice for the operator about the entry."""
+        """Return the fatal error, extended by advice for the operator about the entry."""
         if isinstance(fault, TooOld):  # skipping the entry would lose acknowledged writes
             return FatalError(f"entry {entry.index} cannot be applied: {fault}")
         advice = how_to_skip(self.directory.path)
@@ -272,7 +272,7 @@ class Persistence:
         self._trim_limits.append(last_unneeded)
 
     def limit_snapshots(self, has_room: Callable[[int], bool]) -> None:
-        """Let snapshots and checks ask a function before they take some bytes beside the state."""
+        """Let snapshots and checks ask a function before they use memory in addition to the state."""
         self._snapshotting.has_room = has_room
         self.hasher.has_room = has_room
         self._receiving.has_room = has_room
@@ -282,7 +282,7 @@ class Persistence:
         self._is_hurried = self._armed
 
     def give_up_snapshot(self) -> None:
-        """End a snapshot or a check that holds old values, to free their memory. It is repeated later."""
+        """Abort a snapshot or a check that holds old values, to free their memory. It is repeated later."""
         self._snapshotting.give_up()
         self.hasher.give_up()
 
@@ -333,8 +333,9 @@ class Persistence:
     def save(self) -> ReplyFuture:
         """Take a snapshot of the applied state. Raises CommandError.
 
-        The future is resolved when the snapshot is on disk. One that is in progress ends first. Redis refuses
-        the request in that case, but a busy node is taking a snapshot much of the time.
+        The future is resolved when the snapshot is on disk. A snapshot that is already in progress is
+        completed first. Redis refuses the request in that case, but a busy node is taking a snapshot much of
+        the time.
         """
         if self._receiving.active:
             raise CommandError(RECEIVING)
@@ -488,7 +489,7 @@ class Persistence:
     # -- snapshots between nodes
 
     def on_snapshot_part(self, peer: str, content: list[object]) -> None:
-        """Handle part of a snapshot transfer from a peer. Raises Damaged if it is invalid."""
+        """Handle a message of a snapshot transfer from a peer. Raises Damaged if it is invalid."""
         match content:
             case [transfer.OFFER, int(index), bytes(manifest)] if peer == self._env.leader():
                 log.debug("%s offers snapshot %d", peer, index)

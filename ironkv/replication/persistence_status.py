@@ -54,4 +54,4 @@ class PersistenceStatus(NamedTuple):
     damage_count: int
     """Number of times that damage was found since the start of the node."""
     scrubbed_s: int
-    """Unix time at which the last check of all files ended; 0 before the first one."""
+    """Unix time at which the last check of all files finished; 0 before the first one."""

@@ -7,8 +7,8 @@ gap for `STABLE_MS`, each from a node that was up to date. A node that could not
 A leader is *sick* while its process keeps standing still (`stall_meter`), or its disk is too full for new
 data. It then asks all voters for offers, and accepts one whatever its priority. The offers count only while
 the leader is sick, so a stall that passes within `STABLE_MS` moves nothing. A full disk does not pass by
-itself, so the leader then waits only for `FULL_DISK_MS`, and holds back new data meanwhile. If the followers
-are just as sick, none of them offers, and the leader stays.
+itself, so the leader then waits only for `FULL_DISK_MS`, and holds back new data in that time. If the
+followers are just as sick, none of them offers, and the leader stays.
 
 A node that fails to take over, or soon loses leadership again, must wait twice as long each time. Otherwise a
 flapping node would interrupt the cluster again and again. Every node counts these failures for itself.
@@ -56,7 +56,7 @@ class _OfferSeries:
     priority: int
     began_ms: float
     confirmed_ms: float
-    """Steady time of the last offer that has shown the follower to be up to date."""
+    """Monotonic time of the last offer that has shown the follower to be up to date."""
     commit: int
     """Leader's commit index at `confirmed_ms`, which the follower must reach for its next confirmation."""
 
@@ -72,9 +72,9 @@ class Priority:
         self._offers: dict[str, _OfferSeries] = {}
         self._failures: dict[str, int] = {}
         self._failed_ms = 0.0
-        """Steady time of the last failure of any node."""
+        """Monotonic time of the last failure of any node."""
         self._reign: tuple[str, int, float] | None = None
-        """Last known leader, its term, and the steady time in ms since which it is known."""
+        """Last known leader, its term, and the monotonic time in ms since which it is known."""
         self._tried: str | None = None
         """Node to which this leader has begun to hand over."""
         self._chosen: tuple[str, int] | None = None
@@ -229,7 +229,7 @@ class Priority:
     def _wait_for_successor(self) -> None:
         """Hold back new data on a leader with a full disk, so that clients need not see MISCONF.
 
-        The wait ends with the handover, when all voters have declined, or when its time is up. That time
+        The leader waits until the handover, until all voters have declined, or until a timeout. The timeout
         allows for a few late offers, or for a successor whose own wait has been doubled once.
         """
         if not (self._group.leading and self._may_hand_over()):
@@ -300,7 +300,7 @@ class Priority:
         return now - series.confirmed_ms > allowed_ms
 
     def _due_ms(self, peer: str) -> float:
-        """Return the steady time from which a follower with a series of offers may take over."""
+        """Return the monotonic time from which a follower with a series of offers may take over."""
         stable_ms = FULL_DISK_MS if self._is_disk_full else STABLE_MS
         doublings = max(self._failures.get(peer, 0) - 1, 0)
         return self._offers[peer].began_ms + stable_ms * (1 << doublings)

@@ -52,7 +52,7 @@ class ReadIndexQueue:
         self._next_id += 1
 
     def end(self, grants: Iterable[ReadGrant]) -> None:
-        """Handle rounds that ended. A round that failed has no index."""
+        """Handle completed rounds. A round that failed has no index."""
         for grant in grants:
             readers = self._asked.pop(grant.read_id, [])
             if grant.index is not None:

@@ -69,7 +69,7 @@ class Relocation:
 
     @property
     def is_active(self) -> bool:
-        """Whether the operator has declared new addresses, which the log may still lack."""
+        """Whether the operator has declared new addresses, which the log may not contain yet."""
         return self._record is not None
 
     @property

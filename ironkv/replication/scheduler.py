@@ -3,11 +3,11 @@
 Work runs in one of two ways (docs/decisions/0026-faults-of-a-node.md):
 
     guarded     It applies entries, drives the Raft core or writes to the disk. An exception leaves the
-                replicated state in doubt, so it ends the process.
+                replicated state in doubt, so the process exits.
     contained   Everything else. It changes the replicated state only by submitting items, so an exception
                 becomes an obstacle (`replication.obstacles`), and the node continues.
 
-Only the package `replication` runs guarded work. A `FatalError` ends the process in both ways.
+Only the package `replication` runs guarded work. A `FatalError` makes the process exit in both cases.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ class Scheduler:
         return future.result()
 
     def guard(self, work: Callable[..., None], *arguments: Any) -> None:
-        """Run work that touches the replicated state. An exception in it ends the process."""
+        """Run work that touches the replicated state. Any exception makes the process exit."""
         if self._closed:
             return
         try:
@@ -133,7 +133,7 @@ class Scheduler:
             self.report(work, error)
 
     def report(self, work: object, error: Exception) -> None:
-        """Record that the function `work` has raised an exception. A FatalError still ends the process."""
+        """Record that the function `work` has raised an exception. A FatalError still causes an exit."""
         if isinstance(error, FatalError):
             self.fail(error)
         while isinstance(work, partial):
@@ -142,9 +142,10 @@ class Scheduler:
         self.obstacles.add(name.partition(".<locals>")[0], error)
 
     def fail(self, fault: FatalError) -> NoReturn:
-        """End the process at once with exit status 70.
+        """Exit the process immediately with status 70.
 
-        No vote, acknowledgement, reply or heartbeat may leave after a fault, so nothing is wound down.
+        No vote, acknowledgement, reply or heartbeat may be sent after a fatal error, so there is no graceful
+        shutdown.
         """
         log.critical("%s", fault)
         logging.shutdown()

@@ -1,7 +1,7 @@
 """Scrubbing: finds damage in the journal and the snapshot while the node still has the data in memory.
 
 A running node hardly reads its files. So a flipped bit would show only at the next start, when the intact
-state is gone. The scrubber reads the files in small steps, once in each `disk.scrub_interval_s`.
+state is gone. The scrubber reads the files in small slices, once in each `disk.scrub_interval_s`.
 
 Other readers may find damage first: a new snapshot, a backup, or a follower that catches up. Whoever reads,
 the journal and the snapshot store note the damage in their `damaged_index`, and the repair is the same:
@@ -34,7 +34,7 @@ from ironkv.system import clock
 log = logging.getLogger(__name__)
 
 PAUSE_FACTOR: Final = 150
-"""Pause after a step, as a multiple of its processor time. This keeps scrubbing below 1 % of a core."""
+"""Pause after a slice, as a multiple of the slice's CPU time. This keeps scrubbing below 1 % of a core."""
 
 
 class Scrubber:
@@ -52,13 +52,13 @@ class Scrubber:
         self.damage_count = 0
         """Number of times that damage was found since the start of the node."""
         self._damage_ms: float | None = None
-        """Steady time in ms at which damage was last found."""
+        """Monotonic time in ms at which damage was last found."""
         self.scrubbed_s = 0
-        """Unix time at which the last pass ended; 0 before the first one."""
+        """Unix time at which the last pass finished; 0 before the first one."""
         self._steps: Iterator[None] | None = None
         """Pass in progress."""
         self._began_ms = env.monotonic_ms()
-        """Steady time in ms at which the last pass began. The start, which reads the files, counts as one."""
+        """Monotonic time in ms at which the last pass began. Reading the files at startup counts as one."""
         self._next_step_ms = 0.0
         self._is_reading = False
         self._was_damaged = False
@@ -66,7 +66,7 @@ class Scrubber:
     def _on_damage(self, what: str) -> None:
         """Log and count damage. The thread that has found it calls this."""
         self.damage_count += 1
-        if self.is_damaged:  # the repair may end before `watch_repair` looks again
+        if self.is_damaged:  # the repair may finish before `watch_repair` looks again
             self._was_damaged = True
         self._damage_ms = self._env.monotonic_ms()
         log.error("%s. The node tries to repair this from the data in memory. Check the disk", what)
@@ -104,7 +104,7 @@ class Scrubber:
         return after
 
     def watch_repair(self, raft_log: Log) -> None:
-        """Log the end of a repair. Raises FatalError if the node has no intact copy of an unapplied entry."""
+        """Log a completed repair. Raises FatalError if the node has no intact copy of an unapplied entry."""
         damage = self._journal.damage
         if damage is not None and raft_log.must_read(damage.index):
             raise damage
@@ -115,7 +115,7 @@ class Scrubber:
     # -- the search
 
     def run_periodic(self, now_ms: float, interval_s: int) -> None:
-        """Do the next step of a pass, or begin one if it is due. An interval of 0 means never."""
+        """Do the next slice of a pass, or begin one if it is due. An interval of 0 means never."""
         if self._steps is None and 0 < 1000 * interval_s <= now_ms - self._began_ms:
             self._began_ms = now_ms
             self._steps = self._pass()

@@ -13,7 +13,7 @@ EXPIRES_MS: Final = 5_000.0
 
 
 class SnapshotRequests:
-    """Requests that other members have sent to this node. Times are steady times in ms."""
+    """Requests that other members have sent to this node. Times are monotonic, in ms."""
 
     def __init__(self, snapshots: SnapshotStore) -> None:
         self._snapshots = snapshots

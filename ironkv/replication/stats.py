@@ -17,7 +17,7 @@ class ReplicationStats:
 
     def __init__(self) -> None:
         self.now_ms = 0.0
-        """Steady clock in ms, as of the driver's current call."""
+        """Monotonic clock in ms, as of the driver's current call."""
         self.elections = self.elections_won = self.leader_changes = 0
         """Elections that this node started; those that it won; changes of the leader that it saw."""
         self.events: deque[tuple[float, str, int, str | None]] = deque(maxlen=EVENTS_MAX)

@@ -22,7 +22,7 @@ class _TickWait(NamedTuple):
     time_ms: int
     """Cluster time of the read."""
     gives_up_ms: float
-    """Time of the steady clock at which the read fails."""
+    """Time of the monotonic clock at which the read fails."""
     done: Callable[[bool], None]
 
 
@@ -54,7 +54,7 @@ class Ticks:
             self.ask(time_ms)
 
     def release(self) -> None:
-        """End the waits whose time is logged now."""
+        """Resume the reads whose time is logged now."""
         if self._released_at != self._keyspace.applied_index:
             self._released_at = self._keyspace.applied_index
             self._end(lambda wait: self.is_logged(wait.time_ms), is_logged=True)

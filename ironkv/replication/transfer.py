@@ -1,8 +1,8 @@
 """Leadership transfer (Raft thesis, section 3.10): writes wait from the request until a leader is known.
 
 The writes that were admitted before the request get `DRAIN_MS` to reach the log. Then the transfer begins
-without them, even while a script runs. The end of the term refuses them all at once, as after a lost
-election, so they continue at the next leader in their order. If the transfer fails, they continue here.
+without them, even while a script runs. Stepping down rejects all of them together, as after a lost election,
+so they continue at the next leader in their order. If the transfer fails, they continue here.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class RequestedTransfer:
         self._target: str | None = None
         """Target of the requested transfer; None for the follower that is best when it begins."""
         self.drains_until: float | None = None
-        """Steady time in ms at which the requested transfer begins at the latest; None if none waits."""
+        """Monotonic time in ms at which the requested transfer begins at the latest; None if none waits."""
         self.holds_writes = False
         self._logged_target: str | None = None
 
@@ -60,7 +60,7 @@ class RequestedTransfer:
             log.warning("the leadership transfer has failed: %s", error)
 
     def end_if_over(self) -> None:
-        """Resume the writes if the transfer has ended and a leader is known."""
+        """Resume the writes if the transfer is over and a leader is known."""
         if not self.is_active and self._core.leader is not None:
             self.holds_writes = False
             self._hold_writes(False)

@@ -88,7 +88,7 @@ class UndoPoint:
             self._drop(flush, "snapshot.undo_flush_s has passed", logging.INFO)
         elif newest is None or newest.index < flush.index:
             # So far the node keeps nothing that it would not keep anyway. But a snapshot that began before
-            # the flush may have ended since.
+            # the flush may have finished since.
             if (size := self._snapshots.space.newest_bytes) != flush.snapshot_bytes:
                 self._store(msgspec.structs.replace(flush, snapshot_bytes=size))
         elif not self._is_complete():

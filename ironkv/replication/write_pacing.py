@@ -1,13 +1,14 @@
 """Write pacing: slows writes down to the progress of a snapshot, so that overwrites do not fill a disk.
 
 A node counts each logged byte as new data until a snapshot has shown otherwise (`replication.disk_monitor`).
-With 240 MB of data on a disk of 1 GB, it has room for about 80 MB of such unsaved entries. A client can
-overwrite that much in less time than a snapshot takes, and would then get MISCONF although the data has not
-grown. So each node derives an *allowance* from its snapshot's progress: the bytes that may be logged for now.
-The leader proposes no entry while its own allowance is used up, or that of too many followers for a majority.
+With 240 MB of data on a disk of 1 GB, the node has space for about 80 MB of such unsaved entries. A client
+can overwrite that much in less time than a snapshot takes, and would then get MISCONF although the data has
+not grown. So each node derives an *allowance* from its snapshot's progress: the bytes that may be logged for
+now. The leader proposes no entry while its own allowance is used up, or that of too many followers for a
+majority.
 
-Waiting writes are released in portions, oldest first, because together they may exceed all the room: 50
-clients with values of 1 MB have 50 MB waiting.
+Waiting writes are released in portions, oldest first, because together they may exceed all of the free space:
+50 clients with values of 1 MB have 50 MB waiting.
 
 Pacing only keeps a node away from its limit, and never replaces the refusal. A portion is released at least
 every `WAIT_MAX_MS`, and no write is held for longer than `QUEUED_MAX_MS`. So if a snapshot is stuck, or the
@@ -66,9 +67,9 @@ class WritePacing:
         self._reported = 0, UNPACED
         """Applied index and allowance of this node's last report."""
         self._held_from_ms: float | None = None
-        """Steady time since which all writes are held back, or None."""
+        """Monotonic time since which all writes are held back, or None."""
         self._first_unreleased: Batch | None = None
-        """Batch behind those whose wait has ended, until these are all proposed."""
+        """First batch after the released ones, until those are all proposed."""
         channel.on([messages.DISK_ALLOWANCE], self._on_report)
         cron.every(0.0, self._run_periodic)
 

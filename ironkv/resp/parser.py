@@ -36,7 +36,7 @@ ARGUMENTS_MAX: Final = 4 * 1024 * 1024
 Redis accepts more and blocks for seconds. Here such a pause would trigger an election.
 """
 ARGUMENT_BYTES: Final = 40
-"""Approximate memory of a parsed argument beside its contents, in bytes."""
+"""Approximate memory of a parsed argument in addition to its contents, in bytes."""
 OF_HTTP: Final = frozenset((b"post", b"host:"))
 """First words of HTTP requests, which are rejected.
 
@@ -222,7 +222,7 @@ class Parser:
         self.trusted = True
         """False until the client has authenticated: then only small requests are parsed, one at a time."""
         self.error: ProtocolError | None = None
-        """The error that ended the stream. Earlier requests were returned. Feed no more bytes."""
+        """The error at which parsing stopped. Earlier requests were returned. Feed no more bytes."""
 
     def set_limits(self, bulk_max: int, request_max: int) -> None:
         """Set the limits in bytes for requests that are parsed from now on."""

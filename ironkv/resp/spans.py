@@ -21,7 +21,7 @@ def _skip(data: bytes, at: int, left: int) -> tuple[int, int]:
     """Skip `left` items from the index `at` on. Return the new index, and the number of items still to skip.
 
     A single counter is enough for any nesting, because an aggregate simply adds its items to those that are
-    left. If items are left in the end, `data` lacks the first line of the next one. The returned index lies
+    left. If items remain, the first line of the next one is missing from `data`. The returned index lies
     beyond `data` if `data` ends within a string. Raises ValueError if a length is not a number.
     """
     while left:

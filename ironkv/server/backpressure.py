@@ -21,7 +21,7 @@ SHARED_WRITER_BYTES: Final = 32 << 10
 CHUNK_MAX: Final = 128 << 10
 """Maximum bytes of a chunk that runs as a whole while others write.
 
-A read from the socket may return twice as much. Larger chunks run in parts of `SHARED_WRITER_BYTES`.
+A read from the socket may return twice as much. Larger chunks run in slices of `SHARED_WRITER_BYTES`.
 """
 TURN_S: Final = 1.0
 """Seconds after a change of the writing client during which there are several writers."""

@@ -33,7 +33,7 @@ class Budget:
         self.waiting: deque[Callable[[], None]] = deque()
         """Work that waits for the next iteration, oldest first."""
         self._was_emptied = True
-        """Whether the last renewal has served all waiting work."""
+        """Whether the last refill has served all waiting work."""
 
     @property
     def slice_ns(self) -> int:
@@ -54,7 +54,7 @@ class Budget:
         self.is_spent = True
 
     def release(self) -> None:
-        """End `hold`. The waiting work continues in the next iteration."""
+        """Undo `hold`. The waiting work continues in the next iteration."""
         self.is_held = False
         self._group.scheduler.call_later(0, self._renew)
 

@@ -5,7 +5,7 @@ run, and the requests behind it must not wait that long, or a pipeline would nee
 Three attributes keep the order:
 
     _queue      Requests that have not run yet. The request loop takes them from the front.
-    pending     Number of replies that batches owe. Later requests run meanwhile. Their replies join the
+    pending     Number of replies that batches owe. Later requests keep running. Their replies join the
                 newest of these batches (`reply`), so they cannot overtake.
     waits_for   What the client is suspended for: a gate, a ReadIndex round, or a future reply. No request
                 runs until `resume`.
@@ -51,7 +51,7 @@ PENDING_MAX: Final = 20_000
 QUEUE_BYTES: Final = 1 << 20
 """Bytes of queued requests at which the server stops reading the socket."""
 REQUEST_BYTES: Final = 150
-"""Approximate memory of a short parsed request beside its contents, in bytes."""
+"""Approximate memory of a short parsed request in addition to its contents, in bytes."""
 OUT_SLICE: Final = 1 << 20
 """Maximum bytes per write of large output, and in the socket's write buffer."""
 NAMES_FREE: Final = 1 << 20
@@ -87,7 +87,8 @@ class _StateLookup(Protocol):
 class Client(RequestSender):
     """One client. `server.connection.Connection` adds the socket."""
 
-    # Without slots, Python looks up each method of an object with more than 30 attributes anew at every call.
+    # Without slots, Python looks up each method of an object with more than 30 attributes again at every
+    # call.
     __slots__ = (
         "_lags_since_s", "_own_pushes", "_pauses", "_queue", "_reply_observers", "_states", "answered",
         "authenticated", "clients", "closing", "created", "db_index", "dirty", "ending", "fd",
@@ -155,9 +156,12 @@ class Client(RequestSender):
         self.out: list[bytes] = []
         """Encoded replies and messages that are not written yet."""
         self.gathers_replies = False
-        """Whether `out` may wait for further replies (`gather_behind`). A write or a message ends that."""
+        """Whether `out` may wait for further replies (`gather_behind`). A write or a message clears it."""
         self.answered = 0
-        """Number of calls of `answer` and `answer_encoded`. It tells whether a failed step has replied."""
+        """Number of calls of `answer` and `answer_encoded`.
+
+        It tells whether a failed executor has replied.
+        """
         self._reply_observers: tuple[ReplyObserver, ...] = ()
         self.is_intercepted = False
         """Whether each reply must pass `_intercept`. Only `_refresh_interception` changes this."""
@@ -233,7 +237,7 @@ class Client(RequestSender):
         return state
 
     def leave(self, kind: type[S]) -> S | None:
-        """End the client's state of this class, and return it; None if there is none."""
+        """Remove the client's state of this class, and return it; None if there is none."""
         state = self._states.pop(kind, None)
         if state is not None:
             if state.listens or isinstance(state, Gate):
@@ -266,7 +270,7 @@ class Client(RequestSender):
         self.clients.was_reset(self)
 
     def forget(self) -> None:
-        """End all states and drop all requests, because the client is gone. It may be called repeatedly."""
+        """Leave all states and drop all requests, because the client is gone. It may be called repeatedly."""
         self._queue.clear()
         if (future := self.future) is not None:
             future.cancel()
@@ -289,7 +293,7 @@ class Client(RequestSender):
 
     @property
     def is_idle(self) -> bool:
-        """Whether a new request could run at once."""
+        """Whether a new request could run immediately."""
         return not (self._queue or self.closing) and self.waits_for is None and self.output_bytes <= OUT_SLICE
 
     def has_input_ended(self) -> bool:
@@ -309,7 +313,7 @@ class Client(RequestSender):
     def turn(self, count: int = 0) -> Iterator[Args]:
         """Remove and yield the first `count` requests, or all if it is 0.
 
-        This ends early if the client is suspended or closed, or has too much output that it has not read.
+        This stops early if the client is suspended or closed, or has too much output that it has not read.
         """
         queue = self._queue
         later = 0
@@ -340,7 +344,7 @@ class Client(RequestSender):
         return islice(self._queue, max(len(self._queue) - self.later, 0))
 
     def skip(self, count: int) -> None:
-        """Remove the first `count` requests, because the step of the current one has taken them along."""
+        """Remove the first `count` requests, because the current request's executor has also run them."""
         if count:
             self.queue_bytes -= self.bytes_of(count)
         for _ in range(count):
@@ -386,7 +390,7 @@ class Client(RequestSender):
         return isinstance(reason, Gate) and reason.blocks
 
     def unblock(self, reply: Reply) -> bool:
-        """End a blocking command with this reply. Return False if there is none that can be interrupted."""
+        """Unblock the client with this reply. Return False if it has no blocking command to interrupt."""
         future = self.future
         if future is None or future.interrupt is None:
             return False
@@ -495,8 +499,8 @@ class Client(RequestSender):
     def close_while_blocked(self) -> None:
         """Drop the blocked command and the requests behind it, and close after the earlier replies.
 
-        This is for a client that has ended its input. It may have left, so it must take no element. But it
-        may also still read, so the replies to its earlier requests must reach it, as in Redis.
+        This is for a client that has closed its sending side. It may have left, so it must take no element.
+        But it may also still read, so the replies to its earlier requests must reach it, as in Redis.
         """
         if (future := self.future) is not None:
             future.cancel()
@@ -572,7 +576,7 @@ class Client(RequestSender):
     # -- intercepting replies
 
     def set_reply_mode(self, mode: ReplyMode) -> None:
-        """Set the mode of CLIENT REPLY. This ends a recording, which could no longer count the replies."""
+        """Set the mode of CLIENT REPLY. This stops a recording, which could no longer count the replies."""
         self.reply_mode = mode
         self.recorder = None
         self._refresh_interception()
@@ -733,7 +737,7 @@ class Client(RequestSender):
 
     @abstractmethod
     def flush(self) -> None:
-        """Write all replies so far at once. Then close the connection, or continue with the queue."""
+        """Write all replies so far to the socket. Then close the connection, or continue with the queue."""
 
     @abstractmethod
     def takes_replies(self) -> bool:
@@ -749,4 +753,4 @@ class Client(RequestSender):
 
     @abstractmethod
     def kill(self) -> None:
-        """Close the connection at once and discard its replies."""
+        """Close the connection immediately and discard its replies."""

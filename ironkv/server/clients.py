@@ -21,7 +21,7 @@ class ListenerLimit(NamedTuple):
     """Limits on the unsent bytes of a client that listens, as in Redis's class `pubsub`; 0 for no limit."""
 
     hard: int
-    """Unsent bytes at which the connection is closed at once."""
+    """Unsent bytes at which the connection is closed immediately."""
     soft: int
     """Unsent bytes that the connection may exceed for at most `soft_s` seconds without a break."""
     soft_s: int

@@ -81,7 +81,7 @@ class CommandStats:
         self._announced = 0
         """Index of the last entry for which a heavy write has announced the commit."""
         self._slow: list[tuple[Command, Args, int]] = []
-        """Slow heavy writes of the current batch. Their clients are known at its end."""
+        """Slow heavy writes of the current batch. Their clients are known once the batch is applied."""
         group.machine.handlers = self._time_heavy_writes()
         group.events.batch_applied.subscribe(self._on_batch)
 

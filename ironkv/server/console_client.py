@@ -20,7 +20,7 @@ REPLY_MAX: Final = 1 << 20
 
 
 class ConsoleClient(Connection):
-    """Connection that ends after the reply to its only command. Its user is not restricted."""
+    """Connection that closes after the reply to its only command. Its user is not restricted."""
 
     def __init__(
         self, server: Server, address: str, database: int, done: Callable[[bytes, int], None]

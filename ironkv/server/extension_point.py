@@ -1,9 +1,9 @@
-"""Extension point: a place where one feature supplies something that another part calls.
+"""Extension point: a place where one feature supplies something that another component calls.
 
-A part normally gets its collaborators when it is built. That is impossible if the collaborator is built later
-or is optional: `Writes` exists before forwarding, and forwarding may be turned off. Such a part declares an
-extension point. If features assigned a plain attribute instead, a second one would silently replace the
-first. Where any number of features may take part, use a `replication.events.Event`.
+A component normally gets its collaborators when it is built. That is impossible if the collaborator is built
+later or is optional: `Writes` exists before forwarding, and forwarding may be turned off. In that case the
+component declares an extension point. If features assigned a plain attribute instead, a second one would
+silently replace the first. Where any number of features may take part, use a `replication.events.Event`.
 """
 
 from __future__ import annotations

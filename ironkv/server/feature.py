@@ -3,7 +3,7 @@
 Any number of features may use these:
     fields of INFO      a method with `@reports`
     a state or a gate   `Client.enter`, or `Clients.close_gate` for all clients (`server.states`)
-    around a step       `wrap`, at the feature's position in `node.features.WRAPPERS`
+    around an executor  `wrap`, at the feature's position in `node.features.WRAPPERS`
     whole chunks        `server.loop.filters`, to count or show each request once
     a client's reply    `Client.observe_next_reply`
     settings            `server.live_settings.apply_and_watch`
@@ -13,16 +13,17 @@ Any number of features may use these:
 
 Each of these has one owner, and refuses a second one with SecondOwner:
     a LOCAL command     a method with `@serves`; `state.commands.local` declares the command
-    a command's step    `route`
+    an executor         `route`
     an extension point  `ExtensionPoint.provide`. The server has these, and features may declare their own:
         Writes.to_leader   takes a request for the leader on another node; forwarding provides it
         Writes.on_draft    makes the item for a request that runs on a draft; scripts provide it
-        Admission.memory   measures the memory, and makes room; the feature `memory` provides it
+        Admission.memory   measures and frees memory; the feature `memory` provides it
         Reads.check_index_access   applies ACL rules to a search index; the authorizer provides it
         Reads.may_query, open_cursor, is_cursor_elsewhere   for the commands that query an index
 
-A feature never assigns an attribute of the server, of the group, of another feature or of their parts. The
-owner could not rely on that attribute, and a second feature would silently undo the first one's assignment.
+A feature never assigns an attribute of the server, of the Raft group, of another feature or of their
+components. The owner could not rely on that attribute, and a second feature would silently undo the first
+one's assignment.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def reports(section: str) -> Callable[[F], F]:
 
 
 class Feature:
-    """Part of a node that is given the server and its group. It registers its marked methods."""
+    """Component of a node that gets the server and the Raft group. It registers its marked methods."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -73,12 +74,12 @@ class Feature:
                 server.info.setdefault(section, []).append(getattr(self, name))
 
     def route(self, executor: Executor, concerns: Callable[[Command], bool]) -> None:
-        """Make `executor` the step of all commands for which `concerns` is true. Raises SecondOwner."""
+        """Make `executor` run all commands for which `concerns` is true. Raises SecondOwner."""
         for command in filter(concerns, self.server.loop.commands):
             self.server.loop.executor_table.route(command.name, executor)
 
     def wrap(self, wrapper: Wrapper, concerns: Callable[[Command], bool]) -> None:
-        """Put `wrapper` around the step of all commands for which `concerns` is true.
+        """Put `wrapper` around the executor of all commands for which `concerns` is true.
 
         The class of this feature needs a position in `node.features.WRAPPERS`. The wrapper sees each request
         that a client sends alone or in a pipeline, but not the commands of a transaction or of a script.

@@ -46,7 +46,8 @@ class Listener:
     def close_clients(self) -> None:
         """Close all connections after the replies that they already have.
 
-        The event loop may still report accepted ones, when the journal is closed. They are closed at once.
+        The event loop may still report accepted ones, when the journal is closed. They are closed
+        immediately.
         """
         self._server.clients.connected.subscribe(lambda client: client.close())
         for client in [*self._server.clients.by_id.values()]:

@@ -1,4 +1,4 @@
-"""Live settings: applies the changes of CONFIG SET to the parts that keep copies of settings."""
+"""Live settings: applies the changes of CONFIG SET to the components that keep copies of settings."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Loading: the gate in front of all clients while the state is being recovered, or is suspect.
 
-The gate also stays closed while the node may lack a password (`CatchUp.may_lack_password`). After a power
-failure, the first node to return would otherwise hand its data to any client until a majority is back.
+The gate also stays closed while the node may not know of a password yet (`CatchUp.may_lack_password`). After
+a power failure, the first node to return would otherwise hand its data to any client until a majority is
+back.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ Back-pressure stops reading a socket until the node has caught up. That is not e
 the client: for it to read replies, or for the end of its blocking command. Such a client may be stuck in its
 own send call, and both would wait for ever. Redis never stops reading, and queues replies without a limit.
 
-IronKV queues the requests instead, as unparsed bytes, up to `client-query-buffer-limit`. It takes them in
-steps, and only while the client reads nothing. So a client that reads slowly still feels back-pressure.
+IronKV queues the requests instead, as unparsed bytes, up to `client-query-buffer-limit`. It reads them in
+portions, and only while the client reads nothing. So a client that reads slowly still feels back-pressure.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 STALL_S: Final = 0.05
-"""Seconds in which a client reads nothing, after which the node takes one more step of its requests."""
+"""Seconds in which a client reads nothing, after which the node reads one more portion of its requests."""
 STEP_BYTES: Final = 8 << 20
 PATIENCE_S: Final = 2.0
 """Seconds that replace `STALL_S` for a client that has shown that it reads, and before a client is closed.
@@ -42,7 +42,7 @@ class ReadAhead:
         self.size = 0
         """Bytes that wait to be parsed."""
         self._allowance = 0
-        """Bytes that are left of the current step."""
+        """Bytes that are left of the current portion."""
         self._is_watching = False
         self._unsent = 0
         """Bytes in the socket's write buffer at the last check."""
@@ -50,7 +50,7 @@ class ReadAhead:
         """Whether the client has emptied that buffer since then."""
 
     def add(self, data: bytes) -> None:
-        """Keep received bytes, and stop reading at the end of a step."""
+        """Keep received bytes, and stop reading at the end of a portion."""
         chunks = self._chunks
         if chunks and len(chunks[-1]) + len(data) <= JOINED_BYTES:
             chunks[-1] += data
@@ -107,7 +107,7 @@ class ReadAhead:
             return
         room = connection.server.settings.limits.client_query_buffer_limit - self.size
         if self._has_progressed():
-            # Before the first step, it may only be the kernel that has taken the replies.
+            # Before the first portion, it may only be the kernel that has taken the replies.
             self._watch(PATIENCE_S if self.size else STALL_S)
         elif not (connection.is_slow or connection.blocked):
             self._watch(STALL_S)

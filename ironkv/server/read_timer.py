@@ -1,9 +1,9 @@
 """Read timer: limits the time for which reads hold the event loop of a node.
 
-A node that is caught in reads serves nobody else, and a leader commits nothing. So every node ends reads
-after `limits.max_read_work_ms`. Only processor time counts, so a busy machine refuses no more than an idle
-one. The time is measured at no cost for a read: the signal of the busy heartbeat shows which read is running
-(`node.busy_signal`). Those heartbeats also prevent an election meanwhile.
+A node that is caught in reads serves nobody else, and a leader commits nothing. So every node aborts reads
+after `limits.max_read_work_ms`. Only CPU time counts, so a busy machine refuses no more than an idle one. The
+time is measured at no cost for a read: the signal of the busy heartbeat shows which read is running
+(`node.busy_signal`). Those heartbeats also prevent an election during the read.
 
 The time counts from one turn of the Raft timer to the next, for all clients together. Reads that can wait do
 so as soon as the event loop is late (`Budget.hold`), and each of them then has the whole time for itself. The
@@ -24,11 +24,11 @@ BLAMED_SHARE: Final = 0.01
 
 
 class ReadInterrupted(BaseException):
-    """Ends a read whose time is up. It is a BaseException, so that no handler takes it for its own error."""
+    """Aborts a read that has timed out. It is a BaseException, so that no handler catches it by accident."""
 
 
 class ReadOutOfMemory(ReadInterrupted):
-    """Ends a read that has taken the free memory of the machine."""
+    """Aborts a read that has taken the free memory of the machine."""
 
 
 class ReadEnded(CommandError):
@@ -60,7 +60,7 @@ class ReadTimer:
 
     @property
     def is_overrun(self) -> bool:
-        """Whether the reads have gone on for twice the limit, although the slow ones were ended."""
+        """Whether the reads have gone on for twice the limit, although the slow ones were aborted."""
         return self._spent_s >= 2 * self.limit_s
 
     def count(self, client_id: int, command: Command, seconds: float) -> None:
@@ -86,7 +86,7 @@ class ReadTimer:
         self.is_up = False
 
     def error(self, end: ReadInterrupted | None = None) -> ReadEnded:
-        """Return the reply to a read that was refused, or ended by `end`."""
+        """Return the reply to a read that was refused, or aborted by `end`."""
         if isinstance(end, ReadOutOfMemory):
             return ReadEnded(
                 "OOM the node has too little free memory for this read: ask for fewer or smaller values"

@@ -1,10 +1,10 @@
 """Reads: answers a request from this node's state, once that is known to be current.
 
-    the client is owed no reply   at once under the leader's lease, else after a ReadIndex round
+    the client is owed no reply   immediately under the leader's lease, else after a ReadIndex round
     it is owed replies            behind its writes, when their batch is applied (`replication.proposals`)
 
-A read that meets an expired key may report that only after an entry has logged a later time. A node
-ends a read that takes too long (`server.read_timer`).
+A read that meets an expired key may report that only after an entry has logged a later time. A node aborts a
+read that takes too long (`server.read_timer`).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from ironkv.system import clock
 DEFER_BEHIND_MAX: Final = 256
 """Maximum number of owed replies behind which a read is deferred. Beyond, the read waits.
 
-All deferred replies of a batch are computed at once, whether or not their client reads.
+All deferred replies of a batch are computed together, whether or not their client reads.
 """
 ENCODED_FROM: Final = 256
 """Number of elements from which a read encodes its reply itself."""
@@ -132,7 +132,8 @@ class Reads:
                 self.check_index_access.current(client, command, database, args)
             handler = command.handler  # Python 3.11 would look for a method of this name at every call
             reply = handler(database, args, now_ms)
-            # Encoding may take much longer than reading. Later, it could not end with an error any more.
+            # Encoding may take much longer than reading. Later on, it could no longer be aborted with an
+            # error.
             if command.queries_index:
                 if isinstance(reply, PagedReply):
                     reply = self.open_cursor.current(client, args, reply)
@@ -247,7 +248,7 @@ class Reads:
         self.budget.waiting.append(client.resume)
 
     def _continue(self, client: Client, count: int, time_ms: int, is_current: bool) -> None:
-        """End the wait of a client's first `count` requests, which read at the cluster time `time_ms`."""
+        """Resume a client's first `count` requests, which read at the cluster time `time_ms`."""
         if client.lost:
             return
         client.resume()

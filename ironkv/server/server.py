@@ -1,4 +1,4 @@
-"""Server: holds the request loop and its parts for one group."""
+"""Server: holds the request loop and its components for one Raft group."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ Fields: TypeAlias = Iterable[tuple[str, object]]
 
 
 class Server:
-    """The parts between the sockets and the group. Features register with it (`server.feature`)."""
+    """The components between the sockets and the Raft group. Features register here (`server.feature`)."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class Server:
         gate_order: Sequence[type[Gate]],
         wrapper_order: Sequence[type],
     ) -> None:
-        """Build the parts. The two orders are `ALL_GATES` and `ALL_WRAPPERS` of `node.node`."""
+        """Build the components. The two orders are `ALL_GATES` and `ALL_WRAPPERS` of `node.node`."""
         self.group = group
         self.settings = group.settings
         self.statistics = statistics
@@ -59,7 +59,7 @@ class Server:
         self.blocked: Event[[FrameType]] = Event()
         """The event loop has been blocked for two heartbeats: (the innermost frame).
 
-        Callbacks run in a signal handler (`node.busy_signal`). One that raises ends the work of that frame.
+        Callbacks run in a signal handler (`node.busy_signal`). An exception in one aborts that frame.
         """
         self.clients = clients = Clients(group, statistics, gate_order)
         self.command_stats = clients.command_stats

@@ -78,7 +78,7 @@ class Shortcut:
         return True
 
     def run_gets(self, client: Client, name: bytes, keys: list[bytes], size: int) -> bytes | None:
-        """Return the replies to GETs of `size` bytes, to be sent at once. None if nothing was done."""
+        """Return the replies to GETs of `size` bytes, to be sent immediately. None if nothing was done."""
         group = self._group
         stats = self._command_stats
         command = self._get

@@ -28,7 +28,7 @@ class Evidence(msgspec.Struct, frozen=True):
     offered: LogPoint | None = None
     """End of the object that an uploader was about to write next. The store may or may not have it."""
     lacks: LogPoint | None = None
-    """End of the folder that the log was found not to have. The cluster is then refused."""
+    """Last entry of the folder, if the log was found not to have it. The cluster is then refused."""
     cluster_id: str = ""
     noted_us: int = 0
     """Unix time at which a node took the evidence from an uploader. The newest evidence counts."""
@@ -37,7 +37,7 @@ class Evidence(msgspec.Struct, frozen=True):
         """Return whether the end of the folder is a point of this log.
 
         Only a point that was noted counts, with its term and its timestamp. That another end comes before or
-        between these proves nothing: the folder may have been emptied and begun anew by a copy, or a copy may
+        between these proves nothing: the folder may have been emptied and restarted by a copy, or a copy may
         have continued it while this cluster could not reach the store.
         """
         return self.lacks is None and end in (self.reached, self.offered)

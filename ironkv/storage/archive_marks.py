@@ -31,7 +31,7 @@ class Mark(msgspec.Struct):
     since_ms: int = 0
     """Timestamp of the first batch after `uploaded`; 0 if none is known."""
     gap_ms: int = 0
-    """Time at which the archive last began anew after a gap; 0 if it never did."""
+    """Time at which the archive last restarted after a gap; 0 if it never did."""
     loss_ms: int = 0
     """Time at which an uploader last found objects to be lost; 0 if none did."""
     failure: str = ""

@@ -22,7 +22,7 @@ from struct import Struct
 from typing import Final
 
 _CALLS: Final = {("linux", "x86_64", 8): (206, 207, 208, 209), ("linux", "aarch64", 8): (0, 1, 4, 2)}
-"""Numbers of io_setup, io_destroy, io_getevents and io_submit, by system, processor and size of a pointer.
+"""Numbers of io_setup, io_destroy, io_getevents and io_submit, by system, architecture and pointer size.
 
 Anywhere else the same numbers are other calls.
 """
@@ -51,7 +51,7 @@ class AsyncWriter:
                 self._call = ctypes.CDLL(None, use_errno=True).syscall
                 self._call.restype = ctypes.c_long
                 self.eventfd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-                """File descriptor that becomes readable when the write has ended."""
+                """File descriptor that becomes readable when the write has completed."""
                 opened.callback(os.close, self.eventfd)
                 self._fd = os.open(path, os.O_WRONLY | os.O_DIRECT | os.O_DSYNC)
                 opened.callback(os.close, self._fd)
@@ -91,12 +91,12 @@ class AsyncWriter:
         self._check(self._call(*self._submitting))
 
     def has_ended(self, *, wait: bool) -> bool:
-        """Return whether the write has ended. With `wait`, give it up to `WAIT_MS`."""
+        """Return whether the write has completed. With `wait`, give it up to `WAIT_MS`."""
         self._ended = self._call(*(self._waiting if wait else self._polling)) > 0
         return self._ended
 
     def end(self) -> int:
-        """Wait for the end of the write, and return the number of bytes that are durable. Raises OSError."""
+        """Wait for the write to complete, and return the number of bytes that are durable. Raises OSError."""
         while not self._ended and self._call(*self._ending) < 0:
             if ctypes.get_errno() != errno.EINTR:
                 self._check(-1)
@@ -107,7 +107,7 @@ class AsyncWriter:
         return written
 
     def clear(self) -> None:
-        """Make the eventfd unreadable. The kernel may signal it a moment after the end of a write."""
+        """Make the eventfd unreadable. The kernel may signal it a moment after a write has completed."""
         with suppress(BlockingIOError):
             os.eventfd_read(self.eventfd)
 

@@ -133,8 +133,8 @@ class DataDirectory:
     def is_in_place(self) -> bool:
         """Return whether the next start would find this directory, with its identity and its databases.
 
-        A process keeps working on files that were deleted while it had them open. So nothing else notices
-        the loss, and the node goes on acknowledging writes that end with the process.
+        A process keeps working on files that were deleted while it had them open. So nothing else notices the
+        loss, and the node goes on acknowledging writes that are lost when the process exits.
         """
         files = "identity", "journal/data.mdb", "snapshots/data.mdb"
         try:
@@ -176,7 +176,7 @@ def locked(path: Path, *, make: bool) -> list[int]:
 
     Raises BlockingIOError if it is in use, or OSError. This locks both the file LOCK, which is created if
     `make` is set, and the directory itself. The file alone is not enough: somebody may delete it while it is
-    locked, and a copy of the directory may lack it.
+    locked, and a copy of the directory may not have it.
     """
     held: list[int] = []
     try:
@@ -236,7 +236,7 @@ def first_of(identity: Mapping[str, Any]) -> Configuration:
 def replacing(file: Path) -> Iterator[BinaryIO]:
     """Write a new file that atomically replaces `file`.
 
-    The new file is written beside it, fsynced and renamed. After a crash or an error, the old file is
+    The new file is written next to it, fsynced and renamed. After a crash or an error, the old file is
     unchanged, or there is none. Only the owner can read the new file.
 
     The temporary name is one that no other file has, such as `users.acl.k3x9_a1f.new`. With a fixed name, two

@@ -1,7 +1,8 @@
 """Disk space: decides whether commands that add data must be rejected.
 
-Deleted keys leave the disk only with the next snapshot, which is written beside the current one. So a node
-must stop taking data while that snapshot still fits. It divides the free space and its own two files thus:
+Deleted keys leave the disk only with the next snapshot, which is written while the current one still exists.
+So a node must stop taking data while that snapshot still fits. It divides the free space and its own two
+files thus:
 
     | reserve | journal: a fifth of the rest | current snapshot | next snapshot | spare |
 
@@ -29,7 +30,7 @@ FULL_BYTES: Final = 1 << 20
 RESERVE_SHARE: Final = 0.1
 """Maximum reserve as a fraction of the file system."""
 AGAIN: Final = 1.1
-"""Factor on the reserve and the quota that ends a refusal, so that a node does not switch back and forth."""
+"""Factor on the reserve and the quota before writes are accepted again, so that a node does not flap."""
 JOURNAL_SHARE: Final = 0.2
 """Fraction of a node's space that is set aside for the journal."""
 FRAGMENTATION: Final = 1.1
@@ -169,7 +170,7 @@ class DiskUsage(NamedTuple):
 
     @property
     def owed_to_journal(self) -> int:
-        """Amount by which the journal's file must still grow for steady writes: up to half of its share."""
+        """Bytes that the journal's file must still grow for continuous writes: up to half of its share."""
         return max(0, self.journal_share // 2 - self.journal_used - self.journal_free)
 
     @property
@@ -178,7 +179,7 @@ class DiskUsage(NamedTuple):
 
     @property
     def spare(self) -> int:
-        """Space that is left beside the journal and two snapshots; negative if they do not fit.
+        """Space that is left after the journal and two snapshots; negative if they do not fit.
 
         Both count with the unsaved data, because the snapshot after the next one must fit, too.
         """
@@ -197,14 +198,14 @@ class DiskUsage(NamedTuple):
         """Size of the new entries at which a snapshot must begin.
 
         Only a snapshot shows how much of them has replaced other data, or compresses. It begins when they
-        have taken about a third of the spare bytes or of the journal's room. The rest is for the writes that
-        arrive meanwhile.
+        have taken about a third of the spare bytes or of the journal's share. The rest is for the writes that
+        arrive during the snapshot.
         """
         return max(GROWTH_MIN, min(self.journal_room // 3, self.spare_at_best // 8))
 
     @property
     def snapshots_max(self) -> int:
-        """Number of snapshots that can be kept beside the next one."""
+        """Number of snapshots that can be kept in addition to the next one."""
         spare = max(0, int(self.spare * (1 - JOURNAL_SHARE)))
         return 1 + spare // max(self.per_snapshot, 1)
 
@@ -262,7 +263,7 @@ class DiskSpace:
         """Return why a large entry cannot be written, or None.
 
         This must be checked before the write: a write that has begun would wait for space, and all later
-        writes with it. While the node is `refusing` new data, the entry needs no room in a snapshot.
+        writes with it. While the node is `refusing` new data, the entry needs no space in a snapshot.
         """
         if usage.journal_used + size > self._map_size * MAP_SHARE_MAX:
             return (
@@ -316,7 +317,7 @@ class DiskSpace:
     def shortage(self, usage: DiskUsage, *, refusing: bool) -> str | None:
         """Return why no data can be added now, or None. `refusing`: data is rejected at present.
 
-        The text names the amount that ends the refusal, which includes the margin of `AGAIN`.
+        The text names how much must be freed to accept writes again, which includes the margin of `AGAIN`.
         """
         used = usage.journal_used + usage.snapshots_used
         if self._quota and used >= (self._quota / AGAIN if refusing else self._quota):

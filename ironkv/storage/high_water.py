@@ -2,8 +2,8 @@
 
 An earlier copy of the journal is consistent in itself, so only another file can expose it. The mark is
 written after each write and before its acknowledgement, and is never flushed. So it is never ahead of a
-complete journal. It is exact after the end of a process. After a power cut it may be as old as the system's
-write-back delay, which is about 30 s on Linux.
+complete journal. It is exact after the process has exited or crashed. After a power cut it may be as old as
+the system's write-back delay, which is about 30 s on Linux.
 
 A mark that is missing or damaged proves nothing, and the next write replaces it.
 """
@@ -18,7 +18,7 @@ from ironkv.storage import codec
 
 
 class HighWaterMark:
-    """The file beside the directory of a journal."""
+    """The file next to the directory of a journal."""
 
     def __init__(self, journal: Path) -> None:
         self.path = journal.with_name(journal.name + ".mark")

@@ -109,7 +109,7 @@ def damage_of_metas(file: Path) -> str:
 
 
 def _go_first(file: Path, pipe: int) -> None:
-    """Read the file in the child process, which ends here. Write a byte to `pipe` for each step."""
+    """Read the file in the child process, which exits here. Report progress as bytes on `pipe`."""
     status = 1
     try:
         faulthandler.disable()

@@ -40,6 +40,6 @@ class IoThread:
             del order, work, done  # they may hold much memory
 
     def close(self) -> None:
-        """Finish the queued work, then end the thread."""
+        """Finish the queued work, then stop the thread."""
         self._orders.put(None)
         self._thread.join()

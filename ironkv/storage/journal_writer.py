@@ -1,4 +1,4 @@
-"""Journal writer: runs the writes of the journal beside the event loop, one at a time."""
+"""Journal writer: runs the writes of the journal without blocking the event loop, one at a time."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ class JournalWriter:
     A thread does the write transactions. Once `attach_loop` has got the event loop, small writes to the
     write-ahead log need no thread.
 
-    On a full disk it repeats the same write until there is space. Nothing was acknowledged meanwhile, and a
-    leader whose write does not end hands over leadership.
+    On a full disk it repeats the same write until there is space. Nothing is acknowledged in that time, and a
+    leader whose write does not complete hands over leadership.
     """
 
     IDLE_S: Final = 0.02
@@ -56,7 +56,7 @@ class JournalWriter:
         self._started: tuple[Persist, Done] | None = None
         """Asynchronous write in progress, and its `done`."""
         self._orders: queue.SimpleQueue[tuple[Persist, Done] | bool] = queue.SimpleQueue()
-        """Queue of the thread: a write, True to look for entries to remove or move, or False to end."""
+        """Queue of the thread: a write, True to look for entries to remove or move, or False to stop."""
         self._thread = threading.Thread(target=self._work, name="journal", daemon=True)
         self._thread.start()
 
@@ -91,7 +91,7 @@ class JournalWriter:
         self._loop = loop
 
     def write(self, persist: Persist, done: Done) -> None:
-        """Start a write, and call `done` at its end with the exception or None.
+        """Start a write, and on completion call `done` with the exception or None.
 
         The call comes from the event loop after an asynchronous write, else from the journal's thread.
         """
@@ -144,7 +144,7 @@ class JournalWriter:
             self._end()
 
     def _end(self) -> None:
-        """Finish the asynchronous write, if there is one. Wait for its end."""
+        """Wait for the asynchronous write to complete, if there is one."""
         if self._async is None or self._started is None:
             return
         _, done = self._started
@@ -230,7 +230,7 @@ class JournalWriter:
             self._closing.wait()
 
     def close(self) -> None:
-        """Finish queued writes if there is space, then end the thread. May be called more than once."""
+        """Finish queued writes if there is space, then stop the thread. May be called more than once."""
         self._end()
         self._stop_async()
         self._closing.set()

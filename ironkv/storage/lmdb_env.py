@@ -1,7 +1,7 @@
 """LMDB environments: opens one, and creates it atomically if it is missing.
 
 LMDB writes the first pages of a new file without a sync. A power cut at that moment leaves a file that cannot
-be opened. So a new environment is created beside its final path, and renamed once it is completely on disk.
+be opened. So a new environment is created next to its final path, and renamed once it is completely on disk.
 
 A failed flush stops the node. The page cache may then hold data pages as clean that the disk does not have.
 No commit refers to them: LMDB flushes the data before it writes the page that makes a commit valid. Later
@@ -48,7 +48,7 @@ def _fitting(map_size: int, file: Path) -> int:
     """Halve a map's size until it takes at most a quarter of the largest free range of addresses.
 
     Many ARM boards have only 512 GiB of addresses, and `ulimit -v` may allow far fewer. The heap and the
-    other environments need some, too. An existing file always gets room to double.
+    other environments need some, too. An existing file always gets enough addresses to double.
     """
     least = max(2 * file.stat().st_size if file.exists() else 0, 16 << 20)
     while map_size // 2 >= least:
@@ -65,7 +65,7 @@ def _make(path: Path, map_size: int, tables: tuple[bytes, ...]) -> None:
     temporary = path.with_name(path.name + ".new")
     shutil.rmtree(temporary, ignore_errors=True)
     temporary.mkdir(parents=True)
-    # LMDB would map a sparse file, and on a full disk its first write there would end the process (SIGBUS).
+    # LMDB would map a sparse file, and on a full disk its first write there would crash the process (SIGBUS).
     (temporary / "lock.mdb").write_bytes(bytes(LOCK_BYTES))
     with lmdb.open(str(temporary), map_size=map_size, max_dbs=len(tables), subdir=True) as environment:
         for table in tables:

@@ -1,6 +1,6 @@
 """Pages of an LMDB file: reads the records of a damaged file without LMDB, for a salvage.
 
-A disk mostly loses whole blocks. LMDB cannot get past a lost page, and may end the process there, although
+A disk mostly loses whole blocks. LMDB cannot get past a lost page, and may crash the process there, although
 all other pages are intact. This reader walks the same B-trees with plain reads, and skips such a page.
 
     page      = number u64 | u16 | flags u16 | end of offsets u16 | u16 | offset of each node u16 …

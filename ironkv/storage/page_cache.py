@@ -16,7 +16,7 @@ from pathlib import Path
 def drop_cached_pages(directory: Path) -> None:
     """Ask Linux to forget its copies of the data in the directory of a journal or of snapshots.
 
-    This changes no content, so other threads may use the files meanwhile.
+    This changes no content, so other threads may use the files at the same time.
     """
     if sys.platform != "linux":
         return

@@ -122,9 +122,9 @@ class WriteAheadLog:
         """Start again from the beginning of the file, now that LMDB contains all records."""
         self._checkpoint = self.number = self.number + 1
         self._at = START
-        # Choose the point of the next checkpoint at random, always leaving room for the largest block. With a
-        # fixed point, all nodes would move their records to LMDB at the same moment, and no majority could
-        # acknowledge writes meanwhile.
+        # Choose the point of the next checkpoint at random, always leaving space for the largest block. With
+        # a fixed point, all nodes would move their records to LMDB at the same moment, and no majority could
+        # acknowledge writes in that time.
         self._end = int(self.size * uniform(0.6, 1))
 
     def has_space(self, length: int) -> bool:

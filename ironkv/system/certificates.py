@@ -189,7 +189,8 @@ class Certificates:
         return peer_rejection(files, *self._names) if self._names else None
 
     def _use(self, loaded: _Loaded) -> None:
-        if self._is_closed or loaded.files != self._files():  # CONFIG SET has named other files meanwhile
+        # CONFIG SET has named other files in the meantime.
+        if self._is_closed or loaded.files != self._files():
             return
         loaded.install()
         self._loaded = loaded.versions

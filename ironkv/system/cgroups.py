@@ -10,8 +10,8 @@ from typing import Final
 DATA_SHARE: Final = 0.5
 """Share of a node's memory that data may take (docs/decisions/0069-memory-beside-the-state.md).
 
-The rest is for steps whose memory follows from the size of the data, whatever the request. For example, one
-SADD can make a full hash table double, and the new table can be as large as the whole set was.
+The rest is for operations whose memory follows from the size of the data, whatever the request. For example,
+one SADD can make a full hash table double, and the new table can be as large as the whole set was.
 """
 CLIENTS_SHARE: Final = 0.125
 """Share of a container's memory, or of a process's limit, that the buffers of clients may take."""
@@ -24,7 +24,7 @@ _FILES: Final = {
 
 
 def memory_limit(root: Path = Path("/")) -> int | None:
-    """Return the smallest limit of this process's group and its parents in bytes, or None without one."""
+    """Return the smallest limit of this process's cgroup and its parents in bytes, or None without one."""
     try:
         lines = (root / "proc/self/cgroup").read_text().splitlines()
     except OSError:
@@ -35,7 +35,7 @@ def memory_limit(root: Path = Path("/")) -> int | None:
             if controller in _FILES:
                 mount, name = _FILES[controller]
                 group = Path(path.lstrip("/"))
-                # A container sees its own group as the root, while `path` may be that on the host.
+                # A container sees its own cgroup as the root, while `path` may be that on the host.
                 limits += [_read(root / mount / each / name) for each in (group, *group.parents)]
     return min((limit for limit in limits if limit), default=None)
 

@@ -76,8 +76,11 @@ class Clock(NamedTuple):
     """A source of time. Each field is a function, so that a frequent reading runs no Python code."""
 
     boot_s: Callable[[], float]
-    """Steady time in seconds, for timeouts and leases. It never jumps, and continues while the machine is
-    suspended. Otherwise a suspended leader would wake up with a lease that it takes for valid."""
+    """Monotonic time in seconds, for timeouts and leases.
+
+    It never jumps, and continues while the machine is suspended. Otherwise a suspended leader would wake up
+    with a lease that it mistakes for valid.
+    """
     wall_s: Callable[[], float]
     """Seconds since the epoch. An operator or NTP may set this time forward or back."""
     stopwatch_ns: Callable[[], int]
@@ -85,9 +88,9 @@ class Clock(NamedTuple):
     stopwatch_s: Callable[[], float]
     """The same stopwatch in seconds."""
     cpu_s: Callable[[], float]
-    """Seconds of processor time that the calling thread has used."""
+    """Seconds of CPU time that the calling thread has used."""
     other_cpu_s: Callable[[], float]
-    """Seconds of processor time that all other threads of the process have used."""
+    """Seconds of CPU time that all other threads of the process have used."""
     process_cpu_s: Callable[[], float]
     """Seconds of CPU time that the whole process has used."""
     sleep: Callable[[float], None]
@@ -156,37 +159,37 @@ class ClusterClock:
 
     One machine's system clock may be wrong, or may be changed while the node runs. So a leader does not use
     its own clock alone. At its election, it takes the latest time that a majority of all voters has reached,
-    but never less than the time of an earlier leader. After that, the steady clock advances it.
-    So one clock of three that is a year ahead expires nothing, and a time to live never rises at a failover.
+    but never less than the time of an earlier leader. After that, the monotonic clock advances it. So one
+    clock of three that is a year ahead expires nothing, and a time to live never rises at a failover.
 
-    If most machines are set forward, the cluster time steps after them at once. Every key that is written
-    before the step loses that much of its life, so a later step would only hit more keys.
+    If most machines are set forward, the cluster time immediately jumps forward too. Every key that is
+    written before the jump loses that much of its TTL, so a later jump would only hit more keys.
 
     If most machines were ahead and have been corrected, the cluster time is ahead of them. Setting it back
     would revive expired keys, and stopping it would keep locks from expiring. So it runs at `SLOW_RATE` until
     the machines have caught up.
 
-    All times are in ms. `now` is the time of the steady clock, and `wall` that of the system clock.
+    All times are in ms. `now` is the time of the monotonic clock, and `wall` that of the system clock.
     """
 
     def __init__(self, now: float, wall: float) -> None:
         self.rate = 1.0
         self.offset_ms = wall - now
-        """The cluster time is `rate` times the steady clock, plus this."""
+        """The cluster time is `rate` times the monotonic clock, plus this."""
         self.ahead_ms = 0.0
         """Time that the leader's clock has yet to lose by running slowly; 0 at its normal rate."""
         self.skew_ms = 0.0
         """Time by which the leader's clock was ahead of most voters at the last comparison, else 0."""
         self._reports: dict[str, tuple[float, float]] = {}
-        """The last report of each peer: (its system clock minus the steady clock, steady time of arrival)."""
+        """Each peer's last report: (its system clock minus monotonic clock, monotonic time of arrival)."""
         self._floor = -inf
-        """The clock of the last leader minus the steady clock, if that leader has not slowed down since."""
+        """The last leader's clock minus the monotonic clock, if that leader has not slowed down since."""
         self._newest_ms = -inf
         """Highest time of a leader that `_floor` accounts for."""
         self._leads = False
         self._paced_at = -inf
         self._ahead_since = inf
-        """Steady time since which each call of `pace` has found the clock ahead."""
+        """Monotonic time since which each call of `pace` has found the clock ahead."""
         self.last_shown = (0, 0.0)
         """Term and cluster time in ms of the latest reading of a leader's clock that this node knows."""
 
@@ -230,7 +233,7 @@ class ClusterClock:
         return wall - now - self.offset_ms
 
     def step_down(self, now: float) -> None:
-        """End the leadership. The time that the clock shows now is the minimum for a later one."""
+        """Stop leading. The time that the clock shows now is the minimum for a later one."""
         self._set_rate(1.0, now)
         self._leads = False
         self._floor = self.offset_ms
@@ -287,9 +290,9 @@ class ClusterClock:
     def _offsets(
         self, now: float, wall: float, others: Collection[str], *, missing: float, since: float = -inf
     ) -> list[float]:
-        """Return each voter's system clock minus the steady clock, in ascending order.
+        """Return each voter's system clock minus the monotonic clock, in ascending order.
 
-        `missing` stands for a voter from which no report has arrived since the steady time `since`.
+        `missing` stands for a voter from which no report has arrived since the monotonic time `since`.
         """
         offsets = [wall - now]
         for peer in others:

@@ -14,22 +14,22 @@ from functools import singledispatch
 from typing import Final
 
 _HUNG_UP: Final[int] = getattr(select, "POLLRDHUP", select.POLLHUP)
-"""Event of a socket whose peer sends no more. Only Linux tells it from the end of both directions."""
+"""Event of a socket whose peer sends no more. Only Linux distinguishes that from a full close."""
 _IS_DARWIN: Final = sys.platform.startswith("darwin")
 _SO_NWRITE: Final = 0x1024
 """Darwin's socket option for the number of bytes in the send buffer."""
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
 """Value of SO_LINGER with which closing a socket resets its connection."""
 _FEW_BYTES: Final = 4 << 10
-"""Bytes in the send buffer that `is_delivering` ignores. A vanished peer never acknowledges the end."""
+"""Bytes in the send buffer that `is_delivering` ignores. A vanished peer never acknowledges the close."""
 
 
 @singledispatch
 def has_hung_up(transport: asyncio.BaseTransport) -> bool:
     """Return whether the end of the stream, or a reset, has arrived. Unread bytes may precede it.
 
-    The event loop reports the bytes of a socket first, and their end in a later turn. A process that was
-    stopped for a while would therefore run the blocking commands of clients that have left long ago.
+    The event loop reports the bytes of a socket first, and the end of the stream in a later turn. A process
+    that was stopped for a while would therefore run the blocking commands of clients that have left long ago.
 
     This costs one system call. A transport without a socket, as in the simulation, registers its own answer.
     """
@@ -42,20 +42,20 @@ def has_hung_up(transport: asyncio.BaseTransport) -> bool:
 
 
 def has_peer_left(error: Exception | None) -> bool:
-    """Return whether the peer has ended a connection that this side has not closed. Its requests must run.
+    """Return whether the peer has closed a connection that this side has not closed. Its requests must run.
 
     A client may send a pipeline and call `close()` without reading. Its kernel answers the first reply with a
-    reset, and with TLS the connection ends at once. Redis has run the whole pipeline by then, but here the
-    later requests may still wait for the commit of earlier ones.
+    reset, and with TLS the connection is closed immediately. Redis has run the whole pipeline by then, but
+    here the later requests may still wait for the commit of earlier ones.
 
-    `error` is that of `connection_lost`. If a TLS client ends without close_notify, as any process does when
-    it exits, uvloop reports no error, and calls no `eof_received` before.
+    `error` is that of `connection_lost`. If a TLS client disconnects without close_notify, as any process
+    does when it exits, uvloop reports no error, and calls no `eof_received` before.
     """
     return error is None or isinstance(error, ConnectionError)
 
 
 def read_end_last(transport: asyncio.BaseTransport) -> None:
-    """Keep a paused TLS connection from reading its end before the bytes in front of it are delivered.
+    """Keep a paused TLS connection from reading the close before the bytes in front of it are delivered.
 
     `pause_reading` only stops the decryption. The event loop would go on reading up to 256 kB, and discard
     them when it finds the end of the stream. With these limits, the socket is not read while any byte waits.
@@ -67,7 +67,7 @@ def read_end_last(transport: asyncio.BaseTransport) -> None:
 def end_output(transport: asyncio.Transport) -> bool:
     """Close only the sending side, and read on. Return False if that is impossible, as it is with TLS.
 
-    A client that does not expect the end may be sending further requests. After a full close, the kernel
+    A client that does not expect the close may be sending further requests. After a full close, the kernel
     would answer these with a reset, which discards the replies that are still on their way. The caller must
     drop the input until the client closes, too.
     """

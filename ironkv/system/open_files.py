@@ -4,7 +4,7 @@ The kernel always hands out the lowest free descriptor. So a port that closes ev
 descriptor among the highest N leaves N for others, in whatever state its own connections are:
 
     lowest    clients, connections with other shards, the node's permanent files, and everything below
-              while there is room
+              while descriptors are free
               HTTP: probes and metrics
               connections that other nodes have dialled
     highest   files that the node opens itself, and connections that it dials

@@ -1,9 +1,9 @@
 """Pacing: shares the event loop between clients and background work, such as a snapshot.
 
 Background work runs in slices, with a pause after each. The *load* is the share of the recent pauses in which
-the event loop has used the processor. With a low load, the work gets half of the time. With a high one, it
-gets a twentieth, so it still ends. The number of requests would not tell the load, because their costs differ
-a thousandfold.
+the event loop has used the CPU. With a low load, the work gets half of the time. With a high one, it gets a
+twentieth, so it still finishes. The number of requests would not tell the load, because their costs differ a
+thousandfold.
 """
 
 from __future__ import annotations

@@ -8,9 +8,9 @@ from typing import Final
 from ironkv.system.units import duration
 
 CHECKING: Final = "checking the files"
-"""Step before the loading, in which no port is open yet (`storage.integrity_check`)."""
+"""Phase before the loading, in which no port is open yet (`storage.integrity_check`)."""
 CATCHING_UP: Final = "catching up with the leader"
-"""First step of the warm-up that follows the loading (`features.health.warm_up`)."""
+"""First phase of the warm-up that follows the loading (`features.health.warm_up`)."""
 
 
 def progress(percent: float, left_s: float) -> str:

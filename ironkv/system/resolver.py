@@ -156,10 +156,10 @@ class _HostName:
         self.began_at = -inf
         """Time at which the last lookup began."""
         self.has_ended = asyncio.Event()
-        """Event that is set when the last lookup has ended."""
+        """Event that is set when the last lookup has finished."""
         self._confirmed_at = -inf
         self._is_active = False
-        """Whether a lookup is running, or has ended less than `REFRESH_S` ago."""
+        """Whether a lookup is running, or has finished less than `REFRESH_S` ago."""
         self._attempts: dict[asyncio.Timeout, tuple[str, ...]] = {}
         """Addresses that each pending connection uses, by its deadline."""
 
@@ -177,7 +177,7 @@ class _HostName:
             del self._attempts[deadline]
 
     def refresh(self) -> None:
-        """Start a lookup, unless one is running or has only just ended.
+        """Start a lookup, unless one is running or has only just finished.
 
         Each lookup has a thread of its own. The event loop's pool runs only two lookups at a time, so a few
         slow names would delay all others, and a process cannot exit while that pool waits for DNS.

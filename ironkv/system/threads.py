@@ -16,7 +16,7 @@ def interrupt_thread(thread: int, must_end: Callable[[FrameType], bool], error: 
     """Raise `error` in another thread if `must_end` returns True for the frame that this thread is running.
 
     Only the main thread gets signals. The other thread may move on before the exception arrives, so it must
-    call `take_interruption` when it leaves the code that may be ended.
+    call `take_interruption` when it leaves the code that may be aborted.
     """
     with _interrupting:
         frame = sys._current_frames().get(thread)

@@ -249,7 +249,7 @@ class _Acceptor:
 
     A connection uses a file descriptor as soon as it is accepted, but its protocol object learns of it later,
     with TLS only after the handshake. So this class limits the connections in between. If there are too many
-    handshakes, it ends the oldest one. That peer has almost certainly gone silent, because a handshake
+    handshakes, it aborts the oldest one. That peer has almost certainly gone silent, because a handshake
     normally takes milliseconds.
     """
 
@@ -299,7 +299,7 @@ class _Acceptor:
                 self._loop.create_task(self._greet(sock, address[0]))
 
     def _reject(self, sock: socket.socket) -> None:
-        """Close a connection at once, and make room for the next one if a handshake can give way."""
+        """Close a connection immediately. If possible, abort a handshake so that the next one fits."""
         error = self._limits.on_rejection()
         with sock, contextlib.suppress(OSError):
             if self._context is None:
@@ -311,7 +311,7 @@ class _Acceptor:
             await self._loop.connect_accepted_socket(self._factory, sock)
 
     def _keep_handshakes(self, count: int) -> None:
-        """End all handshakes but the newest `count`, and leave at least one."""
+        """Abort all handshakes but the newest `count`, and leave at least one."""
         while len(self._greeting) > max(1, count):
             oldest = next(iter(self._greeting))
             del self._greeting[oldest]

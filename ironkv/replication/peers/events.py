@@ -29,7 +29,7 @@ class LinkEvents:
         """Handle a probe or its answer, which reports the term that the peer leads; 0 for none."""
 
     def on_snapshot_part(self, peer: str, content: list[Any]) -> None:
-        """Handle a part of a snapshot transfer, which is not checked yet."""
+        """Handle a message of a snapshot transfer, which is not checked yet."""
 
     def on_published(self, published: wire.Published) -> None:
         """Handle messages that a peer's clients published, in the peer's order, each at most once."""

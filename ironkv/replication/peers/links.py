@@ -11,8 +11,8 @@ has a random number, its incarnation (`incarnation`), which is part of hello. On
 incarnation, all its older connections are ignored.
 
 Nobody repeats forwarded requests and their replies, so both nodes must learn of a loss before anything else
-arrives. The two ends of a connection notice its end at different times, even seconds apart. So the receiver
-also reports a loss when the peer begins to send on a new connection (`Links.on_first_message`).
+arrives. The two sides notice a broken connection at different times, even seconds apart. So the receiver also
+reports a loss when the peer begins to send on a new connection (`Links.on_first_message`).
 """
 
 from __future__ import annotations
@@ -65,9 +65,10 @@ RETRY_MAX_S: Final = 0.5
 STALE_INCARNATION_S: Final = 10.0
 """Seconds for which a peer's stale incarnation is rejected.
 
-This is longer than a connection of the dead process can remain unread beside that of its successor. It is not
-forever, in case this node met the two in the wrong order. But it lasts for as long as the successor answers
-at the peer's address. Otherwise a replaced machine that boots again would keep displacing its successor.
+This is longer than a connection of the dead process can remain unread after its successor has connected. It
+is not forever, in case this node met the two in the wrong order. But it lasts for as long as the successor
+answers at the peer's address. Otherwise a replaced machine that boots again would keep displacing its
+successor.
 """
 QUEUED_MAX: Final = 64 << 20
 """Maximum bytes waiting for a peer. Beyond that, messages are dropped."""
@@ -285,8 +286,8 @@ class Links:
     def send(self, messages: Iterable[Message], cluster_ms: float) -> None:
         """Send each message to its `to`. Messages for unreachable peers are dropped.
 
-        So are those for whose frame the memory is lacking. Raft sends them again, and a leader that is nearly
-        full must not stop because a follower needs megabytes of entries at once.
+        So are messages for whose frame there is not enough memory. Raft sends them again, and a leader that
+        is nearly full must not exit because a follower needs megabytes of entries at once.
         """
         by_peer: dict[str, list[Message]] = {}
         for message in messages:
@@ -552,10 +553,10 @@ def _of_size(
 
 
 def _notice_silence(sock: socket.socket) -> None:
-    """Make the kernel end a connection on which nothing is acknowledged.
+    """Make the kernel close a connection on which nothing is acknowledged.
 
     A network failure closes no connection. TCP would retry for a quarter of an hour at growing intervals,
-    while a new connection would be established at once.
+    while a new connection would be established immediately.
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if hasattr(socket, "TCP_USER_TIMEOUT"):
@@ -586,9 +587,9 @@ class PeerLink(asyncio.Protocol):
         `peer` stays unset then.
         """
         self.has_carried = False
-        """Whether it carried messages. If a connection has carried only probes, its end is not reported."""
+        """Whether it carried messages. The loss of a connection with only probes is not reported."""
         self.error = ""
-        """Why the connection has ended; empty while it is open, and after an orderly close."""
+        """Why the connection was closed; empty while it is open, and after an orderly close."""
         self._has_hung_up = False
         self._frames = wire.Frames(links.frame_max)
         self._hello_timer: asyncio.TimerHandle | None = None
@@ -619,7 +620,7 @@ class PeerLink(asyncio.Protocol):
 
     @property
     def handshake_failure(self) -> str:
-        """Why the handshake of a connection that has ended has failed; empty if it has succeeded."""
+        """Why the handshake of this closed connection has failed; empty if it has succeeded."""
         if self.peer or self.is_with_shard:
             return ""
         # A node does not tell a stranger why it rejects a certificate, a cluster name or a secret.
@@ -631,7 +632,7 @@ class PeerLink(asyncio.Protocol):
         return self.transport.get_write_buffer_size() < QUEUED_MAX
 
     def hang_up(self) -> None:
-        """Close the connection, ignore its remaining data, and do not report its end."""
+        """Close the connection, ignore its remaining data, and do not report the loss."""
         self._has_hung_up = True
         self.has_carried = False
         self.transport.abort()
@@ -866,7 +867,7 @@ class _Dialled(PeerLink):
         self.wanted = wanted
         self._is_address_stale = is_address_stale
         self.closed: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        """Future that resolves when the connection has ended: True if the peer had answered."""
+        """Future that resolves when the connection is closed: True if the peer had answered."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -876,7 +877,8 @@ class _Dialled(PeerLink):
         """Also require the known incarnation at an address that DNS has not confirmed.
 
         The address may belong to a node of a staging cluster by now, which has the same name, ids and secret.
-        A hello lacks the id of the cluster, so that node would pass for the peer with a new data directory.
+        A hello does not contain the id of the cluster, so that node would pass for the peer with a new data
+        directory.
         """
         super()._check_member(hello)
         if self._is_address_stale and not self.links.has_met(self.wanted, hello.incarnation):

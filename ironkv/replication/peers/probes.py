@@ -3,7 +3,7 @@
 A heavy command can block a node's event loop for seconds. Such a node is healthy, and an election would only
 do harm. Two signs show that it is alive, on a connection that carries nothing else.
 
-Busy heartbeat  The loop's thread uses processor time but does not return to the loop. Then a signal handler
+Busy heartbeat  The loop's thread uses CPU time but does not return to the loop. Then a signal handler
                 in that thread sends the reply that an idle node would send (`CpuTimer`).
 Kernel          A single call in C can block Python's signal handlers too. But the kernel acknowledges
                 received data as long as the process lives. So a silent peer gets a probe:
@@ -11,7 +11,7 @@ Kernel          A single call in C can block Python's signal handlers too. But t
     answered                       its loop runs, and it reports which term it leads
     acknowledged, not answered     it is busy; after `BUSY_LIMIT_S` its loop counts as dead
     not acknowledged               its machine or the network has failed
-    the connection ended           the process has ended
+    the connection was closed      the process has exited or crashed
 
 A suspended process (SIGSTOP) looks busy. A suspended machine does not, because its kernel is suspended too.
 
@@ -45,15 +45,15 @@ ANSWER_S: Final = 0.025
 
 
 BUSY_CPU_S: Final = 0.1
-"""Seconds of processor time between two busy heartbeats."""
+"""Seconds of CPU time between two busy heartbeats."""
 
 
 class CpuTimer:
-    """Calls `busy` in the main thread about each time that thread has used `BUSY_CPU_S` of processor time.
+    """Calls `busy` in the main thread about each time that thread has used `BUSY_CPU_S` of CPU time.
 
-    The handler interrupts that thread anywhere between two steps of the interpreter. So `busy` must not
-    change anything that other code relies on. It gets the interrupted frame, and the seconds of processor
-    time that the thread has used since the last signal.
+    The handler interrupts that thread anywhere between two bytecode instructions. So `busy` must not change
+    anything that other code relies on. It gets the interrupted frame, and the seconds of CPU time that the
+    thread has used since the last signal.
     """
 
     def __init__(self, busy: Callable[[FrameType | None, float], None]) -> None:

@@ -66,9 +66,9 @@ HELLO_MAX: Final = 512
 TLS_HANDSHAKE: Final = 0x1603
 """First two bytes of a TLS connection."""
 NUMBER_MAX: Final = 1 << 63
-"""Upper limit for terms, indexes and counts: within what the journal can store, with room for additions."""
+"""Upper limit for terms, indexes and counts: what the journal can store, minus a margin for additions."""
 TIME_MAX: Final = 1 << 53
-"""Upper limit for times in ms since the epoch: exact as a float, with room for a key's lifetime."""
+"""Upper limit for times in ms since the epoch: exact as a float, with a margin for a key's TTL."""
 
 _TYPES: Final[list[type[Any]]] = [
     raft.PreVote,

@@ -109,7 +109,7 @@ class Transaction(Item):
         self.expires_at_ms = 0
         """Earliest deadline of a watched key in ms, or 0. In an entry from then on, EXEC is aborted."""
         self.watched: Collection[bytes] = ()
-        """Keys that were watched. An eviction that makes room for the transaction must spare them."""
+        """Keys that were watched. An eviction that frees memory for the transaction must spare them."""
 
     @property
     def request(self) -> Args:
@@ -284,7 +284,7 @@ class Later(Enum):
 
 
 Outcome: TypeAlias = Prepared | Args | Transaction | Later
-"""Result of a script call. A write or a transaction was only a trial, and is logged like any other."""
+"""Result of a script call. A write or a transaction has only had a dry run, and is logged like any other."""
 
 
 class NeedsState(Item):

@@ -11,19 +11,19 @@ A receipt stands for the replies of one request group, from position `first` on.
     ~n      the same for an *attempt* of a blocking command. If the result is null or an error, the attempt
             has changed nothing. No reply is kept then, and the request counts as one that has not happened.
 
-For example, a group is GET a, INCR b, GET b, and the INCR becomes item 5 of an entry. The receipt then has
-`first` = 0 and two forms: the encoded value of a, and 5. Three rules lead to that:
+For example, a request group is GET a, INCR b, GET b, and the INCR becomes item 5 of an entry. The receipt
+then has `first` = 0 and two forms: the encoded value of a, and 5. Three rules lead to that:
 
 A receipt is in the same entry as the writes that it answers. In a later entry, the receipt could be lost
 while the INCR is committed, and the sender would repeat the INCR.
 
-A receipt also holds all earlier replies of the group that the log lacks, here that to GET a. So whenever a
-write has happened, the replies up to that write are kept, and no request behind the kept replies has changed
-anything.
+A receipt also holds all earlier replies of the request group that are not in the log yet, here that to GET a.
+So whenever a write has happened, the replies up to that write are kept, and no request behind the kept
+replies has changed anything.
 
-A receipt ends with the last logged item of the group. The reply to GET b waits on the leader, in case another
-write follows. So a group that neither writes nor publishes logs nothing, and a user who may only read cannot
-fill the log.
+A receipt ends with the last logged item of the request group. The reply to GET b waits on the leader, in case
+another write follows. So a request group that neither writes nor publishes logs nothing, and a user who may
+only read cannot fill the log.
 
 `Recorder` and `receipts_of` make receipts on the leader. `keep` applies them on every replica.
 """
@@ -62,7 +62,7 @@ SMALL: Final = 256
 `state.tables.sessions.GROUP_MAX` bounds the number of such replies in a request group.
 """
 NOTED_BYTES: Final = 100
-"""Approximate memory of a reply that waits for a receipt, beside its contents."""
+"""Approximate memory of a reply that waits for a receipt, in addition to its contents."""
 SKIPPED_REPLY: Final = b"-ERR an operator has removed this write from the log, and nothing was done\r\n"
 """Kept reply to an item that `ironkv skip` has removed. Changing it would change the digests of restores."""
 
@@ -103,8 +103,8 @@ class _ReplyBudget:
 class CopiedReplies:
     """Account of the large replies that the recorders of one node have copied (`IN_FLIGHT_BYTES`).
 
-    Recorders read the attributes directly, so that a group with only small replies calls no method here.
-    Only `add` and `remove` change them.
+    Recorders read the attributes directly, so that a request group with only small replies calls no method
+    here. Only `add` and `remove` change them.
     """
 
     __slots__ = ("by_group", "by_user", "total")
@@ -113,18 +113,18 @@ class CopiedReplies:
         self.by_group: dict[Recorder, int] = {}
         """Bytes of each unfinished request group that has a large reply."""
         self.by_user: dict[bytes, int] = {}
-        """Sum of these bytes for each user who has such a group."""
+        """Sum of these bytes for each user who has such a request group."""
         self.total = 0
         """Sum of these bytes for all users."""
 
     def add(self, group: Recorder, size: int) -> None:
-        """Count a reply of `size` bytes for a group and its user."""
+        """Count a reply of `size` bytes for a request group and its user."""
         self.by_group[group] = self.by_group.get(group, 0) + size
         self.by_user[group.first_user] = self.by_user.get(group.first_user, 0) + size
         self.total += size
 
     def remove(self, group: Recorder) -> None:
-        """Stop counting a group. Raises KeyError if it is not in `by_group`."""
+        """Stop counting a request group. Raises KeyError if it is not in `by_group`."""
         size = self.by_group.pop(group)
         self.total -= size
         self.by_user[group.first_user] -= size
@@ -135,10 +135,11 @@ class CopiedReplies:
 class Recorder:
     """Replies of one request group on the leader, until the last recorded one is answered.
 
-    The recorder sees the group from two sides. `Client` calls `note` with each reply that leaves. `Proposals`
-    calls `receipt` and `settle` with the group's items in each batch. The two sides do not keep step: a reply
-    may leave without any batch, and a second batch may be proposed before the first one is answered. So all
-    replies are counted by their position in the group. For GET a, SET b 1, GET b, INCR c:
+    The recorder sees the request group from two sides. `Client` calls `note` with each reply that leaves.
+    `Proposals` calls `receipt` and `settle` with the request group's items in each batch. The two sides are
+    not synchronized: a reply may leave without any batch, and a second batch may be proposed before the first
+    one is answered. So all replies are counted by their position in the request group. For GET a, SET b 1,
+    GET b, INCR c:
 
         GET a     is answered at once. No entry holds the reply yet, so it waits in `_unlogged`.
         SET b 1   joins a batch. The receipt has the reply to GET a as bytes, and the number of this item.
@@ -163,18 +164,18 @@ class Recorder:
     ) -> None:
         """Prepare to record the first `count` replies. A kept one has at most `reply_limit` bytes.
 
-        All recorders of a node share the account `copied`. The caller must call `release` if the group ends
-        before its last reply.
+        All recorders of a node share the account `copied`. The caller must call `release` if the request
+        group is abandoned before its last reply.
         """
         self._ticket = ticket
         self.user = user
-        """User of the group, in the form of `state.tables.sessions.KeptGroup.user`."""
+        """User of the request group, in the form of `state.tables.sessions.KeptGroup.user`."""
         self._proto = proto
         self._count = count
         self._limit = reply_limit
         self._budget = _ReplyBudget(LOGGED_REPLIES * reply_limit)
         self.first_user: Final = user
-        """User who has begun the group, and for whom its large replies count."""
+        """User who has begun the request group, and for whom its large replies count."""
         self._copied = copied
         self._is_released = False
         self._answered = 0
@@ -216,7 +217,7 @@ class Recorder:
         return self._answered >= self._count
 
     def release(self) -> None:
-        """Stop counting this group towards `IN_FLIGHT_BYTES`."""
+        """Stop counting this request group towards `IN_FLIGHT_BYTES`."""
         self._is_released = True
         if self in self._copied.by_group:
             self._copied.remove(self)
@@ -224,16 +225,16 @@ class Recorder:
     def take_charge(self) -> int:
         """Return the bytes of saved replies with which no batch is charged yet, and count them as charged.
 
-        The receipt will add these bytes to the entry of the group's newest item. For example, after a GET of
-        1 MB, a SET of ten bytes enlarges its entry by 1 MB. Without the charge, many such groups could build
-        an entry of any size.
+        The receipt will add these bytes to the entry of the request group's newest item. For example, after a
+        GET of 1 MB, a SET of ten bytes enlarges its entry by 1 MB. Without the charge, many such request
+        groups could build an entry of any size.
         """
         charge = self.memory - self._charged
         self._charged = self.memory
         return charge
 
     def _encoded(self, reply: Reply) -> Kept:
-        """Return a reply as it is kept, or None if the limit for a reply, group, user or node is hit."""
+        """Return a reply as it is kept; None above the limit per reply, request group, user or node."""
         copied = self._copied
         share = max(IN_FLIGHT_BYTES, LOGGED_REPLIES * self._limit)
         left = min(share - copied.by_user.get(self.first_user, 0), IN_FLIGHT_SHARES * share - copied.total)
@@ -271,7 +272,7 @@ class Recorder:
         return self._unlogged.get(position)
 
     def receipt(self, items: Recorded) -> Receipt | None:
-        """Return the receipt for the group's items in a batch, or None if the batch needs none.
+        """Return the receipt for the request group's items in a batch, or None if the batch needs none.
 
         The caller must call `settle` next, unless the log postpones the batch. In that case, the caller asks
         for the receipt of the same batch again later.

@@ -35,7 +35,7 @@ class TooCostly(CommandError):
 
 
 class ReadMeter:
-    """Sum of the replies to the reads of one transaction, which all stay in memory until it ends."""
+    """Sum of the replies to the reads of one transaction, which all stay in memory until it finishes."""
 
     __slots__ = ("_held", "_held_bytes", "_limits")
 

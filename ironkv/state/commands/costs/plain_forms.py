@@ -1,7 +1,7 @@
-"""Plain forms: which requests of a write are logged without a trial, where its row alone does not tell.
+"""Plain forms: decide for each request whether it needs a dry run, if the command alone does not tell.
 
-    dry_run_when      A `+plain` write needs a trial after all with some options, such as a large count.
-    small_form_of   A tried write needs none if both the request and the present value are small.
+    dry_run_when    A `+plain` write needs a dry run after all with some options, such as a large count.
+    small_form_of   Any other write can skip its dry run if both the request and the value are small.
 
 Each function must handle any request with the right number of arguments. A small form may raise CommandError.
 """
@@ -24,11 +24,11 @@ from ironkv.state.types.stream_groups import PENDING_BYTES
 from ironkv.state.types.streams import Stream
 
 PADDING_MAX: Final = 128 << 10
-"""Zeros that a write may add to a string without a trial."""
+"""Zeros that a write may add to a string without a dry run."""
 SHORT_LIST: Final = 1_024
-"""Elements of a list up to which a write may search it without a trial."""
+"""Elements of a list up to which a write may search it without a dry run."""
 FEW_ENTRIES: Final = 100
-"""Entries of a stream that a write may deliver without a trial."""
+"""Entries of a stream that a write may deliver without a dry run."""
 NEARLY_DENSE: Final = 3 * DENSE_SIZE // WORD_BYTES
 """Bytes below `hll-sparse-max-bytes` from which PFADD is charged for the dense format.
 
@@ -48,7 +48,7 @@ def _compares_digest(args: Args) -> bool:
 
 @dry_run_when("XADD", "XTRIM", minimum=5)
 def _asks_groups(args: Args) -> bool:
-    """Return whether entries are trimmed with an option for which each group is asked about each of them."""
+    """Return whether the trim has an option that checks each entry against each consumer group."""
     for word in args[2:]:
         if word == b"*":  # the id of an XADD, which follows all options
             return False

@@ -5,7 +5,7 @@ pipeline of a SET and 30 KEYS, the last ones would fail. A read with a large hin
 instead, and then has the whole limit for itself.
 
 A hint may be wrong by a factor of ten. But a short range must not count the size of its key: each
-`LRANGE 0 9` of a long list would then end an entry.
+`LRANGE 0 9` of a long list would then fill a whole entry.
 """
 
 from __future__ import annotations
