@@ -80,8 +80,8 @@ class SourceFence:
         """Raise OSError if the source is a replica, unless forced."""
         if not force and info(self.source.pipeline([["INFO", "replication"]])[0]).get("role") == "slave":
             raise OSError(
-                "the source is a replica, so its primary would still accept writes after the switch. Stop "
-                "all clients of the primary, and then add --force"
+                "the source is a replica, so its primary would still accept writes after the switch. Add "
+                "--force, and stop all clients of the primary before the switch"
             )
 
     def check(self, *, force: bool) -> None:
@@ -90,7 +90,7 @@ class SourceFence:
         if not (self.may_pause or self.may_refuse or force):
             raise OSError(
                 "the source cannot be made to pause or refuse all writes, so writes to it after the switch "
-                "would be lost. Stop all clients, and then add --force"
+                "would be lost. Add --force, and stop all clients before the switch"
             )
         if not self.may_refuse:
             output.line(
@@ -201,7 +201,7 @@ def confirm(fences: Sequence[SourceFence]) -> None:
         except (OSError, ErrorReply, InvalidReply) as error:
             if fence.may_refuse:  # no client can lift this fence, and a failover does not either
                 continue
-            why = f"the source does not answer: {error}"
+            why = f"the source could not be checked: {error}"
         raise Refused(
             f"the cluster accepts writes now, but may be missing the last writes of the source ({why}). "
             "Proxies with --relay-to move their clients to the cluster. Move all other clients too, and keep "

@@ -142,4 +142,4 @@ def explain(replicas: Sequence[Access], warnings: Sequence[str]) -> None:
     if count := len(replicas) - len(warnings):
         output.line(f"source:  {output.counted(count, 'replica')} will refuse writes after a failover")
     for warning in warnings:
-        output.line(f"source:  {warning}: keep it stopped, because it could be promoted and accept writes")
+        output.line(f"source:  {warning}: stop it permanently, or it could be promoted and accept writes")

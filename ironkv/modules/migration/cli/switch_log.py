@@ -90,8 +90,7 @@ def commit(
             if len(attempts) > 1:
                 state = "Some shards may accept writes already"
             raise Refused(
-                f"{str(error) or 'interrupted'}. {state}, so the source stays closed to writes: repeat "
-                "--finish"
+                f"{str(error) or 'interrupted'}. {state}, so the source stays read-only: repeat --finish"
             ) from error
     try:
         source_fence.confirm(fences)
