@@ -1,4 +1,4 @@
-# A tag vX.Y.Z publishes the files of tools/release and the documentation as a release.
+# A tag vX.Y.Z publishes the files of tools/release as a release, and the documentation site on GitHub Pages.
 # It publishes the image, too, if the repository's variable IMAGE names one (registry.example/ironkv). Any other
 # registry than that of GitHub also needs the variable REGISTRY_USER and the secret REGISTRY_TOKEN.
 # It publishes the package on PyPI if the variable PYPI is `true`. CONTRIBUTING.md lists what to set up once.
@@ -41,6 +41,9 @@ jobs:
           name: package
           path: dist/ironkv-[0-9]*
           if-no-files-found: error
+      - uses: actions/upload-pages-artifact@v4
+        with:
+          path: build/site/html
       - name: Publish the image
         if: ${{ vars.IMAGE != '' }}
         env:
@@ -53,6 +56,20 @@ jobs:
         run: |
           awk -v version="${GITHUB_REF_NAME#v}" '/^## / { inside = $2 == version; next } inside' CHANGELOG.md >build/notes.md
           gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --title "IronKV ${GITHUB_REF_NAME#v}" --notes-file build/notes.md
+
+  site:
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    environment:
+      name: github-pages
+      url: ${{ steps.deployment.outputs.page_url }}
+    permissions:
+      pages: write
+      id-token: write
+    steps:
+      - id: deployment
+        uses: actions/deploy-pages@v4
 
   # This job comes last, because PyPI never accepts a version twice. It runs none of the project's code.
   pypi:
