@@ -3,16 +3,17 @@
     machine            cores, memory, disk and fsync latency of the machine
     servers            the servers that are compared
     driver             sends prepared requests, for loads that redis-benchmark cannot make
-    workloads          processor time for the mixed requests of typical applications
+    headline           requests and jobs per second through the proxy, for the README
+    workloads          CPU time for the mixed requests of typical applications
     ways               the same through the proxy and through a follower
     durable            SET beside a replicated Redis with WAITAOF
     data_sets          memory for typical keys
     pauses             latency over time during a snapshot, mass expiry, UNLINK and FLUSHALL
-    commands           processor time of every data command
+    commands           CPU time of every data command
     key_sizes          the same with each option, on a small and a huge key, alone and in a script
     client_counts      requests beside 10 and 5,000 clients, waiters, subscriptions, consumers or users
     throughput         redis-benchmark against all of them, in turns
-    cost, floor        processor time of GET and SET, beside the least that these libraries need
+    cost, floor        CPU time of GET and SET, beside the least that these libraries need
     cost_check         the nightly check that no request has become more expensive; history gives the old code
     failover           pause in writes when the leader is killed, stopped or replaced
     faults             lost and doubled writes, errors and pauses, beside Redis with Sentinel
@@ -22,7 +23,7 @@
     overload           misbehaving and idle clients; cost of metrics, ACL, rate limits and TLS
     busy               elections and errors during heavy commands, with all cores busy
     report, targets    targets, tables, JSON
-    plot               the charts of the documentation
+    plot               the chart of latencies in the documentation
     summary            the figures in the README and in the documentation
 
 Each section fills a table of the documentation, which names its command, or is used by a check.

@@ -19,6 +19,7 @@ from bench import (
     data_sets,
     durable,
     failover,
+    headline,
     join_under_load,
     json_documents,
     key_sizes,
@@ -36,8 +37,8 @@ from bench.report import Report
 from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
-    "workloads", "ways", "durable", "memory", "pauses", "commands", "sizes", "throughput", "cost",
-    "failover", "replay", "connections", "json", "search", "limits", "busy", "faults",
+    "headline", "workloads", "ways", "durable", "memory", "pauses", "commands", "sizes", "throughput",
+    "cost", "failover", "replay", "connections", "json", "search", "limits", "busy", "faults",
 )  # fmt: skip
 NEED_ROOT = frozenset({"faults"})
 """Sections that run only if they are named."""
@@ -73,7 +74,7 @@ def main(arguments: Sequence[str]) -> int:
         _measure(section, report, parent, options.only, options.clients, log)
         report.write_json(out / "bench.json")
     if "docs" in options.sections:
-        log(f"renewed: {', '.join(summary.renew(report))}")
+        log(f"updated: {', '.join(summary.update(report))}")
     text = report.text()
     (out / "bench.md").write_text(text + "\n")
     print(f"\n{text}\n\nwritten: {out}/bench.json, bench.md")
@@ -88,6 +89,8 @@ def _measure(
 
     quick = report.quick
     match section:
+        case "headline":
+            report.headline = headline.measure(parent, report.rounds, 4_000 if quick else 60_000, log)
         case "workloads":
             report.workloads = workloads.measure(
                 parent, report.rounds, 1_600 if quick else 6_400, is_wanted, log
@@ -158,7 +161,7 @@ def _parser() -> argparse.ArgumentParser:
         default=["all"],
         metavar="SECTION",
         help=f"{', '.join(SECTIONS)}, all. faults needs root, and runs only if it is named. "
-        "docs renews the figures in the documentation: "
+        "docs updates the figures in the documentation: "
         "all of them, or those of the sections that are named with it",
     )
     parser.add_argument("--quick", action="store_true", help="rough results in a few minutes")

@@ -1,4 +1,4 @@
-"""Processor time that a change feed costs a leader: `python -m bench.change_feeds`."""
+"""CPU time that a change feed costs a leader: `python -m bench.change_feeds`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MATCHING_KEY: Final = "SET of a matching key"
 BY_HAND: Final = "MULTI, SET, XADD, EXEC without a rule"
 
 
-def _processor_ns(pid: int) -> int:
+def _cpu_ns(pid: int) -> int:
     return sum(int(file.read_text().split()[0]) for file in Path(f"/proc/{pid}/task").glob("*/schedstat"))
 
 
@@ -51,10 +51,10 @@ def main() -> None:
             for name, (has_rule, requests, pipelines) in cases.items():
                 client.call(*(RULE if has_rule else ("CHANGEFEED", "DROP", "feed")))
                 client.pipeline(requests)  # the first one finds cold caches
-                before_ns = _processor_ns(pid)
+                before_ns = _cpu_ns(pid)
                 for _ in range(pipelines):
                     client.pipeline(requests)
-                times_ns[name].append((_processor_ns(pid) - before_ns) / REQUESTS / pipelines)
+                times_ns[name].append((_cpu_ns(pid) - before_ns) / REQUESTS / pipelines)
     for name, times in times_ns.items():
         print(f"{median(times) / 1000:6.2f} µs  {name}")
     for name, base, limit in ((OTHER_KEY, WITHOUT_RULE, 1.1), (MATCHING_KEY, BY_HAND, 1.0)):

@@ -267,11 +267,11 @@ class _Bench:
             rounds = 2
         times = []
         for _ in range(rounds):
-            before = self._server.processor_us()
+            before = self._server.cpu_us()
             for _ in range(repeats):
                 self._run(probe)
             self._client.ask(["PING"])  # the kernel counts the time of a thread only when that thread waits
-            times.append((self._server.processor_us() - before) / repeats)
+            times.append((self._server.cpu_us() - before) / repeats)
         return max(min(times), 1.0)
 
     def _run(self, probe: Probe) -> None:

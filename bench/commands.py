@@ -1,4 +1,4 @@
-"""Commands: processor time of every data command on one node, beside redis-server with fsync.
+"""Commands: CPU time of every data command on one node, beside redis-server with fsync.
 
 Each request of `bench/commands.txt` is measured on small and on large values, from 50 connections without a
 pipeline. A request *grows* if the large values multiply its time, while they hardly change that of Redis.
@@ -27,7 +27,7 @@ STRING_BYTES: Final = 20
 """Bytes of a string for each element of a collection."""
 CONNECTIONS: Final = 50
 ROUND_US: Final = 20_000
-"""Processor time of the node above which a round has fewer requests than connections."""
+"""CPU time of the node above which a round has fewer requests than connections."""
 RATIO_MAX: Final = 10
 GROWTH_MAX: Final = 3
 CLIFFS: Final = Target(
@@ -47,7 +47,7 @@ class Case(NamedTuple):
 
 @dataclass(slots=True)
 class Result:
-    """Processor time of a case in µs: (IronKV, Redis) by size."""
+    """CPU time of a case in µs: (IronKV, Redis) by size."""
 
     case: Case
     us: dict[str, tuple[float, float]]
@@ -181,9 +181,9 @@ class _Bench:
         load = [chunk_of([request_of(case.request, n, SIZES[self._size], self._payload)]) for n in numbers]
         times = []
         for server, driver in zip(self._servers, self._drivers, strict=True):
-            before = server.processor_us()
+            before = server.cpu_us()
             driver.run(load)
-            times.append(max(server.processor_us() - before, 1.0) / len(load))
+            times.append(max(server.cpu_us() - before, 1.0) / len(load))
         return times
 
 

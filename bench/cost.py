@@ -1,6 +1,6 @@
-"""Cost: processor time per request of IronKV, of the floor (`bench.floor`) and of redis-server, in turns.
+"""Cost: CPU time per request of IronKV, of the floor (`bench.floor`) and of redis-server, in turns.
 
-The processor time is the sum over all processes and threads of a server. On a busy machine it is steadier
+The CPU time is the sum over all processes and threads of a server. On a busy machine it is steadier
 than the rate.
 """
 
@@ -35,7 +35,7 @@ LIMITS: Final = {
     Workload(1, 50, "GET"): ((1.25, 1.1), (0.85, 0.95)),
     Workload(16, 50, "GET"): ((1.3, 1.1), (0.80, 0.95)),
 }
-"""Targets by workload: processor time to the floor, and rate to Redis, each (at least, aim)."""
+"""Targets by workload: CPU time to the floor, and rate to Redis, each (at least, aim)."""
 CALIBRATION: Final = 400
 """Requests per pipelined command of the run that determines the length of the others."""
 
@@ -46,8 +46,8 @@ class Server:
     processes: Sequence[int]
     """Ids of its processes. The first one has the port."""
 
-    def processor_us(self) -> float:
-        """Return the processor time of all threads so far, in µs."""
+    def cpu_us(self) -> float:
+        """Return the CPU time of all threads so far, in µs."""
         total = 0
         for process in self.processes:
             for task in Path(f"/proc/{process}/task").iterdir():
@@ -58,14 +58,14 @@ class Server:
 
 @dataclass(slots=True)
 class Cost:
-    """Results of one workload by server: in each round, the run and its processor time per request in µs."""
+    """Results of one workload by server: in each round, the run and its CPU time per request in µs."""
 
     rounds: dict[str, list[tuple[Run, float]]] = field(default_factory=dict)
 
     def rate(self, server: str) -> float:
         return median(each.per_second for each, _ in self.rounds[server])
 
-    def processor_us(self, server: str) -> float:
+    def cpu_us(self, server: str) -> float:
         return median(us for _, us in self.rounds[server])
 
     def rate_ratio(self) -> float:
@@ -73,8 +73,8 @@ class Cost:
         pairs = zip(self.rounds[IRONKV], self.rounds[REDIS], strict=True)
         return median(own.per_second / other.per_second for (own, _), (other, _) in pairs)
 
-    def processor_ratio(self) -> float:
-        """Return the median ratio of IronKV's processor time to that of the floor."""
+    def cpu_ratio(self) -> float:
+        """Return the median ratio of IronKV's CPU time to that of the floor."""
         pairs = zip(self.rounds[IRONKV], self.rounds[FLOOR], strict=True)
         return median(own / other for (_, own), (_, other) in pairs)
 
@@ -93,34 +93,34 @@ def measure(parent: Path, rounds: int, seconds: float, log: Callable[[str], None
                 for name, server in running.items():
                     done = run_measured(program, server, workload, requests[name])
                     cost.rounds.setdefault(name, []).append(done)
-            log(f"{workload!s:<14} {cost.processor_ratio():.2f} times the floor's processor time")
+            log(f"{workload!s:<14} {cost.cpu_ratio():.2f} times the floor's CPU time")
     return costs
 
 
 def run_measured(program: str, server: Server, workload: Workload, requests: int) -> tuple[Run, float]:
-    """Return a run and its processor time per request, in µs."""
-    before = server.processor_us()
+    """Return a run and its CPU time per request, in µs."""
+    before = server.cpu_us()
     done = run(program, server.port, workload, requests)
-    return done, (server.processor_us() - before) / requests
+    return done, (server.cpu_us() - before) / requests
 
 
 def stats(costs: dict[Workload, Cost]) -> list[tuple[Target, float]]:
     """Return the targets with their values."""
     found = []
     for workload, cost in costs.items():
-        processor, rate = LIMITS[workload]
-        name = f"{workload}, processor time to the floor"
-        found.append((Target(name, *processor, smaller_is_better=True), cost.processor_ratio()))
+        cpu, rate = LIMITS[workload]
+        name = f"{workload}, CPU time to the floor"
+        found.append((Target(name, *cpu, smaller_is_better=True), cost.cpu_ratio()))
         found.append((Target(f"{workload}, rate to redis fsync always", *rate), cost.rate_ratio()))
     return found
 
 
 def answers(costs: dict[Workload, Cost]) -> tuple[list[str], list[list[str]]]:
     """Return the heads and the rows of the table."""
-    heads = ["rate, processor time per request", TITLES[IRONKV], "floor", TITLES[REDIS]]
+    heads = ["rate, CPU time per request", TITLES[IRONKV], "floor", TITLES[REDIS]]
     rows = []
     for workload, cost in costs.items():
-        found = [f"{cost.rate(name):,.0f}/s, {cost.processor_us(name):,.1f} µs" for name in cost.rounds]
+        found = [f"{cost.rate(name):,.0f}/s, {cost.cpu_us(name):,.1f} µs" for name in cost.rounds]
         rows.append([str(workload), *found])
     return heads, rows
 

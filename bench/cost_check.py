@@ -1,12 +1,12 @@
 """Check that no request has become much more expensive: `python -m bench.cost_check`.
 
-It compares the processor time of requests with that of an earlier commit and with the floor, in turns. On a
+It compares the CPU time of requests with that of an earlier commit and with the floor, in turns. On a
 shared machine, the ratio to the floor varies by a quarter. But the earlier commit is slowed down in the same
 way as this one, so the check notices growth of 15 %. Without that commit, it only notices growth of 30 %.
 
 A workload passes as soon as the median of its rounds is low enough, and fails only after `ROUNDS_MAX` rounds.
 The applications of `bench.workloads` are compared with the earlier commit only, and the memory of
-`bench.data_sets` with its usual ratios.
+`bench.data_sets` with its limits.
 """
 
 from __future__ import annotations
@@ -36,10 +36,8 @@ RATIOS: Final = {
     Workload(1, 50, "GET"): 1.25,
     Workload(16, 50, "GET"): 1.3,
 }
-"""Usual processor time, compared with the floor."""
+"""Usual CPU time, compared with the floor."""
 GROWTH_TO_FLOOR: Final = 1.3
-MEMORY: Final = dict(zip(data_sets.DATA_SETS, (1.6, 1.8, 2.9, 1.4, 1.8, 1.7, 1.4, 2.7, 1.9), strict=True))
-"""Highest usual memory of each data set, compared with Redis. Lower a ratio when a change saves memory."""
 ROUNDS_MIN: Final = 7
 ROUNDS_MAX: Final = 31
 SECONDS: Final = 0.3
@@ -77,7 +75,7 @@ def check(parent: Path) -> bool:
 
 
 def _check_applications(own: Server, reference: Server) -> bool:
-    """Return whether no application takes more processor time of all nodes than with the earlier commit."""
+    """Return whether no application takes more CPU time of all nodes than with the earlier commit."""
     passed = True
     style = workloads.STYLES["multiplexed"]
     with workloads.prepared(own.port), workloads.prepared(reference.port):
@@ -86,9 +84,7 @@ def _check_applications(own: Server, reference: Server) -> bool:
             ratios: list[float] = []
             while len(ratios) < ROUNDS_MIN or (len(ratios) < ROUNDS_MAX and median(ratios) > GROWTH):
                 load = workloads.chunks(operation, rng, style.depth, OPERATIONS)
-                mine, its = (
-                    workloads.processor_us(each, load, style.connections)[1] for each in (own, reference)
-                )
+                mine, its = (workloads.cpu_us(each, load, style.connections)[1] for each in (own, reference))
                 ratios.append(mine / its)
             has_grown = median(ratios) > GROWTH
             passed = passed and not has_grown
@@ -97,9 +93,11 @@ def _check_applications(own: Server, reference: Server) -> bool:
 
 
 def check_memory(parent: Path) -> bool:
-    """Return whether no data set has grown by more than `GROWTH`, and print all ratios."""
+    """Return whether no data set exceeds its limit by more than `GROWTH`, and print all ratios."""
     found = data_sets.measure(parent, 1.0, lambda name: True, print)
-    exceeded = [name for name, sizes in found.items() if sizes.ratio > GROWTH * MEMORY[name]]
+    exceeded = [
+        name for name, sizes in found.items() if sizes.ratio > GROWTH * data_sets.DATA_SETS[name].at_most
+    ]
     for name in exceeded:
         print(f"{name}: too much")
     return not exceeded
@@ -112,7 +110,7 @@ def _has_grown(found: dict[str, list[float]], usual: float) -> bool:
 
 
 def _ratio(found: dict[str, list[float]], other: str) -> float:
-    """Return the median ratio of IronKV's processor time to that of another server."""
+    """Return the median ratio of IronKV's CPU time to that of another server."""
     return median(own / its for own, its in zip(found[IRONKV], found[other], strict=True))
 
 

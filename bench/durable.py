@@ -27,7 +27,7 @@ WAIT: Final = ("WAITAOF", 1, 1, 0)
 
 @dataclass(slots=True)
 class Rates:
-    """SETs per second, a value for each round."""
+    """Requests or jobs per second, a value for each round."""
 
     ironkv: list[float] = field(default_factory=list)
     redis: list[float] = field(default_factory=list)

@@ -1,7 +1,7 @@
 """Join under load: write throughput before, while and after a node joins a cluster.
 
 There are two loads: the maximum of three nodes, and half of that at a steady rate. On a saturated machine, a
-fourth node permanently takes its share of the processor. That is not a cost of joining, so the steady load
+fourth node permanently takes its share of the CPU. That is not a cost of joining, so the steady load
 leaves some capacity free.
 """
 

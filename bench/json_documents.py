@@ -15,8 +15,8 @@ from bench.targets import Target
 from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Cluster
 
-SETTING: Final = Target("processor time of JSON.SET of 1 kB, to SET", 2, 1.5, "", True)
-GETTING: Final = Target("processor time of JSON.GET of 1 kB, to GET", 1.5, 1.2, "", True)
+SETTING: Final = Target("CPU time of JSON.SET of 1 kB, to SET", 2, 1.5, "", True)
+GETTING: Final = Target("CPU time of JSON.GET of 1 kB, to GET", 1.5, 1.2, "", True)
 MEMORY: Final = Target("memory of a small document, beyond 1.15 × its text", 200, 150, " B", True)
 
 CLIENTS: Final = 50
@@ -38,7 +38,7 @@ def _document(records: int) -> bytes:
 
 
 def measure(parent: Path, quick: bool, log: Callable[[str], None]) -> Figures:
-    """Measure all figures. Times are processor time of all threads of the node."""
+    """Measure all figures. Times are CPU time of all threads of the node."""
     with Cluster(1, parent=parent) as cluster:
         leader = cluster.wait_for_leader()
         process = leader.process()
@@ -66,9 +66,9 @@ def _beside_strings(server: Server, count: int, log: Callable[[str], None]) -> F
         for _ in range(ROUNDS):
             for name, request in requests.items():
                 chunks = [chunk_of([request(number % KEYS)]) for number in range(count)]
-                began_us = server.processor_us()
+                began_us = server.cpu_us()
                 driver.run(chunks)
-                found[name].append((server.processor_us() - began_us) / count)
+                found[name].append((server.cpu_us() - began_us) / count)
     each_us = {name: median(rounds) for name, rounds in found.items()}
     log(", ".join(f"{name} {us:.1f} µs" for name, us in each_us.items()))
     return [
@@ -82,10 +82,10 @@ def _by_size(server: Server, client: Client, log: Callable[[str], None]) -> None
 
     def each_ms(count: int, *request: str | bytes) -> float:
         _wait_for_snapshot(client)
-        began_us = server.processor_us()
+        began_us = server.cpu_us()
         for _ in range(count):
             client.call(*request)
-        return (server.processor_us() - began_us) / count / 1000
+        return (server.cpu_us() - began_us) / count / 1000
 
     for records in RECORDS:
         text = _document(records)

@@ -52,7 +52,7 @@ return reply
 
 
 class Times(NamedTuple):
-    """Processor time of a request in µs."""
+    """CPU time of a request in µs."""
 
     small: float
     huge: float
@@ -121,10 +121,10 @@ class _Bench:
             requests = [("EVAL", SCRIPT, 0, *(word for each in requests for word in (len(each), *each)))]
         for request in requests[:-1]:
             self._ask(request)
-        before = self._server.processor_us()
+        before = self._server.cpu_us()
         self._ask(requests[-1])
         self._ask(("PING",))  # the kernel counts the time of a running thread only when that thread waits
-        return max(self._server.processor_us() - before, 1.0)
+        return max(self._server.cpu_us() - before, 1.0)
 
 
 @contextmanager

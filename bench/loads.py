@@ -76,7 +76,7 @@ class SteadyLoad(threading.Thread):
 
 @contextmanager
 def load(port: int, keys: int) -> Iterator[None]:
-    """Let redis-benchmark overwrite keys. It leaves most processor time to the server."""
+    """Let redis-benchmark overwrite keys. It leaves most CPU time to the server."""
     numbers = {"-p": port, "-n": LOAD_MAX, "-r": keys, "-d": VALUE_BYTES, "-P": 16}
     words = [
         benchmark_program(),

@@ -2,7 +2,7 @@
 
 Each function takes a port and the time to stop, and returns a summary of its work. It runs in a process of
 low priority, as if on another machine. So the benchmark measures the node, not the competition for
-processors.
+CPUs.
 """
 
 from __future__ import annotations

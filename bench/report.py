@@ -10,7 +10,19 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from statistics import median
 
-from bench import busy, client_counts, commands, cost, data_sets, durable, key_sizes, pauses, ways, workloads
+from bench import (
+    busy,
+    client_counts,
+    commands,
+    cost,
+    data_sets,
+    durable,
+    headline,
+    key_sizes,
+    pauses,
+    ways,
+    workloads,
+)
 from bench.connections import Crowd
 from bench.failover import Pauses
 from bench.faults import outcomes
@@ -69,6 +81,7 @@ class Report:
     quick: bool
     load: float = field(default_factory=lambda: os.getloadavg()[0])
     """Load average of the machine before the run."""
+    headline: dict[str, durable.Rates] = field(default_factory=dict)
     workloads: workloads.Results = field(default_factory=dict)
     ways: ways.Results = field(default_factory=dict)
     durable: dict[int, durable.Rates] = field(default_factory=dict)
@@ -133,6 +146,7 @@ class Report:
             f"Rounds: {self.rounds}{' (quick)' if self.quick else ''}; medians.",
         ]
         for heads, found in (
+            headline.answers(self.headline),
             workloads.answers(self.workloads),
             *ways.answers(self.ways),
             durable.answers(self.durable),
@@ -183,6 +197,7 @@ class Report:
             "machine": self.machine.as_dict(),
             "rounds": self.rounds,
             "quick": self.quick,
+            "headline": {name: asdict(rates) for name, rates in self.headline.items()},
             "workloads_us": {
                 name: {style: asdict(times) for style, times in styles.items()}
                 for name, styles in self.workloads.items()

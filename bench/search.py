@@ -1,4 +1,4 @@
-"""Search on one node: indexing, building, queries and memory, as processor time of the node's event loop."""
+"""Search on one node: indexing, building, queries and memory, as CPU time of the node's event loop."""
 
 from __future__ import annotations
 
@@ -70,8 +70,8 @@ class _Node:
         self.client = client
         self._pid = pid
 
-    def processor_s(self) -> float:
-        """Return the processor time of the event loop's thread."""
+    def cpu_s(self) -> float:
+        """Return the CPU time of the event loop's thread."""
         return int(Path(f"/proc/{self._pid}/schedstat").read_text().split()[0]) / 1e9
 
     def used_memory(self) -> int:
@@ -89,8 +89,8 @@ class _Node:
             time.sleep(0.1)
 
     def build(self, schema: list[str]) -> tuple[float, float]:
-        """Create the index. Return the seconds of the processor, and of the slowest other command."""
-        began_s = self.processor_s()
+        """Create the index. Return its CPU seconds, and the seconds of the slowest other command."""
+        began_s = self.cpu_s()
         self.client.call("FT.CREATE", "bench", "PREFIX", 1, "doc:", "SCHEMA", *schema)
         longest_s = 0.0
         while True:
@@ -98,17 +98,17 @@ class _Node:
             building = info(self.client.call("INFO", "search"))["search_indexes_building"]
             longest_s = max(longest_s, time.perf_counter() - asked_s)
             if building == "0":
-                return self.processor_s() - began_s, longest_s
+                return self.cpu_s() - began_s, longest_s
             time.sleep(0.005)
 
     def query_s(self, requests: list[Words]) -> float:
-        """Return the processor time of one request. They are sent one at a time."""
-        began_s = self.processor_s()
+        """Return the CPU time of one request. They are sent one at a time."""
+        began_s = self.cpu_s()
         for request in requests:
             reply = self.client.call("FT.SEARCH", "bench", *request)
             if not isinstance(reply, list) or reply[0] != 10:
                 raise SystemExit(f"a query has not found 10 documents: {reply!r:.200}")
-        return (self.processor_s() - began_s) / len(requests)
+        return (self.cpu_s() - began_s) / len(requests)
 
 
 @contextmanager

@@ -1,28 +1,27 @@
 """Summary: writes measured figures into the README and the documentation (`tools/bench docs`).
 
-Each block stands between the comments `<!-- measured: NAME -->` and `<!-- end -->`. The one table of the
-README has rows from several sections, so each row is found by its label.
+Each block stands between the comments `<!-- measured: NAME -->` and `<!-- end -->`. The table of the README
+has rows from several sections, so each row is found by its label.
 """
 
 from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
+from statistics import median
 from typing import Final
 
-from bench import data_sets, pauses, plot, ways
+from bench import data_sets, headline, pauses, plot, ways
 from bench.faults.outcomes import IRONKV, REDIS, Fault
 from bench.machine import ROOT
 from bench.report import Report
 from bench.servers import redis_version
-from bench.workloads import STYLES
 
-SECTIONS: Final = ("workloads", "ways", "durable", "memory", "pauses")
+SECTIONS: Final = ("headline", "ways", "durable", "memory", "pauses")
 """Sections whose results the documentation shows."""
 README: Final = "README.md"
 PAGES: Final = (README, "docs/reference/performance.md", "docs/get-started/comparison.md")
-PLOT: Final = "docs/images/workloads.svg"
 LATENCY_PLOT: Final = "docs/images/latency.svg"
 RECOMMENDED: Final = {
     "job queues": "queue",
@@ -32,39 +31,32 @@ RECOMMENDED: Final = {
     "streams": "events",
 }
 """Uses for which comparison.md recommends IronKV, and the workload that measures each."""
-OVERLOADED: Final = "The machine was overloaded by other work, which raises all times and lowers all rates."
+OVERLOADED: Final = "The machine was overloaded by other work, which raises all times and lowers throughput."
+MEMORY_ROW: Final = "string of 100 bytes"
+"""The data set that the README shows."""
 BLOCK: Final = re.compile(r"(<!-- measured: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
-def renew(report: Report) -> Sequence[str]:
-    """Write the figures of a report into the pages and the plots, and return the names of these files.
+def update(report: Report) -> Sequence[str]:
+    """Write the figures of a report into the pages and the plot, and return the names of the changed files.
 
-    The blocks and plots of sections that the report lacks stay as they are.
+    The blocks of sections that the report does not have stay as they are.
     """
     texts = blocks(report)
 
-    def renewed(old: re.Match[str]) -> str:
+    def updated(old: re.Match[str]) -> str:
         return f"{old[1]}\n{texts[old[2]]}\n\n{old[3]}" if old[2] in texts else old[0]
 
-    files = {page: BLOCK.sub(renewed, (ROOT / page).read_text()) for page in PAGES}
-    files[README] = _renewed_readme(report)
-    if report.workloads:
-        files[PLOT] = _speed_plot(report)
+    files = {page: BLOCK.sub(updated, (ROOT / page).read_text()) for page in PAGES}
+    files[README] = _with_rows(files[README], report)
+    if report.load > report.machine.cores:
+        del files[README]  # it has no space for the warning that the other pages get
     if report.pauses is not None:
         files[LATENCY_PLOT] = _latency_plot(report.pauses)
     changed = [name for name, text in files.items() if name not in PAGES or text != (ROOT / name).read_text()]
     for name in changed:
         (ROOT / name).write_text(files[name])
     return changed
-
-
-def _speed_plot(report: Report) -> str:
-    speeds = {
-        name: {style: times.speeds for style, times in styles.items()}
-        for name, styles in report.workloads.items()
-    }
-    caption = f"By processor time, beside Redis {redis_version()} with appendfsync always. Median and range."
-    return plot.speeds(speeds, caption)
 
 
 def _latency_plot(found: pauses.Latencies) -> str:
@@ -83,7 +75,7 @@ def _latency_plot(found: pauses.Latencies) -> str:
 def blocks(report: Report) -> dict[str, str]:
     """Return the text of each block for which the report has the figures, by its name.
 
-    Each section can be renewed alone. So its tables are followed by the conditions of their own run.
+    Each section can be measured alone, so each table is followed by the conditions of their own run.
     """
     once = _conditions(report, has_ranges=False)
     with_ranges = _conditions(report, has_ranges=True)
@@ -92,18 +84,15 @@ def blocks(report: Report) -> dict[str, str]:
     # This block heads the page on performance. The faults are on another page, and are measured separately.
     if any(getattr(report, section) for section in SECTIONS):
         texts["machine"] = machine
-    if report.workloads:
-        texts["workloads"] = f"{_workloads(report)}\n\n{with_ranges}"
-        texts["recommended"] = _recommended("speed", lambda name, style: report.workloads[name][style].speeds)
+    if report.headline:
+        rows = [[name, *cells] for name, cells in _headline_rows(report).items()]
+        table = _table(["load", "IronKV through the proxy", "Redis"], rows)
+        texts["headline"] = f"{table}\n\n{with_ranges}"
     if report.ways:
-        for name, table in (("ways", ways.time_table), ("rates", ways.rate_table)):
-            tables = [_table(*table(report.ways, style, _range)) for style in ways.STYLES]
-            texts[name] = "\n\n".join(
-                [*tables, f"Here, plain clients are {ways.CLIENTS} connections. {with_ranges}"]
-            )
-        texts["recommended_rates"] = _recommended(
-            "rate", lambda name, style: report.ways[name][style].to_redis(ways.PROXY)
-        )
+        texts["cost"] = _cost(report)
+        texts["applications"] = f"{_applications(report)}\n\n{_other_ways(report)}\n{with_ranges}"
+        texts["recommended"] = _recommended(report)
+        texts["durable_applications"] = _durable_applications(report)
     if report.durable:
         texts["durable"] = f"{_durable(report)}\n\n{with_ranges}"
     if report.memory:
@@ -113,21 +102,70 @@ def blocks(report: Report) -> dict[str, str]:
     if report.faults is not None:
         texts["faults"] = f"{_table(*report.faults.table(_range), labels=2)}\n\n{with_ranges}\n{machine}"
     if report.load > report.machine.cores:
-        for name in texts.keys() - {"machine", "memory"}:
+        for name in texts.keys() - {"machine", "memory", "cost"}:
             texts[name] += f"\n\n{OVERLOADED}"
     return texts
 
 
-def _workloads(report: Report) -> str:
-    heads = ["workload", *(f"{style}: {what}" for style in STYLES for what in ("µs", "speed"))]
-    rows = [
-        [
-            name,
-            *(cell for times in styles.values() for cell in (_range(times.leader, 0), _range(times.speeds))),
+def _headline_rows(report: Report) -> dict[str, list[str]]:
+    return {
+        name: [
+            f"{_range(each, -1 if name == headline.BULLMQ else -2)} {headline.UNITS[name]}"
+            for each in (rates.ironkv, rates.redis)
         ]
-        for name, styles in report.workloads.items()
+        for name, rates in report.headline.items()
+    }
+
+
+def _cost(report: Report) -> str:
+    """Return the sentence with the one range that the documentation gives for the cost of IronKV."""
+    ratios = (median(styles["plain"].cpu_to_redis(ways.PROXY)) for styles in report.ways.values())
+    return (
+        f"**A typical request costs the leader {_range(ratios, 0)} times as much CPU time as it costs "
+        "Redis.** This compares three nodes behind the proxy with\none Redis with `appendfsync always`, "
+        f"for eight application workloads from {ways.CLIENTS} clients that wait for each reply."
+    )
+
+
+def _applications(report: Report) -> str:
+    heads = [
+        "workload",
+        "leader, µs",
+        "proxy, µs",
+        "Redis, µs",
+        "leader ÷ Redis",
+        "leader when multiplexed, µs",
     ]
+    rows = []
+    for name, styles in report.ways.items():
+        plain = styles["plain"]
+        samples = plain.samples[ways.PROXY]
+        columns = (
+            [sample.leader_us for sample in samples],
+            [sample.proxy_us for sample in samples],
+            plain.redis_us,
+            plain.cpu_to_redis(ways.PROXY),
+            [sample.leader_us for sample in styles["multiplexed"].samples[ways.PROXY]],
+        )
+        rows.append([name, *(_range(each, 0) for each in columns)])
     return _table(heads, rows)
+
+
+def _other_ways(report: Report) -> str:
+    proxy = _range(ways.mean_to_direct(report.ways, "plain", ways.PROXY), 1)
+    follower = _range(ways.mean_to_direct(report.ways, "plain", ways.FOLLOWER), 1)
+    return (
+        f"Compared with a client that connects to the leader itself, a client of the proxy costs the leader "
+        f"{proxy} times as much CPU time on average,\nand a client of a follower {follower} times."
+    )
+
+
+def _durable_applications(report: Report) -> str:
+    percents = [100 * each for each in ways.mean_rate(report.ways, "plain")]
+    return (
+        f"Through the proxy, the eight applications above reach on average {_range(percents, 0)} % "
+        "of the throughput of this replicated Redis."
+    )
 
 
 def _durable(report: Report) -> str:
@@ -138,10 +176,14 @@ def _durable(report: Report) -> str:
     return _table(["connections", "IronKV, SET/s", "Redis with WAITAOF, SET/s", "ratio"], rows)
 
 
-def _recommended(what: str, ratios: Callable[[str, str], Sequence[float]]) -> str:
-    """Return a table of comparison.md. `ratios` gives a value for each round, by workload and style."""
-    rows = [[use, *(_range(ratios(name, style)) for style in STYLES)] for use, name in RECOMMENDED.items()]
-    return _table(["use", *(f"{what}, {style} clients" for style in STYLES)], rows)
+def _recommended(report: Report) -> str:
+    """Return the table of comparison.md."""
+    heads = ["use", "leader's CPU time ÷ that of one Redis", "throughput ÷ that of Redis with WAITAOF"]
+    rows = []
+    for use, name in RECOMMENDED.items():
+        costs = report.ways[name]["plain"]
+        rows.append([use, _range(costs.cpu_to_redis(ways.PROXY), 0), _range(costs.to_redis(ways.PROXY), 1)])
+    return _table(heads, rows)
 
 
 def readme_rows(report: Report) -> dict[str, list[str]]:
@@ -150,31 +192,26 @@ def readme_rows(report: Report) -> dict[str, list[str]]:
     if report.faults is not None:
         for fault in (Fault.CUT, Fault.KILL, Fault.KILL_ALL):
             rows[fault.value] = [report.faults.summary(fault, setup, _range) for setup in (IRONKV, REDIS)]
-    if report.ways:
-        rates = ways.mean_rate(report.ways, "plain")
-        rows["rate of applications, each write on two disks"] = [_range(rates), "1"]
-    if report.workloads:
-        for name in ("cache", "queue"):
-            speeds = (each for times in report.workloads[name].values() for each in times.speeds)
-            rows[f"speed of a {name}"] = [_range(speeds), "1"]
+    rows |= _headline_rows(report)
     if report.memory:
-        ratios = (each.ratio for each in report.memory.values())
-        rows["memory of each node, by data type"] = [_range(ratios, 1), "1"]
+        rows[f"memory for a {MEMORY_ROW}"] = [f"{size:,.0f} bytes" for size in report.memory[MEMORY_ROW]]
     return rows
 
 
-def _renewed_readme(report: Report) -> str:
-    text = (ROOT / README).read_text()
-    if report.load > report.machine.cores:
-        return text  # the table has no room for the warning that the other pages get
+def _with_rows(readme: str, report: Report) -> str:
     for label, cells in readme_rows(report).items():
-        text = re.sub(rf"(?m)^\| {re.escape(label)} \|.*", f"| {' | '.join([label, *cells])} |", text)
-    return text
+        readme = re.sub(rf"(?m)^\| {re.escape(label)} \|.*", f"| {' | '.join([label, *cells])} |", readme)
+    if report.headline:
+        machine = report.machine
+        readme = re.sub(
+            r"(?<=shared )\d+ cores of .*(?=\. )", f"{machine.cores} cores of {machine.cpu}", readme
+        )
+    return readme
 
 
 def _conditions(report: Report, *, has_ranges: bool) -> str:
     text = (
-        f"Measured on {time.strftime('%Y-%m-%d')} beside Redis {redis_version()}. "
+        f"Measured on {time.strftime('%Y-%m-%d')} with Redis {redis_version()}. "
         f"The load average before the run was {report.load:.1f}."
     )
     return f"{text} Each range covers {report.rounds} rounds." if has_ranges and report.rounds > 1 else text

@@ -1,8 +1,9 @@
 """Ways to the leader: the applications of `workloads` through the proxy and through a follower.
 
-The leader limits a cluster, so each way is judged by the leader's processor time, as a multiple of that for a
-direct client. The rates are compared with a Redis that makes the same promise (`durable`). Its clients send
-`WAITAOF 1 1 0` behind each chunk that writes.
+The leader limits a cluster, so each way is judged by the leader's CPU time, as a multiple of that for a
+direct client. The CPU time is also compared with that of one Redis with `appendfsync always`. The throughput
+is compared with a replicated Redis that makes the same promise as IronKV (`durable`), whose clients send
+`WAITAOF 1 1 0` after each chunk that writes.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from bench import workloads
 from bench.cost import Server
 from bench.driver import Chunk, Driver, Request, chunk_of
 from bench.durable import WAIT, replicated_redis
+from bench.servers import FSYNC_ALWAYS, redis
 from bench.targets import Target
 from bench.workloads import APPLICATIONS, LOGIN, Operation, Style, prepared
 from ironkv.admin.client.connection import Client, ErrorReply, info
@@ -62,7 +64,7 @@ class Sample(NamedTuple):
     """One run of a load on one way."""
 
     leader_us: float
-    """Processor time of the leader for an operation."""
+    """CPU time of the leader for an operation."""
     proxy_us: float
     """The same of the proxy, which also polls the nodes while it has no clients."""
     per_second: float
@@ -77,6 +79,14 @@ class Costs:
     samples: dict[str, list[Sample]] = field(default_factory=dict)
     """Samples by way."""
     redis_per_second: list[float] = field(default_factory=list)
+    """Throughput of the replicated Redis."""
+    redis_us: list[float] = field(default_factory=list)
+    """CPU time of the single Redis for an operation."""
+
+    def cpu_to_redis(self, way: str) -> list[float]:
+        """Return the leader's CPU time on a way, divided by that of the single Redis."""
+        pairs = zip(self.samples[way], self.redis_us, strict=True)
+        return [sample.leader_us / other for sample, other in pairs]
 
     def to_direct(self, way: str) -> list[float]:
         """Return the leader's time on a way, divided by its time for direct clients."""
@@ -84,7 +94,7 @@ class Costs:
         return [sample.leader_us / direct.leader_us for sample, direct in pairs]
 
     def to_redis(self, way: str) -> list[float]:
-        """Return the rate on a way, divided by that of the replicated Redis."""
+        """Return the throughput on a way, divided by that of the replicated Redis."""
         pairs = zip(self.samples[way], self.redis_per_second, strict=True)
         return [sample.per_second / its for sample, its in pairs]
 
@@ -110,11 +120,11 @@ class Entrances:
         operations = len(load) * style.depth
         with Driver(self.ports[way], style.connections, LOGIN) as driver:
             first_index = self._last_index()
-            leader_us = self._leader.processor_us()
-            proxy_us = self._proxy.processor_us()
+            leader_us = self._leader.cpu_us()
+            proxy_us = self._proxy.cpu_us()
             seconds = driver.run(load)
-            leader_us = self._leader.processor_us() - leader_us
-            proxy_us = self._proxy.processor_us() - proxy_us
+            leader_us = self._leader.cpu_us() - leader_us
+            proxy_us = self._proxy.cpu_us() - proxy_us
         entries = max(self._last_index() - first_index, 1)
         return Sample(
             leader_us / operations, proxy_us / operations, operations / seconds, operations / entries
@@ -173,9 +183,16 @@ def measure(
     styles = STYLES | {"plain": STYLES["plain"]._replace(connections=clients)}
     found: Results = {}
     try:
-        with replicated_redis(parent) as port, prepared(port), entrances(parent) as own:
+        with (
+            replicated_redis(parent) as port,
+            prepared(port),
+            redis(parent, *FSYNC_ALWAYS) as process,
+            prepared(process.port()),
+            entrances(parent) as own,
+        ):
+            single = Server(process.port(), [process.process])
             for name in filter(is_wanted, APPLICATIONS):
-                found[name] = _measure_application(own, port, name, styles, rounds, operations)
+                found[name] = _measure_application(own, port, single, name, styles, rounds, operations)
                 for title, costs in found[name].items():
                     ratios = (f"{way} {median(costs.to_direct(way)):.2f}" for way in (FOLLOWER, PROXY))
                     log(f"{name + ', ' + title:<26} {', '.join(ratios)} times the leader's direct time")
@@ -186,13 +203,19 @@ def measure(
 
 
 def _measure_application(
-    own: Entrances, redis_port: int, name: str, styles: dict[str, Style], rounds: int, operations: int
+    own: Entrances,
+    redis_port: int,
+    single: Server,
+    name: str,
+    styles: dict[str, Style],
+    rounds: int,
+    operations: int,
 ) -> dict[str, Costs]:
     """Return the costs by style, after twice as many operations that create the application's data."""
     operation = APPLICATIONS[name]
     rng = Random(name)
     filling = [*map(chunk_of, _batches(operation, rng, 32, 2 * operations))]
-    for port in (own.ports[DIRECT], redis_port):
+    for port in (own.ports[DIRECT], redis_port, single.port):
         with Driver(port, 8, LOGIN) as driver:
             driver.run(filling)
     found = {title: Costs() for title in styles}
@@ -207,13 +230,16 @@ def _measure_application(
             load = [_with_wait(each, style) for each in _batches(operation, rng, style.depth, count)]
             with Driver(redis_port, style.connections, LOGIN) as driver:
                 costs.redis_per_second.append(len(load) * style.depth / driver.run(load))
+            load = [*map(chunk_of, _batches(operation, rng, style.depth, count))]
+            redis_us, _ = workloads.cpu_us(single, load, style.connections)
+            costs.redis_us.append(redis_us / (len(load) * style.depth))
     return found
 
 
 def plain(costs: Costs) -> dict[str, object]:
     """Return the results of one application in one style as JSON can hold them."""
     samples = {way: [sample._asdict() for sample in rounds] for way, rounds in costs.samples.items()}
-    return {**samples, "redis_per_second": costs.redis_per_second}
+    return {**samples, "redis_per_second": costs.redis_per_second, "redis_us": costs.redis_us}
 
 
 def stats(found: Results) -> list[tuple[Target, float]]:
@@ -235,11 +261,7 @@ def stats(found: Results) -> list[tuple[Target, float]]:
     return targets
 
 
-Shown: TypeAlias = Callable[[Sequence[float], int], str]
-"""(a value for each round, digits after the point) -> the text of a table's cell."""
-
-
-def as_median(values: Sequence[float], digits: int) -> str:
+def _median(values: Sequence[float], digits: int) -> str:
     return f"{median(values):.{digits}f}"
 
 
@@ -248,36 +270,41 @@ def _means(values: Iterable[Sequence[float]]) -> list[float]:
     return [*map(geometric_mean, zip(*values, strict=True))]
 
 
-def time_table(found: Results, title: str, shown: Shown) -> tuple[list[str], list[list[str]]]:
-    """Return the heads and the rows of the processor times in one style."""
+def _time_table(found: Results, title: str) -> tuple[list[str], list[list[str]]]:
+    """Return the heads and the rows of the CPU times in one style."""
     heads = [f"{title}: µs", *(f"leader, {name}" for name in NAMES.values()), "the proxy itself"]
     rows = []
     for name, styles in found.items():
         samples = styles[title].samples
         times = [[sample.leader_us for sample in samples[way]] for way in NAMES]
         times.append([sample.proxy_us for sample in samples[PROXY]])
-        rows.append([name, *(shown(each, 0) for each in times)])
+        rows.append([name, *(_median(each, 0) for each in times)])
     if rows:
-        means = (_means(styles[title].to_direct(way) for styles in found.values()) for way in NAMES)
-        rows.append(["mean ratio to direct", *(shown(each, 2) for each in means), ""])
+        means = (mean_to_direct(found, title, way) for way in NAMES)
+        rows.append(["mean ratio to direct", *(_median(each, 2) for each in means), ""])
     return heads, rows
 
 
-def rate_table(found: Results, title: str, shown: Shown) -> tuple[list[str], list[list[str]]]:
-    """Return the heads and the rows of the rates in one style, as multiples of the replicated Redis's."""
+def _rate_table(found: Results, title: str) -> tuple[list[str], list[list[str]]]:
+    """Return the heads and the rows of the throughputs in one style, relative to the replicated Redis."""
     ratios = {name: [styles[title].to_redis(way) for way in NAMES] for name, styles in found.items()}
-    rows = [[name, *(shown(each, 2) for each in row)] for name, row in ratios.items()]
+    rows = [[name, *(_median(each, 2) for each in row)] for name, row in ratios.items()]
     if rows:
         means = map(_means, zip(*ratios.values(), strict=True))
-        rows.append(["geometric mean", *(shown(each, 2) for each in means)])
-    return [f"{title}: rate to Redis with WAITAOF", *NAMES.values()], rows
+        rows.append(["geometric mean", *(_median(each, 2) for each in means)])
+    return [f"{title}: throughput to Redis with WAITAOF", *NAMES.values()], rows
+
+
+def mean_to_direct(found: Results, title: str, way: str) -> list[float]:
+    """Return the leader's CPU time on a way to that for direct clients: the mean of each round."""
+    return _means(styles[title].to_direct(way) for styles in found.values())
 
 
 def mean_rate(found: Results, title: str) -> list[float]:
-    """Return the rate through the proxy as a multiple of the replicated Redis's: the mean of each round."""
+    """Return the proxy's throughput to that of the replicated Redis: the mean of each round."""
     return _means(styles[title].to_redis(PROXY) for styles in found.values())
 
 
 def answers(found: Results) -> list[tuple[list[str], list[list[str]]]]:
     """Return the heads and the rows of all tables, with medians."""
-    return [table(found, title, as_median) for table in (time_table, rate_table) for title in STYLES]
+    return [table(found, title) for table in (_time_table, _rate_table) for title in STYLES]

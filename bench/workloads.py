@@ -1,8 +1,8 @@
-"""Workloads: processor time for the mixed requests of typical applications, beside redis-server with fsync.
+"""Workloads: CPU time for the mixed requests of typical applications, beside redis-server with fsync.
 
-As in production, the clients log in as a user with a key pattern, and two workers wait in BRPOP. The *speed*
-is Redis's processor time for an operation divided by that of IronKV's leader. It is the share of Redis's rate
-that IronKV reaches when each node has a core of its own, and it hardly depends on the load generator.
+As in production, the clients log in as a user with a key pattern, and two workers wait in BRPOP. They connect
+to the leader itself. The result is the leader's CPU time for an operation, as a multiple of Redis's CPU time.
+Unlike throughput, this ratio hardly depends on the load generator.
 """
 
 from __future__ import annotations
@@ -143,32 +143,34 @@ class Style(NamedTuple):
     mean: Target
 
 
+def _ratio_target(name: str, at_most: float, aim: float) -> Target:
+    return Target(f"leader's CPU time to redis: {name}", at_most, aim, smaller_is_better=True)
+
+
 STYLES: Final = {
-    "plain": Style(32, 1, Target("applications, plain: geometric mean of the speeds", 0.12, 0.18)),
-    "multiplexed": Style(
-        8, 16, Target("applications, multiplexed: geometric mean of the speeds", 0.09, 0.13)
-    ),
+    "plain": Style(32, 1, _ratio_target("plain applications, geometric mean", 8.3, 5.6)),
+    "multiplexed": Style(8, 16, _ratio_target("multiplexed applications, geometric mean", 11.1, 7.7)),
 }
 """ioredis, Lettuce and StackExchange.Redis multiplex by themselves.
 
 The aims are what version 0.3 has reached. docs/decisions/0021-python.md says why there is no higher aim.
-The minimums are a tenth below version 0.6 on the slowest machine that we use. Side by side there, it equals
+The limits are a tenth above version 0.6 on the slowest machine that we use. Side by side there, it equals
 version 0.3 for multiplexed clients, and is 12 % slower for plain ones.
 """
-LOWEST: Final = Target("applications: lowest speed", 0.06, 0.07)
+WORST: Final = _ratio_target("worst application", 16.7, 14.3)
 
 
 @dataclass(slots=True)
 class Times:
-    """Processor time for an operation in µs, a value for each round."""
+    """CPU time for an operation in µs, a value for each round."""
 
     leader: list[float] = field(default_factory=list)
     all_nodes: list[float] = field(default_factory=list)
     redis: list[float] = field(default_factory=list)
 
     @property
-    def speeds(self) -> list[float]:
-        return [its / own for own, its in zip(self.leader, self.redis, strict=True)]
+    def ratios(self) -> list[float]:
+        return [own / other for own, other in zip(self.leader, self.redis, strict=True)]
 
 
 Results: TypeAlias = dict[str, dict[str, Times]]
@@ -195,14 +197,14 @@ def prepared(port: int) -> Iterator[None]:
         yield
 
 
-def processor_us(server: Server, load: list[Chunk], connections: int) -> tuple[float, float]:
-    """Return the µs of processor time for a load: of the process that serves it, and of all processes."""
+def cpu_us(server: Server, load: list[Chunk], connections: int) -> tuple[float, float]:
+    """Return the µs of CPU time for a load: of the process that serves it, and of all processes."""
     leader = Server(server.port, server.processes[:1])
     with Driver(server.port, connections, LOGIN) as driver:
-        own = leader.processor_us()
-        total = server.processor_us()
+        own = leader.cpu_us()
+        total = server.cpu_us()
         driver.run(load)
-        return leader.processor_us() - own, server.processor_us() - total
+        return leader.cpu_us() - own, server.cpu_us() - total
 
 
 def measure(
@@ -218,16 +220,16 @@ def measure(
                 rng = Random(name)
                 load = chunks(WORKLOADS["SET"] if name == "GET" else operation, rng, 32, 2 * operations)
                 for server in (own, other):
-                    processor_us(server, load, 8)
+                    cpu_us(server, load, 8)
                 for title, style in STYLES.items():
                     times = found.setdefault(name, {})[title] = Times()
                     for _ in range(rounds):
                         load = chunks(operation, rng, style.depth, operations)
-                        leader, all_nodes = processor_us(own, load, style.connections)
+                        leader, all_nodes = cpu_us(own, load, style.connections)
                         times.leader.append(leader / operations)
                         times.all_nodes.append(all_nodes / operations)
-                        times.redis.append(processor_us(other, load, style.connections)[0] / operations)
-                    log(f"{name + ', ' + title:<26} {median(times.speeds):.2f} of the speed of redis")
+                        times.redis.append(cpu_us(other, load, style.connections)[0] / operations)
+                    log(f"{name + ', ' + title:<26} {median(times.ratios):.1f} times the CPU time of redis")
     return found
 
 
@@ -235,18 +237,18 @@ def stats(found: Results) -> list[tuple[Target, float]]:
     """Return the targets with their values; none unless all applications were measured."""
     if not found.keys() >= APPLICATIONS.keys():
         return []
-    speeds = {title: [median(found[name][title].speeds) for name in APPLICATIONS] for title in STYLES}
-    means = [(style.mean, geometric_mean(speeds[title])) for title, style in STYLES.items()]
-    return [*means, (LOWEST, min(map(min, speeds.values())))]
+    ratios = {title: [median(found[name][title].ratios) for name in APPLICATIONS] for title in STYLES}
+    means = [(style.mean, geometric_mean(ratios[title])) for title, style in STYLES.items()]
+    return [*means, (WORST, max(map(max, ratios.values())))]
 
 
 def answers(found: Results) -> tuple[list[str], list[list[str]]]:
     """Return the heads and the rows of the table."""
-    return ["µs for an operation", "leader", "all nodes", "redis", "speed"], [
+    return ["µs for an operation", "leader", "all nodes", "redis", "leader to redis"], [
         [
             f"{name}, {title}",
             *(f"{median(each):.1f}" for each in (times.leader, times.all_nodes, times.redis)),
-            f"{median(times.speeds):.2f}",
+            f"{median(times.ratios):.1f}",
         ]
         for name, styles in found.items()
         for title, times in styles.items()

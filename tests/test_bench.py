@@ -10,7 +10,8 @@ from xml.etree import ElementTree
 import pytest
 
 import bench.__main__
-from bench import commands, data_sets, durable, pauses, summary, ways, workloads
+import bench.cost_check  # only a nightly test runs it, so an error at its import would show late
+from bench import commands, data_sets, durable, headline, pauses, summary, ways, workloads
 from bench.faults import trials
 from bench.faults.outcomes import IRONKV, REDIS, SETUPS, Fault, Outcome, Results, Write
 from bench.machine import ROOT, Machine
@@ -63,24 +64,23 @@ def test_at_most_ten_exceptions_are_allowed_and_documented() -> None:
 
 
 def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in (*summary.PAGES, summary.PLOT):
+    for name in (*summary.PAGES, summary.LATENCY_PLOT):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
     monkeypatch.setattr(summary, "ROOT", tmp_path)
     monkeypatch.setattr(summary, "redis_version", lambda: "8.8.0")
     report = Report(Machine("a processor", 2, 8, "Linux", "3.11", "ext4", 0.2, 0.4), 2, quick=False)
     report.load = 0
-    times = workloads.Times([10, 40], [20, 80], [5, 5])
-    report.workloads = {name: dict.fromkeys(workloads.STYLES, times) for name in workloads.WORKLOADS}
+    report.headline = dict.fromkeys(headline.UNITS, durable.Rates([900, 1_200], [5_000, 5_000]))
     report.durable = {50: durable.Rates([900, 1_200], [1_000, 1_000])}
     report.memory = {name: data_sets.Sizes(150, 100) for name in data_sets.DATA_SETS}
     phase = pauses.Phase(1.0, 2.0, 30.0, [0.0, 1.0, 30.0])
     phases = {server: dict.fromkeys(pauses.EVENTS, phase) for server in (pauses.OWN, "Redis")}
     report.pauses = pauses.Latencies(1_000, phases)
-    alone = Report(report.machine, 2, quick=False, pauses=report.pauses)
-    assert summary.renew(alone) == [summary.PAGES[1], summary.LATENCY_PLOT]
+    alone = Report(report.machine, 2, quick=False, load=0, pauses=report.pauses)
+    assert summary.update(alone) == [summary.PAGES[1], summary.LATENCY_PLOT]
     samples = [ways.Sample(10, 5, 900, 50), ways.Sample(20, 5, 1_200, 50)]
-    costs = ways.Costs(dict.fromkeys(ways.NAMES, samples), [1_000, 1_000])
+    costs = ways.Costs(dict.fromkeys(ways.NAMES, samples), [1_000, 1_000], [2, 2])
     report.ways = {name: dict.fromkeys(ways.STYLES, costs) for name in workloads.APPLICATIONS}
     report.faults = Results(
         {(fault, setup): [Outcome(9, 0, 0, 0, 0.3)] for fault in Fault for setup in SETUPS}
@@ -88,20 +88,21 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     report.faults.rounds[Fault.CUT, REDIS] = [Outcome(2_000, 1_500, 0, 4, 0.1), Outcome(900, 800, 1, 4, 0.2)]
     only_faults = Report(report.machine, 2, quick=False, faults=report.faults)
     assert summary.blocks(only_faults).keys() == {"faults"}
-    summary.renew(report)
+    summary.update(report)
     assert "| follower, multiplexed queue: operations in an entry " in report.text()
     report.write_json(tmp_path / "bench.json")
     pages = [(tmp_path / name).read_text() for name in summary.PAGES]
-    assert "| speed of a cache | 0.12 to 0.50 | 1 |" in pages[0]
+    assert "| SET, 50 clients | 900 to 1,200 requests/s | 5,000 requests/s |" in pages[0]
+    assert "shared 2 cores of a processor. " in pages[0]
+    assert all("costs the leader 8 times as much" in page for page in pages[:2])
     assert "| 0.3 s pause | **800 to 1,500 writes lost**, 0 to 1 doubled, 0.1 to 0.2 s pause |" in pages[0]
     labels = [line.split(" | ")[0][2:] for line in pages[0].splitlines() if line.startswith("|")]
     assert labels[2:] == [*summary.readme_rows(report)]
     assert "| primary cut off | Redis | 800 to 1,500 | 0 to 1 | 4 | 0.1 to 0.2 s |" in pages[2]
-    assert "| job queues | 0.90 to 1.20 | 0.90 to 1.20 |" in pages[2]
+    assert "| job queues | 5 to 10 | 0.9 to 1.2 |" in pages[2]
     assert {found[2] for page in pages for found in summary.BLOCK.finditer(page)} == {*summary.blocks(report)}
     for name, page in zip(summary.PAGES[1:], pages[1:], strict=True):
         assert summary.BLOCK.sub("", page) == summary.BLOCK.sub("", (ROOT / name).read_text())
-    ElementTree.parse(tmp_path / summary.PLOT)
     ElementTree.parse(tmp_path / summary.LATENCY_PLOT)
 
 
@@ -132,10 +133,18 @@ def test_a_cut_loses_writes_of_redis_and_none_of_ironkv(tmp_path: Path) -> None:
 @pytest.mark.nightly
 def test_the_bench_measures_workloads_memory_and_commands(tmp_path: Path) -> None:
     programs.REDIS.require()
-    sections = ["workloads", "ways", "durable", "memory", "pauses", "commands"]
+    sections = ["headline", "workloads", "ways", "durable", "memory", "pauses", "commands"]
     bench.__main__.main([*sections, "--quick", "--only", "^locks|^set of|^xadd", "--out", str(tmp_path)])
     found = json.loads((tmp_path / "bench.json").read_text())
     assert all(
         found[part]
-        for part in ("workloads_us", "ways", "durable", "memory_bytes", "pauses_ms", "commands_us")
+        for part in (
+            "headline",
+            "workloads_us",
+            "ways",
+            "durable",
+            "memory_bytes",
+            "pauses_ms",
+            "commands_us",
+        )
     )

@@ -1,4 +1,4 @@
-"""The shell examples of the README and of docs/get-started/, run in an empty folder as a reader runs them.
+"""The shell examples of the README and of docs/get-started/, run in a new folder as a reader runs them.
 
 Each command must succeed, unless the page shows a line of its output that begins with `!` or `✗`. Replies of
 redis-cli and of Python programs must be those on the page, except for times.
@@ -130,6 +130,13 @@ class Terminal:
 
         wait_for(is_ready, "the server is ready")
 
+    def follow_page(self, page: str, port: int) -> None:
+        """Run the examples of a page, with a cluster whose ports begin at `port`."""
+        if page == "README.md":
+            self.follow(recording.prepare_checkout(self.folder, port))
+        else:
+            self.follow(with_ports_from(port, (ROOT / page).read_text()))
+
     def follow(self, text: str) -> None:
         """Run the examples of a page, and check their output. Then end its servers, as Ctrl-C would."""
         for name, code in PYTHON_FILE.findall(text):
@@ -155,8 +162,8 @@ class Terminal:
 
     def close(self) -> None:
         self._end_servers()
-        for pid_file in self.folder.glob("*/ironkv_node1.pid"):
-            self.run(f"ironkv cluster stop --dir {pid_file.parent.name}")
+        for directory in {pid_file.parent for pid_file in self.folder.rglob("ironkv_*.pid")}:
+            self.run(f"ironkv cluster stop --dir {directory}")
 
 
 @pytest.mark.system
@@ -168,7 +175,7 @@ def test_examples_work_as_shown(page: str, tmp_path: Path) -> None:
     with contextlib.closing(Terminal(tmp_path)) as terminal:
         if installs_packages(page):
             terminal.enter_new_environment()
-        terminal.follow(with_ports_from(port_for_a_cluster(), (ROOT / page).read_text()))
+        terminal.follow_page(page, port_for_a_cluster())
 
 
 @pytest.mark.system
@@ -182,7 +189,7 @@ def test_examples_work_in_a_readers_order_on_one_cluster(with_packages: bool, tm
             assert terminal.run("pip install pytest redis").returncode == 0
         for page in READING_ORDER:
             if with_packages or not installs_packages(page):
-                terminal.follow(with_ports_from(port, (ROOT / page).read_text()))
+                terminal.follow_page(page, port)
         assert terminal.run("ironkv cluster start --dir demo").returncode == 0
         for page in GUIDES:
             text = re.sub("(?m)^    ", "", (ROOT / page).read_text())  # blocks within a numbered list

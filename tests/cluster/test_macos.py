@@ -12,7 +12,8 @@ import pytest
 
 from tests.cli.ports import port_for_a_cluster
 from tests.cluster.limited_node import FULL_FLUSHES, MACOS
-from tests.test_examples import BLOCK, PAGES, ROOT, Terminal, with_ports_from
+from tests.test_examples import BLOCK, PAGES, ROOT, Terminal
+from tools.docs.recording import with_first_port
 
 SITE_CUSTOMIZE = f"""
 from tests.cluster.limited_node import take_away
@@ -25,17 +26,17 @@ FAILOVER = """
 ```console
 $ python -c 'from ironkv.system.process_info import IS_LINUX; print(IS_LINUX)'
 False
-$ ironkv cluster start --dir demo
-$ redis-cli -p 7006 EVAL "for i = 1, 3e7 do end return redis.call('INCR', KEYS[1])" 1 runs
+$ ironkv cluster start
+$ redis-cli -p 6385 EVAL "for i = 1, 3e7 do end return redis.call('INCR', KEYS[1])" 1 runs
 (integer) 1
-$ kill -9 $(redis-cli -p 7006 INFO server | grep process_id | tr -dc 0-9)
-$ redis-cli -p 7006 INCR runs
+$ kill -9 $(redis-cli -p 6385 INFO server | grep process_id | tr -dc 0-9)
+$ redis-cli -p 6385 INCR runs
 (integer) 2
-$ ironkv backup demo.backup --dir demo --leader
-$ ironkv cluster stop --dir demo
-$ ironkv verify demo/data/node1
+$ ironkv backup demo.backup --dir . --leader
+$ ironkv cluster stop
+$ ironkv verify data/node1
 $ ironkv restore demo.backup --cluster copy --into node1=copy
-$ ! grep -r --include='*.log' Traceback demo
+$ ! grep -r --include='*.log' Traceback .
 ```
 """
 
@@ -54,8 +55,10 @@ def test_cluster_proxy_and_tools_work_with_macos_imitated(
         (tmp_path / "sitecustomize.py").write_text(SITE_CUSTOMIZE)
         monkeypatch.setenv("PYTHONPATH", f"{tmp_path}{os.pathsep}{ROOT}")
     with contextlib.closing(Terminal(tmp_path)) as terminal:
-        terminal.follow(with_ports_from(port_for_a_cluster(), (ROOT / "README.md").read_text() + FAILOVER))
-        assert sys.platform == "darwin" or (terminal.folder / "demo" / FULL_FLUSHES).exists()
+        port = port_for_a_cluster()
+        terminal.follow_page("README.md", port)
+        terminal.follow(with_first_port(port, FAILOVER))
+        assert sys.platform == "darwin" or (terminal.folder / FULL_FLUSHES).exists()
 
 
 def test_scripts_and_first_pages_need_neither_gnu_tools_nor_bash_4() -> None:

@@ -21,7 +21,6 @@ from ironkv import __version__
 from tests.cli.ports import port_for_a_cluster
 from tests.deploy.chart import CHART
 from tests.programs import ANY_REDIS, GIT
-from tests.test_examples import with_ports_from
 from tools.docs import recording
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -156,9 +155,10 @@ def test_local_cluster_works_without_a_checkout(release: Path, installed: Path, 
 
 
 def test_examples_of_the_readme_work_with_the_wheel(installed: Path, tmp_path: Path) -> None:
-    readme = with_ports_from(port_for_a_cluster(), (ROOT / "README.md").read_text())
+    readme = recording.prepare_checkout(tmp_path, port_for_a_cluster())
     (installed / "redis-cli").symlink_to(ANY_REDIS.require().program("cli"))
     recording.record(readme, tmp_path, installed)  # it checks that the client counts through the failover
-    (example,) = re.findall(r"^```python\n(.*?)^```", readme, re.MULTILINE | re.DOTALL)
+    page = (ROOT / "docs/get-started/python-tests.md").read_text()
+    example, *_ = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     (tmp_path / "test_example.py").write_text(example)
     run(installed / "python", "-m", "pytest", "test_example.py", cwd=tmp_path)

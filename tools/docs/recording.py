@@ -1,6 +1,6 @@
 """Recording of a failover: `python -m tools.docs.recording` writes docs/images/failover.svg.
 
-The program runs the `console` blocks of the README in an empty folder, and records the block below `MARK`. So
+The program runs the `console` blocks of the README in a new folder, and records the block below `MARK`. So
 readers see the very commands that they can copy. It needs redis-cli, and the README's ports must be free.
 
 The picture is an SVG file that CSS animates. Git hosts show that as an image, and run no scripts in it. Each
@@ -27,6 +27,8 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 PICTURE: Final = ROOT / "docs" / "images" / "failover.svg"
 MARK: Final = "<!-- not run here: tools/docs/recording.py "
 """Beginning of the comment in front of the block that is recorded."""
+FIRST_PORT: Final = 6379
+"""First port of the cluster that the files in config/ describe. The README adds a proxy on 6385."""
 PROMPT: Final = "$ "
 KILLED: Final = "killed the leader"
 """Line that the README's command prints when it has sent the signal."""
@@ -57,6 +59,19 @@ class Line(NamedTuple):
 
 class RecordingFailed(Exception):
     """The run has not shown what the README says."""
+
+
+def with_first_port(port: int, text: str) -> str:
+    """Return the README or a settings file with the ports of the cluster moved to begin at `port`."""
+    return re.sub(r"\b63(79|8[0-5])\b", lambda shown: str(port + int(shown[0]) - FIRST_PORT), text)
+
+
+def prepare_checkout(folder: Path, port: int = FIRST_PORT) -> str:
+    """Copy the settings of the README's cluster into `folder`, and return the README. Both use `port`."""
+    (folder / "config").mkdir()
+    for file in (ROOT / "config").glob("node*.toml"):
+        (folder / "config" / file.name).write_text(with_first_port(port, file.read_text()))
+    return with_first_port(port, (ROOT / "README.md").read_text())
 
 
 def commands_in(text: str) -> list[str]:
@@ -186,7 +201,7 @@ def draw(lines: Sequence[Line]) -> str:
 def main() -> None:
     with tempfile.TemporaryDirectory(prefix="ironkv-recording-") as folder:
         try:
-            lines = record((ROOT / "README.md").read_text(), Path(folder), Path(sys.executable).parent)
+            lines = record(prepare_checkout(Path(folder)), Path(folder), Path(sys.executable).parent)
         except (RecordingFailed, subprocess.CalledProcessError) as error:
             raise SystemExit(f"✗ {error}") from None
     PICTURE.write_text(draw(lines))

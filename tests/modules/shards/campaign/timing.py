@@ -1,4 +1,4 @@
-"""Times of shards: the pause of a hand-over, the rate of a move, and the processor time of a request."""
+"""Times of shards: the pause of a hand-over, the rate of a move, and the CPU time of a request."""
 
 from __future__ import annotations
 
@@ -155,22 +155,22 @@ def rate(options: argparse.Namespace) -> bool:
         written.append(len(replies))
 
     with _filled(keys) as cluster:
-        before = _processor_us(cluster.nodes)
+        before = _cpu_us(cluster.nodes)
         quiet_s = _move(cluster, slots, "shard2")
-        used_us = _processor_us(cluster.nodes) - before
+        used_us = _cpu_us(cluster.nodes) - before
         with _repeating(cluster, write, 0):
             busy_s = _move(cluster, slots, "shard1")
         cluster.wait_until_settled()
         assert cluster.first.write("DBSIZE") == len(keys)
-    print(f"      the six nodes need {used_us / len(keys):.0f} µs of processor time for each key")
+    print(f"      the six nodes need {used_us / len(keys):.0f} µs of CPU time for each key")
     print(f"      beside {sum(written) / busy_s:,.0f} writes/s to them: {len(keys) / busy_s:,.0f} keys/s")
     return _verdict(
         f"{len(keys) / quiet_s:,.0f} keys/s", is_reached=TOLERANCE * len(keys) / quiet_s >= RATE_MIN
     )
 
 
-def _processor_us(nodes: Sequence[Node]) -> float:
-    return Server(0, [process.pid for node in nodes if (process := node.process())]).processor_us()
+def _cpu_us(nodes: Sequence[Node]) -> float:
+    return Server(0, [process.pid for node in nodes if (process := node.process())]).cpu_us()
 
 
 def cost(options: argparse.Namespace) -> bool:
@@ -205,9 +205,9 @@ def cost(options: argparse.Namespace) -> bool:
                         for _ in range(requests // depth)
                     ]
                     for position in random.sample(range(3), 3):
-                        before = _processor_us([leaders[position]])
+                        before = _cpu_us([leaders[position]])
                         drivers[position].run(chunks)
-                        used[position].append((_processor_us([leaders[position]]) - before) / requests)
+                        used[position].append((_cpu_us([leaders[position]]) - before) / requests)
                 ratio = statistics.median(b / a for a, b in zip(used[1], used[2], strict=True))
                 shown = "".join(f"{statistics.median(each):7.2f}" for each in used)
                 text = f"{name:<5} in pipelines of {depth:>2}: {shown}   6 to 1: {ratio:.2f}"
