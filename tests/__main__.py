@@ -74,7 +74,7 @@ NIGHT = {
     "an ordinary month in an hour": LONG_RUN,
     "an ordinary month in an hour, with a cache": (*LONG_RUN, "--cache"),
     "the clients of that month against Redis": (*LONG_RUN, "--redis", "--cache", "--minutes", "10"),
-    "an upgrade, and an hour of outages with shards": (*LONG_RUN, "--shards", "--outage-minutes", "60"),
+    "an upgrade, and an hour of outages with shards": (*LONG_RUN, "--shards"),
     "an hour of partitions, with shards": (sys.executable, "-m", "tests.partitions", "--shards"),
     "an hour of partitions, with JSON, indexes and a feed": (sys.executable, "-m", "tests.partitions"),
     "long tests, benchmarks, upgrades and time limits": ("tools/test", "-m", "nightly"),

@@ -30,7 +30,7 @@ from ironkv.admin.local.nodes import Node, NodeFileSettings
 from ironkv.testing import wait_for
 from tests.chaos.clients import Load
 from tests.chaos.hosts import FIRST, ROOT
-from tests.chaos.name_servers import RESOLV_CONF, NameServers
+from tests.chaos.name_servers import ADDRESSES, NameServers, resolv_conf
 from tests.chaos.network import Network, needed
 from tests.programs import SETPRIV, UNSHARE
 from tests.sim.checks import Violation
@@ -167,9 +167,9 @@ class Site:
         self.uses_tls = uses_tls
         self.longest_s = 0.0
         """Longest time that `must_serve` has measured."""
-        self.dns = stack.enter_context(contextlib.closing(NameServers()))
+        self.dns = stack.enter_context(contextlib.closing(NameServers(ADDRESSES)))
         self.dns.records = {name_of(each): network.addresses[each] for each in range(FIRST)}
-        (directory / "resolv.conf").write_text(RESOLV_CONF)
+        (directory / "resolv.conf").write_text(resolv_conf(ADDRESSES))
         self.authority = trustme.CA()
         self.authority_file = directory / "ca.crt"
         self.authority.cert_pem.write_to_path(self.authority_file)

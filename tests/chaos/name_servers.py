@@ -1,28 +1,34 @@
-"""Two name servers on the bridge of a run, which the real C library of nodes and proxies asks."""
+"""Name servers of a run, which the real C library of nodes and proxies asks."""
 
 from __future__ import annotations
 
 import selectors
 import socket
 import threading
+from collections.abc import Sequence
 from typing import Final
 
 from tests.chaos.network import BRIDGE, SECOND_BRIDGE
 
 ADDRESSES: Final = (BRIDGE, SECOND_BRIDGE)
-RESOLV_CONF: Final = "".join(f"nameserver {each}\n" for each in ADDRESSES)
+"""Addresses of the two name servers on the bridge of a `Network`."""
+
+
+def resolv_conf(addresses: Sequence[str]) -> str:
+    return "".join(f"nameserver {each}\n" for each in addresses)
 
 
 class NameServers:
     """Servers for IPv4 addresses (RFC 1035). The thread that makes them must have entered the network."""
 
-    def __init__(self) -> None:
+    def __init__(self, addresses: Sequence[str]) -> None:
+        self.addresses = addresses
         self.records: dict[str, str] = {}
         """IP address of each name."""
         self.silent: set[str] = set()
         """Addresses of the servers that ignore all queries."""
-        self._sockets = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in ADDRESSES]
-        for server, address in zip(self._sockets, ADDRESSES, strict=True):
+        self._sockets = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in addresses]
+        for server, address in zip(self._sockets, addresses, strict=True):
             server.bind((address, 53))
         self._is_closed = threading.Event()
         self._thread = threading.Thread(target=self._serve)

@@ -2,7 +2,7 @@
 
 Outages, full disks and careless requests follow. They may cause errors, but must lose no write. The run needs
 Linux, the rights to mount file systems and to make control groups, and the history of the repository. SIGUSR1
-ends it early, and the final checks still follow.
+stops it early, and the final checks still follow.
 """
 
 from __future__ import annotations
@@ -19,10 +19,12 @@ from pathlib import Path
 import pytest
 
 from bench.machine import ROOT
+from ironkv.system.open_files import raise_open_files_limit
 from tests.long_run import growth, plot
 from tests.long_run.attacks import ATTACKS
 from tests.long_run.containers import NoContainer
 from tests.long_run.control import run_control
+from tests.long_run.crowds import CROWD
 from tests.long_run.deployment import CannotRun
 from tests.long_run.recording import (
     COMPLETE,
@@ -37,6 +39,9 @@ from tests.long_run.run import OrdinaryRun, ShardedRun
 from tests.programs import NODE
 
 NOT_RUN = 77
+FULL = {"minutes": 60.0, "backlog": 100_000, "outage_minutes": 3.0}
+DAILY = {"minutes": 10.0, "backlog": 12_000, "outage_minutes": 1.0}
+"""Defaults of a run that takes a quarter of the time."""
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -46,9 +51,11 @@ def _parser() -> argparse.ArgumentParser:
     form.add_argument("--shards", action="store_true", help="with two shards and moves, without the month")
     parser.add_argument("--redis", action="store_true", help="the control: only the clients, against Redis")
     parser.add_argument("--no-upgrade", action="store_true", help="stay on the previous version")
-    parser.add_argument("--minutes", type=float, default=60.0, help="of the ordinary month, at least (60)")
-    parser.add_argument("--backlog", type=int, default=100_000, help="jobs of each queue (100000)")
-    parser.add_argument("--outage-minutes", type=float, default=3.0, help="of kills and freezes (3)")
+    parser.add_argument("--daily", action="store_true", help="all phases in a quarter of the time")
+    parser.add_argument("--minutes", type=float, help="of the ordinary month, at least (60)")
+    parser.add_argument("--backlog", type=int, help="jobs of each queue (100000)")
+    parser.add_argument("--outage-minutes", type=float, help="of kills and freezes (3; with --shards, 60)")
+    parser.add_argument("--crowd", type=int, default=CROWD, help="subscribers and blocked readers (3500)")
     parser.add_argument(
         "--careless",
         nargs="*",
@@ -63,6 +70,16 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--into", type=Path, help="new folder for the recording (below build/long-run)")
     parser.add_argument("--report", type=Path, metavar="FOLDER", help="only judge and draw this recording")
     return parser
+
+
+def _options() -> argparse.Namespace:
+    parser = _parser()
+    given = parser.parse_args()
+    defaults = DAILY if given.daily else FULL
+    parser.set_defaults(**defaults)
+    if given.shards:  # this form has outages in place of the month
+        parser.set_defaults(outage_minutes=defaults["minutes"])
+    return parser.parse_args()
 
 
 def _form(options: argparse.Namespace) -> str:
@@ -129,7 +146,8 @@ def _report(directory: Path) -> bool:
 
 
 def main() -> int:
-    options = _parser().parse_args()
+    options = _options()
+    raise_open_files_limit(2 * options.crowd)
     directory = options.report
     if directory is None:
         name = f"{_form(options)}-{time.strftime('%Y%m%d-%H%M%S')}"

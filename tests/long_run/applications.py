@@ -335,4 +335,5 @@ class Visits(WebPart):
             raise InDoubt(f"a write has taken {waited_s:.1f} s")
 
 
-PARTS: Final = (Visits, Sessions, RateLimiter, Locks, Board, ActiveUsers, Purge, Exporter)
+PARTS: Final = (Visits, Sessions, RateLimiter, Locks, Board, ActiveUsers, Purge)
+"""The parts that run in all phases, and need no rights of an administrator."""

@@ -29,15 +29,13 @@ from ironkv.testing import Node, NodeSet, wait_for
 from tests.long_run import values
 from tests.long_run.clients import LIMIT_S, CheckingClient, Connections, Endpoint, FeedChecker, working
 from tests.long_run.containers import NoContainer
-from tests.long_run.deployment import FIRST, CannotRun, Deployment
+from tests.long_run.deployment import FIRST, PASSWORD, USER, CannotRun, Deployment
 from tests.long_run.recording import COMPLETE, NOTE, STAGE, Recorder
 from tests.modules.archive.helpers import ironkv, mark_of, restore, state_of
 from tests.sim.checks import must
 
 CLIENTS: Final = 4
 SAMPLE_EVERY_S: Final = 2.0
-USER: Final = "app"
-PASSWORD: Final = "password of the application"
 STREAM: Final = "app:{feed}changes"
 ALARMING: Final = re.compile(r"Traceback \(most recent|CRITICAL|MemoryError|internal error|differs? at entry")
 """Words in a log that no fault of this run explains."""
@@ -95,7 +93,6 @@ class CheckedRun(ABC):
         if deployment.is_sharded:  # an empty cluster with `cluster.sharded` serves no slot before that
             with first.follow_leader(LIMIT_S) as leader:
                 shards.found(leader)
-        first.write("ACL", "SETUSER", USER, "on", f">{PASSWORD}", "~app:*", "+@all", "-@admin", "-@dangerous")
         deployment.announce(first)
         deployment.start_proxy()
         deployment.start_proxy()

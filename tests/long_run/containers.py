@@ -1,4 +1,4 @@
-"""What a node has in a container: control groups for its memory and processor time, and a disk of its own.
+"""What a node has in a container: control groups for its memory and CPU time, and a disk of its own.
 
 `ulimit -d` counts addresses, also those of pages that the node has returned, and a node learns of its limit
 by a MemoryError. A control group counts the pages in use, including those of the node's child processes, and
@@ -17,7 +17,7 @@ from typing import Final
 
 MB: Final = 1 << 20
 PERIOD_US: Final = 100_000
-"""The kernel's default period for a quota of processor time."""
+"""The kernel's default period for a quota of CPU time."""
 EMPTIED_S: Final = 10.0
 """Seconds that the processes of a group may take to end after they were killed."""
 
@@ -79,7 +79,7 @@ def control_group(name: str, limit_mb: int) -> Iterator[tuple[str, ...]]:
 
 @contextmanager
 def throttled(pid: int, cores: float) -> Iterator[None]:
-    """Limit the processor time of a running child process."""
+    """Limit the CPU time of a running child process."""
     with _group("cpu", str(pid)) as group:
         _limit_cores(group, cores)
         (group / "cgroup.procs").write_text(str(pid))
@@ -91,7 +91,7 @@ def throttled(pid: int, cores: float) -> Iterator[None]:
 
 
 class Container:
-    """Limits of memory and processor time that can change. They last until `stack` closes."""
+    """Limits of memory and CPU time that can change. They last until `stack` closes."""
 
     def __init__(self, stack: ExitStack, name: str, limit_mb: int) -> None:
         """Make the groups. Raises NoContainer."""

@@ -40,7 +40,7 @@ def _redis(policy: str, maxmemory_mb: int, recorder: Recorder) -> Iterator[int]:
 def run_control(recorder: Recorder, options: argparse.Namespace, cut_short: threading.Event) -> None:
     """Run the clients through the phases of a long run, without operations and without allowing errors."""
     chance = Random(options.seed)
-    maxmemory_mb = memory_mb_for(options.backlog) // 2
+    maxmemory_mb = memory_mb_for(options) // 2
     recorder.is_strict = True
     # Redis has one policy for all databases, so the cache needs a server of its own.
     with (
@@ -48,9 +48,8 @@ def run_control(recorder: Recorder, options: argparse.Namespace, cut_short: thre
         _redis("allkeys-lru", maxmemory_mb, recorder) as cache_port,
     ):
         cache_url = f"redis://127.0.0.1:{cache_port}" if options.cache else None
-        workload = Workload(
-            f"redis://127.0.0.1:{port}", cache_url, options.backlog, recorder, Clocks(), chance
-        )
+        url = f"redis://127.0.0.1:{port}"
+        workload = Workload(url, url, cache_url, options, recorder, Clocks(), chance)
         connections = Connections(Access(), lambda: [Endpoint("Redis", port, TIMEOUT_S)], chance)
         client = CheckingClient("client", connections, recorder, chance)
         client.adopt(values.keys_of(client.name, values.CORE_KINDS, "app:", options.keys))

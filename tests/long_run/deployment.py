@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import tomllib
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -28,10 +29,13 @@ from ironkv.admin.local.proxy import accepts_connections, proxy_command_line
 from ironkv.modules.shards import client as shards
 from ironkv.testing import Node, NodeSet, free_ports, wait_for
 from ironkv.testing.workspace import Workspace
+from tests.chaos.name_servers import NameServers
 from tests.chaos.network import Network
+from tests.guides import production
 from tests.long_run import containers
 from tests.long_run.clients import LIMIT_S, Endpoint
 from tests.long_run.clocks import Clocks
+from tests.long_run.host_names import NODE_IDS, host_name
 from tests.long_run.recording import DETAIL, Recorder
 from tests.sim.checks import must
 from tests.sizes.campaign import MAXMEMORY, MEMORY_MB
@@ -40,6 +44,9 @@ from tests.system.test_certificates import MountedSecret
 from tests.upgrade import PREVIOUS_COMMIT
 
 FIRST: Final = "shard1"
+USER: Final = "checker"
+"""User of the clients that check exact replies."""
+PASSWORD: Final = "password-of-the-checker"
 IRONKV: Final = (sys.executable, "-m", "ironkv.cli")
 DISK_MB: Final = 1024
 """Size of a small disk. It holds the journal and two snapshots of a node whose `MEMORY_MB` are full."""
@@ -47,7 +54,7 @@ NODE_TIMEOUT_S: Final = 2.0
 """Seconds that a client waits for a node. This is less than most freezes, so writes also arrive late."""
 PROXY_MB: Final = 2_048
 ENDS_MAX: Final = 3
-"""Number of programs that end by themselves at which the run gives up."""
+"""Number of programs that exit by themselves at which the run gives up."""
 FAILOVER_TIMEOUT_S: Final = 60.0
 
 
@@ -93,9 +100,10 @@ class Deployment:
 
     One other thread may use `measure`.
 
-    Beside `settings`, the nodes have a password, TLS and an archive. With a `network`, each node runs on a
-    host of its own, and this process must have entered the hub. With `container_mb`, each runs in a container
-    of that size, and may have one of the `clocks`. Otherwise `ulimit -d` limits its memory.
+    The nodes have the settings of docs/guides/production.md, an archive, and `settings`. With a `network`,
+    each node runs on a host of its own, and this process must have entered the hub. With `name_servers`, the
+    nodes have host names. With `container_mb`, each node runs in a container of that size, and may have one
+    of the `clocks`. Otherwise `ulimit -d` limits its memory.
     """
 
     def __init__(
@@ -108,7 +116,9 @@ class Deployment:
         container_mb: int | None = None,
         clocks: Clocks | None = None,
         network: Network | None = None,
+        name_servers: NameServers | None = None,
     ) -> None:
+        self.name_servers = name_servers
         self._container_mb = container_mb
         self._clocks = clocks
         self._network = network
@@ -120,14 +130,17 @@ class Deployment:
         stack.callback(self._workspace.delete)
         self._disks = stack.enter_context(contextlib.ExitStack())
         stack.callback(self.kill_all)
-        certificates = MountedSecret(self.directory / "tls")
-        certificates.renew(trustme.CA(), more_hosts=network.addresses if network else ())
-        self._tls = certificates.files
-        self._password = secrets.token_hex(16)
-        self._secret = secrets.token_hex(16)
+        self._authority = trustme.CA()
+        self._certificates = MountedSecret(self.directory / "tls")
+        self.renew_certificate()
+        self._tls = self._certificates.files
+        self._secrets = {name: secrets.token_hex(16) for name in production.SECRETS}
         self.archive_url = (self.directory / "archive").as_uri()
         [self._sidecar_port] = free_ports(1)
-        self.sidecar_url = f"redis://:{self._password}@127.0.0.1:{self._sidecar_port}"
+        self.application_url = f"redis://app:{self._secrets['app']}@127.0.0.1:{self._sidecar_port}"
+        """URL of the applications' proxy, with their user."""
+        self.admin_url = f"redis://:{self._secrets['admin']}@127.0.0.1:{self._sidecar_port}"
+        """URL of the same proxy, with the default user."""
         self._installed = self._workspace.environment
         """Environment with the version that tools and new programs run."""
         self.containers: dict[str, containers.Container] = {}
@@ -168,14 +181,17 @@ class Deployment:
             with contextlib.suppress(OSError, ErrorReply), node.connect(NODE_TIMEOUT_S) as client:
                 client.call(*words)
 
-    def tool(self, *words: object, at: Node | None = None, statuses: Collection[int] = (0,)) -> str:
-        """Run `ironkv` as the administrator, by default at the leader of the first shard.
+    def tool(
+        self, *words: object, at: Node | None = None, user: str = "", statuses: Collection[int] = (0,)
+    ) -> str:
+        """Run `ironkv`, by default as the administrator and at the leader of the first shard.
 
         Returns its output. Raises Violation for an exit status that is not one of `statuses`.
         """
         node = at or self.first.wait_for_leader(LIMIT_S)
-        login = (*self._tls_options(), "-a", self._password, "-h", node.host, "-p", node.port)
-        return self._run_tool((), (*words, *login), statuses)
+        login = ("--user", user, "-a", self._secrets[user]) if user else ("-a", self._secrets["admin"])
+        address = ("-h", node.host, "-p", node.port)
+        return self._run_tool((), (*words, *self._tls_options(), *login, *address), statuses)
 
     def offline_tool(self, *words: object, host: Node | None = None) -> str:
         """Like `tool`, for a command without a connection. It runs in the container of `host`, if given."""
@@ -191,13 +207,21 @@ class Deployment:
             text=True,
             timeout=3 * LIMIT_S,
         )
-        complaint = f"ironkv {words[0]} has ended with status {done.returncode}: {done.stderr}{done.stdout}"
+        complaint = f"ironkv {words[0]} has exited with status {done.returncode}: {done.stderr}{done.stdout}"
         must(done.returncode in statuses, complaint)
         return done.stdout
 
     def _tls_options(self) -> list[str]:
-        files = self._tls
-        return ["--tls", "--cacert", files.authority, "--cert", files.certificate, "--key", files.key]
+        return ["--tls", "--cacert", self._tls.authority]
+
+    def renew_certificate(self) -> int:
+        """Replace the certificate that all nodes and proxies share, and return its expiry in Unix seconds."""
+        hosts = self._network.addresses if self._network else [*map(host_name, NODE_IDS)]
+        return self._certificates.renew(self._authority, more_hosts=hosts)
+
+    def log_link(self, node_id: str) -> Path:
+        """Return the `log.file` of a node. It is a symbolic link to the node's log in the recording."""
+        return self.directory / f"log-of-{node_id}"
 
     def sharding_status(self) -> shard_status.ShardingStatus:
         with self.first.follow_leader(LIMIT_S) as first:
@@ -207,35 +231,40 @@ class Deployment:
 
     # -- building
 
-    def _node_file(self, shard: str, node_id: str) -> str:
+    def _host_of(self, node_id: str) -> str:
+        if self._network is not None:
+            return self._network.addresses[host_number(node_id)]
+        return "127.0.0.1" if self.name_servers is None else host_name(node_id)
+
+    def _node_file(self, shard: str, node_id: str, http_ports: dict[str, int]) -> str:
         members = self._members[shard]
-        settings: dict[str, dict[str, Any]] = {
+        bind = self._host_of(node_id) if self._network else "127.0.0.1"
+        settings = tomllib.loads(production.settings_file(self._secrets))
+        del settings["cluster"]["nodes"]
+        del settings["limits"]["maxmemory"]  # the default is half of the container, whose size changes
+        settings["server"]["users"] += f"{USER} on >{PASSWORD} ~app:* +@all -@admin -@dangerous\n"
+        own: Sections = {
             "node": {"data_dir": f"disk-of-{node_id}/data"},
-            "server": {"requirepass": self._password},
-            "cluster": {"name": shard, "secret": self._secret},
+            "server": {"bind": bind},
+            "cluster": {"name": shard},
             "tls": {
                 "port": next(port for name, port, _ in members if name == node_id),
                 "cert_file": self._tls.certificate,
                 "key_file": self._tls.key,
                 "ca_cert_file": self._tls.authority,
-                "cluster": True,
             },
+            "http": {"enabled": True, "bind": bind, "port": http_ports[node_id]},
+            "log": {"file": str(self.log_link(node_id))},
             "archive": {"url": self.archive_url},
         }
-        for section, values in self._settings.items():
+        for section, values in (*own.items(), *self._settings.items()):
             settings.setdefault(section, {}).update(values)
         if self.is_sharded:
             settings["server"]["on_follower_write"] = "redirect"
             settings["cluster"]["sharded"] = True
-        if self._network is None:
-            return node_file(node_id, members, settings)
-        addresses = self._network.addresses
-        settings["server"]["bind"] = addresses[host_number(node_id)]
-        text = node_file(node_id, members, settings)
+        text = node_file(node_id, members, settings, http_ports)
         for name, _, _ in members:
-            text = text.replace(
-                f'{name}"\nhost = "127.0.0.1', f'{name}"\nhost = "{addresses[host_number(name)]}'
-            )
+            text = text.replace(f'{name}"\nhost = "127.0.0.1', f'{name}"\nhost = "{self._host_of(name)}')
         return text
 
     def start_shard(self, name: str) -> NodeSet:
@@ -243,9 +272,10 @@ class Deployment:
         workspace = self._workspace
         ids = [f"node{len(self.nodes) + number}" for number in (1, 2, 3)]
         self._members[name] = [(node_id, *free_ports(2)) for node_id in ids]
+        http_ports = dict(zip(ids, free_ports(len(ids)), strict=True))
         nodes = []
         for node_id in ids:
-            text = self._node_file(name, node_id)
+            text = self._node_file(name, node_id, http_ports)
             prefix = self._network.inside(host_number(node_id)) if self._network else ()
             node = Node(
                 workspace.configure(node_id, text),
@@ -255,6 +285,7 @@ class Deployment:
                 process_group=workspace.process_group,
             )
             node.log_path = self._recorder.directory / f"{node_id}.log"
+            self.log_link(node_id).symlink_to(node.log_path)
             if self._container_mb is None:
                 self._disks.enter_context(small_disk(self.disk_of(node), DISK_MB << 10))
             nodes.append(node)
@@ -304,14 +335,14 @@ class Deployment:
         self.proxy_endpoints.append(Endpoint(name, port, 2 * FAILOVER_TIMEOUT_S))
 
     def start_sidecar(self) -> None:
-        """Start the proxy of `sidecar_url`, with default settings."""
+        """Start the proxy of `application_url`, with default settings."""
         words = [*IRONKV, "proxy", "--port", str(self._sidecar_port), *self._tls_options()]
         self.proxies.insert(0, self._start_proxy("proxy0", self._sidecar_port, words))  # faults hit the last
 
     def _start_proxy(self, name: str, port: int, words: list[str]) -> ProxyProgram:
-        addresses = [node.address for node in self.first.nodes]
+        addresses = [f"{self._host_of(node.id)}:{node.port}" for node in self.first.nodes]
         if self._container_mb is not None:
-            # Without the weight of a container, a proxy would get no processor time while a node starts.
+            # Without the weight of a container, a proxy would get no CPU time while a node starts.
             words = [*containers.Container(self._disks, name, PROXY_MB).inside, *words]
         proxy = ProxyProgram(name, self._workspace, port, words + addresses)
         proxy.environment = self._installed
@@ -356,15 +387,15 @@ class Deployment:
         program.stop(how, grace=LIMIT_S)
 
     def restart_ended(self) -> None:
-        """Report each program that has ended by itself, and start it again so that the run can go on."""
+        """Report each program that has exited by itself, and start it again so that the run can go on."""
         for program in self._running:
             if program.process() is None:
                 self._recorder.violation(
-                    f"{program.id} has ended by itself, with status {program.last_status}:\n"
+                    f"{program.id} has exited by itself, with status {program.last_status}:\n"
                     f"{program.log_tail()}"
                 )
                 self._ends += 1
-                must(self._ends < ENDS_MAX, "programs keep ending")
+                must(self._ends < ENDS_MAX, "programs keep exiting")
                 program.start()
 
     def settle(self, name: str) -> Node:
@@ -388,7 +419,7 @@ class Deployment:
             self._recorder.event(DETAIL, f"the leader of {name}", info=own.all)
             return shard[own.all["raft_leader"]]
 
-        # Each look costs three TLS handshakes, so `wait_until_level` would take much of the processor.
+        # Each look costs three TLS handshakes, so `wait_until_level` would take much CPU time.
         leader = wait_for(settled_leader, f"all nodes of {name} follow one leader", LIMIT_S, 0.4)
         self._leaders = self._leaders - {*shard.nodes} | {leader}
         return leader

@@ -1,4 +1,4 @@
-"""What an operator does in an ordinary month, as the guides describe it. No client of a proxy may notice."""
+"""What operators and their hosts do in an ordinary month. No client of a proxy may notice any of it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from ironkv.admin.client.connection import maps
+from ironkv.admin.client.connection import info, maps
 from ironkv.testing import Node, wait_for
 from tests.long_run.clients import LIMIT_S
 from tests.long_run.clocks import FOLLOWS_S, Clocks
@@ -30,6 +30,7 @@ BACKUP: Final = "backup"
 REPAIR: Final = "repair"
 CLOCK: Final = "clock"
 SLOW: Final = "slow"
+HOST: Final = "host"
 MARKERS_DB: Final = 3
 """Database of the keys that the operator writes in order to look for them in files."""
 
@@ -57,6 +58,7 @@ class Operations:
             self._kill_leader, self._terminate_leader, self._transfer, self._restart_all, self._back_up,
             self._dump_and_compact, self._replace_member, self._flip_bit,
             self._correct_late_clocks, self._correct_one_clock, self._slow_down,
+            self._renew_certificate, self._break_log_file, self._slow_down_name_server,
         ]  # fmt: skip
         return self._chance.sample(deck, len(deck))
 
@@ -146,7 +148,7 @@ class Operations:
         restored = deployment.directory / "from-backup"
         shutil.rmtree(restored, ignore_errors=True)
         self._write_marker(leader)
-        deployment.tool("backup", file, "--leader", "--force")
+        deployment.tool("backup", file, "--leader", "--force", user="backup")
         deployment.offline_tool("restore", file, "--cluster", "copy", "--into", f"node1={restored}")
         self._require_markers(restored)
 
@@ -185,6 +187,44 @@ class Operations:
         self._deployment.stop(node, signal.SIGTERM)
         self._deployment.start(node)
 
+    # -- the host
+
+    def _renew_certificate(self, leader: Node) -> None:
+        """Replace the certificate, and change the leader, so that the proxies must open new connections."""
+        self._begin(HOST, "the certificate is renewed")
+        expiry = str(self._deployment.renew_certificate())
+
+        def has_loaded(node: Node) -> bool:
+            with node.connect(LIMIT_S) as client:
+                return expiry in info(client.call("INFO", "everything")).values()
+
+        wait_for(lambda: all(map(has_loaded, self._deployment.nodes)), "the nodes load it", LIMIT_S, 1)
+        self._transfer(leader)
+
+    def _break_log_file(self, leader: Node) -> None:
+        """Make every write to the log file of all nodes fail, during a change of leader."""
+        self._begin(HOST, "the log files are on a full disk")
+        links = {node: self._deployment.log_link(node.id) for node in self._deployment.nodes}
+        for link in links.values():
+            _redirect(link, Path("/dev/full"))
+        self.rest()
+        self._transfer(leader)
+        self._doctor.expect_problem("log", leader, "warning")
+        for node, link in links.items():
+            _redirect(link, node.log_path)
+
+    def _slow_down_name_server(self, leader: Node) -> None:
+        """Make each lookup take 5 s while the leader crashes and restarts."""
+        self._begin(HOST, f"the first name server is silent, and the leader {leader.id} gets kill -9")
+        servers = self._deployment.name_servers
+        assert servers is not None
+        servers.silent = {servers.addresses[0]}
+        self.rest()
+        with self._stopped(leader, signal.SIGKILL):
+            self.rest()
+        self._deployment.settle(FIRST)
+        servers.silent = set()
+
     # -- clocks
 
     def _correct_late_clocks(self, leader: Node) -> None:
@@ -201,6 +241,13 @@ class Operations:
         self._doctor.expect_problem("clocks", node, "warning")
         self.rest()
         self._clocks.shift(node.id, -3_600)
+
+
+def _redirect(link: Path, target: Path) -> None:
+    """Change the target of a symbolic link atomically."""
+    new = link.with_suffix(".new")
+    new.symlink_to(target)
+    new.replace(link)
 
 
 def _flip_bit_in(path: Path, content: bytes) -> None:

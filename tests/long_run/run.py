@@ -23,6 +23,7 @@ from tests.long_run.clients import LIMIT_S
 from tests.long_run.clocks import Clocks
 from tests.long_run.deployment import Deployment, settings_for_faults
 from tests.long_run.faults import Faults
+from tests.long_run.host_names import name_servers
 from tests.long_run.operations import MARKERS_DB, Operations
 from tests.long_run.recording import FAULTS_BEGIN, FAULTS_END, MONTH_BEGINS, Recorder
 from tests.long_run.workload import CACHE_DB, MAIN_DB, Workload, memory_mb_for
@@ -92,7 +93,10 @@ class ShardedRun(UpgradedRun):
         cut_short: threading.Event,
     ) -> None:
         settings = settings_for_faults(60 * options.outage_minutes)
-        deployment = Deployment(stack, recorder, settings, is_sharded=True, container_mb=MEMORY_MB)
+        servers = stack.enter_context(name_servers(recorder.directory))
+        deployment = Deployment(
+            stack, recorder, settings, is_sharded=True, container_mb=MEMORY_MB, name_servers=servers
+        )
         super().__init__(deployment, recorder, options, cut_short)
 
     def _run(self) -> None:
@@ -104,7 +108,7 @@ class ShardedRun(UpgradedRun):
 
 
 class OrdinaryRun(UpgradedRun):
-    """Three nodes with default settings, under real applications."""
+    """Three nodes with the settings for production, under real applications."""
 
     def __init__(
         self,
@@ -115,12 +119,21 @@ class OrdinaryRun(UpgradedRun):
     ) -> None:
         self._clocks = Clocks()
         settings = CACHE_SETTINGS if options.cache else {}
-        container_mb = memory_mb_for(options.backlog)
-        deployment = Deployment(stack, recorder, settings, container_mb=container_mb, clocks=self._clocks)
+        servers = stack.enter_context(name_servers(recorder.directory))
+        deployment = Deployment(
+            stack,
+            recorder,
+            settings,
+            container_mb=memory_mb_for(options),
+            clocks=self._clocks,
+            name_servers=servers,
+        )
         super().__init__(deployment, recorder, options, cut_short)
-        url = deployment.sidecar_url
+        url = deployment.application_url
         cache_url = url if options.cache else None
-        self._workload = Workload(url, cache_url, options.backlog, recorder, self._clocks, self._chance)
+        self._workload = Workload(
+            url, deployment.admin_url, cache_url, options, recorder, self._clocks, self._chance
+        )
 
     def _run(self) -> None:
         workload = self._workload
@@ -158,12 +171,12 @@ class OrdinaryRun(UpgradedRun):
                     operations.perform(operation)
 
     def _empty_cache(self) -> None:
-        with redis.from_url(f"{self.deployment.sidecar_url}/{CACHE_DB}", socket_timeout=LIMIT_S) as client:
+        with redis.from_url(f"{self.deployment.admin_url}/{CACHE_DB}", socket_timeout=LIMIT_S) as client:
             client.flushdb()
 
     def _remove_deadlines(self) -> None:
         """Keep the applications' keys from expiring, because the check of the archive needs a log at rest."""
-        with redis.from_url(f"{self.deployment.sidecar_url}/{MAIN_DB}", socket_timeout=LIMIT_S) as client:
+        with redis.from_url(f"{self.deployment.admin_url}/{MAIN_DB}", socket_timeout=LIMIT_S) as client:
             client.eval("for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('PERSIST', key) end", 0)
 
     def _counts(self) -> Counter[str]:

@@ -13,7 +13,7 @@ from tests.programs import MOUNT, NODE, REDIS, ROOT
 
 pytestmark = pytest.mark.system
 
-SHORT = ("--minutes", "0", "--backlog", "300", "--keys", "6", "--seed", "1")
+SHORT = ("--minutes", "0", "--backlog", "300", "--crowd", "70", "--keys", "6", "--seed", "1")
 
 
 def run(tmp_path: Path, *options: str) -> None:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import argparse
 import threading
 from contextlib import AbstractContextManager
 from functools import partial
 from random import Random
 from typing import Final
 
-from tests.long_run.applications import PARTS, DriftingCache
+from tests.long_run.applications import PARTS, DriftingCache, Exporter
 from tests.long_run.clients import working
 from tests.long_run.clocks import Clocks
+from tests.long_run.crowds import BlockedReaders, ShortConnections, Subscribers
 from tests.long_run.queues import LIBRARIES, JobQueue
 from tests.long_run.recording import Recorder
 
@@ -19,9 +21,9 @@ MAIN_DB: Final = 1
 CACHE_DB: Final = 2
 
 
-def memory_mb_for(backlog: int) -> int:
-    """Return the size of a container whose default `maxmemory` holds all backlogs at once."""
-    return 512 + 64 * (backlog // 4_000)
+def memory_mb_for(options: argparse.Namespace) -> int:
+    """Return the size of a container whose default `maxmemory` holds all backlogs and connections at once."""
+    return 512 + 64 * (options.backlog // 4_000) + 64 * (options.crowd // 1_000)
 
 
 class Workload:
@@ -30,17 +32,29 @@ class Workload:
     def __init__(
         self,
         url: str,
+        admin_url: str,
         cache_url: str | None,
-        backlog: int,
+        options: argparse.Namespace,
         recorder: Recorder,
         clocks: Clocks,
         chance: Random,
     ) -> None:
         """Prepare the applications. The URLs name no database. Without `cache_url`, there is no cache."""
         self._recorder = recorder
-        url = f"{url}/{MAIN_DB}"
-        self._parts = [part(url, recorder, clocks, Random(chance.random())) for part in PARTS]
-        self._queues = [JobQueue(library, url, recorder, backlog) for library in LIBRARIES]
+
+        def arguments(server_url: str) -> tuple[str, Recorder, Clocks, Random]:
+            return f"{server_url}/{MAIN_DB}", recorder, clocks, Random(chance.random())
+
+        self._parts = [part(*arguments(url)) for part in (*PARTS, ShortConnections)]
+        self._parts.append(Exporter(*arguments(admin_url)))
+        subscribers = options.crowd * 4 // 7
+        self._crowds = [
+            Subscribers(subscribers, *arguments(url)),
+            BlockedReaders(options.crowd - subscribers, *arguments(url)),
+        ]
+        self._queues = [
+            JobQueue(library, f"{url}/{MAIN_DB}", recorder, options.backlog) for library in LIBRARIES
+        ]
         self._caches = []
         if cache_url is not None:
             self._caches = [
@@ -62,8 +76,8 @@ class Workload:
         return working(tasks, self._recorder)
 
     def full(self, duration_s: float) -> AbstractContextManager[None]:
-        """Run the web application, the cache, and queues with backlogs that should drain in this time."""
-        tasks = {part.name: part.run for part in (*self._parts, *self._caches)}
+        """Run all applications. The backlogs of the queues should drain in this time."""
+        tasks = {part.name: part.run for part in (*self._parts, *self._crowds, *self._caches)}
         tasks |= {
             queue.name: partial(queue.run_with_backlog, self.maintenance, duration_s)
             for queue in self._queues
@@ -84,5 +98,5 @@ class Workload:
     def counts(self) -> dict[str, int]:
         """Return the numbers of jobs, of turns and of evicted keys."""
         counts = {queue.name: queue.ledger.done for queue in self._queues}
-        counts |= {part.name: part.turns for part in (*self._parts, *self._caches)}
+        counts |= {part.name: part.turns for part in (*self._parts, *self._crowds, *self._caches)}
         return {**counts, "evicted": sum(cache.evicted for cache in self._caches)}

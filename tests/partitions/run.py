@@ -11,9 +11,9 @@ from random import Random
 
 from ironkv.admin.client.connection import Client
 from tests.chaos.network import Network
-from tests.long_run.checked_run import PASSWORD, USER, CheckedRun
+from tests.long_run.checked_run import CheckedRun
 from tests.long_run.clients import Endpoint, start_thread
-from tests.long_run.deployment import Deployment, settings_for_faults
+from tests.long_run.deployment import PASSWORD, USER, Deployment, settings_for_faults
 from tests.long_run.recording import FAULTS_BEGIN, FAULTS_END, Recorder
 from tests.partitions import applications
 from tests.partitions.applications import Application, Caller
