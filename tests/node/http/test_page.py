@@ -306,7 +306,7 @@ def test_key_is_created_edited_expired_and_deleted(page: Page, node: Node, clien
 
     page.click("[aria-label='Delete key']")
     confirm(page)
-    page.find("#tree", "db0 is empty")
+    page.find("#tree", "db9 is empty")
     assert client.call("DBSIZE") == 0
 
 
