@@ -1,156 +1,158 @@
-"""Expiry index: keys by deadline, and the order in which expired keys are removed.
+"""Expiry index: finds the keys whose TTL has run out, in an order that is the same on all replicas.
 
-A key is expired as soon as its deadline is at or before the state's timestamp. Every access checks that
-without the index. The index only finds expired keys to free their memory, and tells the leader when a tick is
-worth logging.
+A TTL is stored as a *deadline*: an absolute time in ms. A key has expired as soon as the timestamp of the
+last applied log entry reaches the key's deadline. Every command checks that directly, without this index.
+The index has two other jobs. It finds expired keys so that their memory can be freed (a *purge*), and it
+tells an idle leader when to log an empty entry, because only applying an entry purges keys.
 
-A *bucket* holds the deadlines of about one second. It is opened when it has passed, so no more keys are
-added to it. Its keys are then removed part by part (a key's part is a hash of it), and in key order within a
-part. The order, and how many keys a purge removes, depend only on the state. So every replica removes the
-same keys at the same entry, even one restored from a snapshot while a bucket was being removed. Hence a key
-that was deleted or got another deadline must not count against a purge's limit. It leaves its bucket at once,
-and the purge skips its place in the opened queue.
+The index groups keys into *buckets* of 1,024 ms. For example, the deadlines 5,200 and 6,100 are both in the
+bucket from 5,120 to 6,143. A bucket is purged only after its whole time range has passed, so no key is added
+to a bucket that is being purged. Within a bucket, keys are purged in the order of their *part*, which is a
+6-bit hash of the key's name, and within a part in the order of their names.
 
-Parts exist for the bucket in which everything expires, such as midnight. Sorting a million keys takes a third
-of a second, in which no heartbeat would be sent. A crowded bucket is therefore divided into parts, which are
-sorted one by one. The division does not affect the order, so replicas need not agree on it.
+Each entry purges a limited number of keys, so this order is replicated behaviour and must never change. It
+depends only on the keys and their deadlines. All replicas therefore delete the same keys at the same entry,
+even a replica that has loaded a snapshot in the middle of a bucket.
+
+A bucket is normally stored as one sorted list of names. If very many keys expire in the same second, for
+example at midnight, the bucket is *divided* into one list for each of its 64 parts. Without that, a purge
+would have to sort a million keys by part, and the node would send no heartbeat for a third of a second.
+Dividing a bucket does not change the order, so replicas need not agree on which buckets are divided.
+
+Sorted lists take about 9 bytes per key, and shrink as keys leave. Dicts or sets would be a little faster, but
+take 30 to 200 bytes per key, depending on their history. Merely refreshing the TTLs of small keys would then
+push a nearly full node over `maxmemory`.
 """
 
 from __future__ import annotations
 
 from binascii import crc_hqx
+from bisect import bisect_left
 from collections import defaultdict
 from heapq import heapify, heappop, heappush
-from typing import Final
+from typing import Any, Final
+
+from sortedcontainers import SortedList
 
 from ironkv.state.hash_keys import hash_key, number_of
 
 BUCKET_BITS: Final = 10
 BUCKET_MS: Final = 1 << BUCKET_BITS
-"""Width of a bucket: 1,024 ms."""
+"""Time range of a bucket: 1,024 ms."""
 PART_BITS: Final = 6
 LAST_PART: Final = (1 << PART_BITS) - 1
 CROWD = 4_096
-"""Maximum keys of a bucket that is not divided into parts."""
+"""Maximum keys in one plain list, because inserting into a list takes time in proportion to its length.
+
+A bucket with more keys is divided into parts. A part with more keys becomes a `SortedList`.
+"""
 FEW: Final = 64
-"""Numbers of dropped parts that the heap may always hold."""
-KEY_BYTES_MAX: Final = 256
-"""Bytes of a part's table for each key above which the part is copied. A growing dict takes at most 208."""
+"""Number of outdated heap entries that never cause the heap to be rebuilt."""
 
 
 def part_of(key: bytes) -> int:
-    """Return the part of its bucket that a key belongs to, 0 to 63."""
+    """Return the part of a bucket that `key` belongs to, from 0 to 63."""
     return crc_hqx(key, 0) >> 16 - PART_BITS
 
 
-def _part_and_key(key: bytes) -> tuple[int, bytes]:
-    return part_of(key), key
-
-
 class ExpiryIndex:
-    """Keys by the bucket in which they expire."""
+    """The keys of one database that have a TTL, grouped by the bucket in which they expire."""
 
-    __slots__ = ("_crowded", "_opened", "_order", "_queue", "parts")
+    __slots__ = ("_divided", "_order", "parts")
 
     def __init__(self) -> None:
-        self.parts: dict[bytes, dict[bytes, bytes]] = {}
-        """Keys by the `hash_key` of `bucket << PART_BITS | part`. Only a crowded bucket has parts above 0.
+        self.parts: dict[bytes, Any] = {}
+        """Sorted key names, in a list or a `SortedList`, by the `hash_key` of the part's number.
 
-        A part maps each key to itself, because a set cannot return the object that it holds. That object is
-        usually shared with the slot's dicts, whereas the equal key of a later request is a second copy.
+        The number is `bucket << PART_BITS | part`. A bucket that is not divided has all its keys in part 0.
 
-        No part is empty, so there are none if no key has a deadline. Hot code tests this first, because the
-        deadlines of the key's slot are rarely in the processor's caches.
+        Empty parts are removed, so this dict is empty if no key has a TTL. GET and SET test that first, which
+        usually saves them a CPU cache miss on the deadlines of the key's slot.
         """
         self._order: list[int] = []
-        """Heap of the numbers in `parts`, and of some dropped parts (see `_drop`)."""
-        self._crowded: dict[bytes, int] = {}
-        """Number of parts of each bucket that is divided, by the `hash_key` of its part 0."""
-        self._opened: int | None = None
-        """Number of the part with the keys in `_queue`.
-
-        The queue holds the last key first, and still contains keys that have left the part since.
-        """
-        self._queue: list[bytes] = []
+        """Heap of the numbers of all parts. It also has the numbers of some removed parts (see `_drop`)."""
+        self._divided: dict[bytes, int] = {}
+        """Number of non-empty parts of each divided bucket, by the `hash_key` of the bucket's part 0."""
 
     def add(self, key: bytes, deadline_ms: int) -> None:
+        """Add a key to the bucket of `deadline_ms`, unless it is already there."""
         number = deadline_ms >> BUCKET_BITS << PART_BITS
         name = hash_key(number)
-        is_crowded = name in self._crowded
-        if is_crowded:
+        is_divided = name in self._divided
+        if is_divided:
             number |= part_of(key)
             name = hash_key(number)
         part = self.parts.get(name)
         if part is None:
-            self._add_part(number, {key: key})
-            return
-        part[key] = key
-        if len(part) > CROWD and not is_crowded:
-            self._divide(number)
-
-    def stored(self, key: bytes, deadline_ms: int) -> bytes:
-        """Return the index's own object for the key, which is in the bucket of `deadline_ms`."""
-        number = deadline_ms >> BUCKET_BITS << PART_BITS
-        name = hash_key(number)
-        if name in self._crowded:
-            name = hash_key(number | part_of(key))
-        part = self.parts.get(name)
-        return key if part is None else part.get(key, key)
+            self._add_part(number, [key])
+        elif type(part) is list:
+            place = bisect_left(part, key)
+            if place == len(part) or part[place] != key:
+                part.insert(place, key)
+            if len(part) <= CROWD:
+                return
+            if is_divided:
+                self.parts[name] = SortedList(part)
+            else:
+                self._divide(number)
+        elif key not in part:
+            part.add(key)
 
     def discard(self, key: bytes, deadline_ms: int) -> bytes:
-        """Remove the key, which is in the bucket of `deadline_ms`, and return its `stored` object."""
+        """Remove a key from the bucket of `deadline_ms`, and return the name object that the index held.
+
+        That object is shared with the dicts of the key's slot, whereas `key` is usually a copy from a later
+        request. A caller that moves the key to another bucket adds the returned object, so that the name is
+        still stored only once. If the index does not have the key, the result is `key` itself.
+        """
         number = deadline_ms >> BUCKET_BITS << PART_BITS
         name = hash_key(number)
-        if name in self._crowded:
+        if name in self._divided:
             number |= part_of(key)
             name = hash_key(number)
         part = self.parts.get(name)
         if part is None:
             return key
-        key = part.pop(key, key)
-        if not part:
-            self._drop(number)
-        elif part.__sizeof__() > KEY_BYTES_MAX * len(part):
-            # A dict keeps its table when it loses keys. If clients renew thousands of deadlines a second,
-            # each bucket would keep 144 kB for the few keys that stay, until its time comes.
-            self.parts[name] = {each: each for each in part}
+        place = bisect_left(part, key) if type(part) is list else part.bisect_left(key)
+        if place < len(part) and part[place] == key:
+            key = part.pop(place)
+            if not part:
+                self._drop(number)
         return key
 
     def due_from_ms(self) -> int | None:
-        """Return the time at which the earliest bucket with keys has passed, or None without keys."""
+        """Return the time in ms from which the earliest bucket can be purged, or None if there are no keys."""
         self._skip_empty()
         order = self._order
         return ((order[0] >> PART_BITS) + 1) << BUCKET_BITS if order else None
 
     def due(self, stamp_ms: int, maximum: int) -> list[bytes]:
-        """Remove and return up to `maximum` keys of buckets that have passed at `stamp_ms`.
+        """Remove and return up to `maximum` keys from the buckets that have passed at `stamp_ms`.
 
-        They are sorted by bucket, part and key.
+        The keys are sorted by bucket, then by part, then by name.
         """
         taken: list[bytes] = []
         current = stamp_ms >> BUCKET_BITS
-        while len(taken) < maximum:
+        while (wanted := maximum - len(taken)) > 0:
             self._skip_empty()
             if not self._order or self._order[0] >> PART_BITS >= current:
                 break
-            part = self.parts[hash_key(self._order[0])]
-            queue = self._open_first(part)
-            while queue and len(taken) < maximum:
-                key = queue.pop()
-                if key in part:
-                    del part[key]
-                    taken.append(key)
-            if not part:
-                self._drop(self._order[0])
+            number = self._order[0]
+            part = self.parts[hash_key(number)]
+            if len(part) <= wanted:
+                taken += sorted(part, key=part_of)  # the sort is stable, so names stay sorted within a part
+                self._drop(number)
+            elif hash_key(number & ~LAST_PART) in self._divided:
+                taken += part[:wanted]
+                del part[:wanted]
+            else:
+                self._divide(number)  # the next purge will then not have to sort the bucket again
         return taken
 
-    def _add_part(self, number: int, keys: dict[bytes, bytes]) -> None:
-        """Add a part that does not exist.
-
-        The heap is rebuilt when most of its numbers belong to dropped parts.
-        """
+    def _add_part(self, number: int, keys: list[bytes]) -> None:
+        """Add a new part with these sorted keys. Rebuild the heap if most of its entries are outdated."""
         self.parts[hash_key(number)] = keys
-        if self._crowded:
+        if self._divided:
             self._count_parts(number, 1)
         heappush(self._order, number)
         if len(self._order) > 2 * len(self.parts) + FEW:
@@ -158,46 +160,34 @@ class ExpiryIndex:
             heapify(self._order)
 
     def _drop(self, number: int) -> None:
-        """Drop a part that has become empty. Its number stays in the heap.
+        """Remove a part whose keys are gone. Its number stays in the heap, which cannot remove it cheaply.
 
-        Otherwise a key that gets a new deadline with every use would leave a dict for every move, perhaps for
-        years.
+        A session whose TTL of 30 days is refreshed by every request moves to a new bucket every second. If
+        empty parts were kept until their time, that one key would leave millions of them behind.
         """
         del self.parts[hash_key(number)]
-        if self._crowded:
+        if self._divided:
             self._count_parts(number, -1)
-        if self._opened == number:
-            self._opened = None
-            self._queue = []
 
     def _count_parts(self, number: int, change: int) -> None:
-        """Count a part that was added or dropped. A bucket is no longer crowded once it has no parts."""
+        """Count a part that was added (1) or removed (-1). A bucket without parts is no longer divided."""
         bucket = hash_key(number & ~LAST_PART)
-        if bucket in self._crowded:
-            self._crowded[bucket] += change
-            if not self._crowded[bucket]:
-                del self._crowded[bucket]
+        if bucket in self._divided:
+            self._divided[bucket] += change
+            if not self._divided[bucket]:
+                del self._divided[bucket]
 
     def _skip_empty(self) -> None:
-        """Remove the numbers of dropped parts from the top of the heap."""
+        """Pop the numbers of removed parts from the top of the heap."""
         order = self._order
         while order and hash_key(order[0]) not in self.parts:
             heappop(order)
 
     def _divide(self, first: int) -> None:
-        """Divide a bucket into parts from now on. `first` is the number of its part 0."""
-        parts: defaultdict[int, dict[bytes, bytes]] = defaultdict(dict)
+        """Split a bucket's single list into one list per part. `first` is the number of its part 0."""
+        parts: defaultdict[int, list[bytes]] = defaultdict(list)
         for key in self.parts.pop(hash_key(first)):
-            parts[first | part_of(key)][key] = key
-        self._crowded[hash_key(first)] = 0
+            parts[first | part_of(key)].append(key)
+        self._divided[hash_key(first)] = 0
         for number, keys in parts.items():
             self._add_part(number, keys)
-
-    def _open_first(self, part: dict[bytes, bytes]) -> list[bytes]:
-        """Return the sorted queue of the earliest part."""
-        number = self._order[0]
-        if self._opened != number or not self._queue:
-            in_parts = hash_key(number & ~LAST_PART) in self._crowded
-            self._opened = number
-            self._queue = sorted(part, key=None if in_parts else _part_and_key, reverse=True)
-        return self._queue

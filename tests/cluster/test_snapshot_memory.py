@@ -40,24 +40,24 @@ def leader_of(nodes: int, maxmemory_mb: int, policy: str, container_mb: int = 0)
         assert all(node.process() is not None for node in cluster.nodes)
 
 
-def write(client: Client, keys: list[str], size: int) -> int:
-    """Set keys to random values, and return the number of refusals."""
+def write(client: Client, keys: list[str], size: int, *options: str) -> int:
+    """Set keys to random values with these options of SET, and return the number of refusals."""
     refusals = 0
     count = max(PIPELINE_BYTES // (size + 200), 1)
     for at in range(0, len(keys), count):
-        replies = client.pipeline([["SET", key, os.urandom(size)] for key in keys[at : at + count]])
+        replies = client.pipeline([["SET", key, os.urandom(size), *options] for key in keys[at : at + count]])
         refusals += sum(isinstance(reply, ErrorReply) for reply in replies)
     return refusals
 
 
-def fill(client: Client, share: float, size: int, tag: str) -> list[str]:
+def fill(client: Client, share: float, size: int, tag: str, *options: str) -> list[str]:
     """Write sessions with a TTL, and then pages up to a share of `maxmemory`. Return the pages' keys."""
     client.pipeline([["SET", f"session:{number}", "s" * 100, "EX", 3_600] for number in range(SESSIONS)])
     free = (1 - share) * int(facts(client)["maxmemory"])
     keys: list[str] = []
     while (missing := -excess(client) - free) > MB / 2:
         more = [f"{tag}page:{len(keys) + number}" for number in range(int(missing / 3 / (size + 200)) + 1)]
-        assert not write(client, more, size)
+        assert not write(client, more, size, *options)
         keys += more
         wait_for_snapshots(client)
         client.call("MEMORY", "PURGE")  # it forces a measurement
@@ -68,11 +68,11 @@ def wait_for_snapshots(client: Client) -> None:
     wait_for(lambda: facts(client)["rdb_bgsave_in_progress"] == "0", "the snapshot has ended")
 
 
-def overwrite_during_snapshots(client: Client, keys: list[str], size: int, rounds: int) -> None:
+def overwrite_during_snapshots(client: Client, keys: list[str], size: int, *options: str, rounds: int) -> None:
     for seed in range(rounds):
         random.Random(seed).shuffle(keys)
         client.call("BGSAVE", "SCHEDULE")
-        assert write(client, keys, size) == 0
+        assert write(client, keys, size, *options) == 0
     wait_for_snapshots(client)
     assert facts(client)["evicted_keys"] == "0"
     assert client.call("DBSIZE") == len(keys) + SESSIONS
@@ -93,6 +93,19 @@ def test_overwrites_cost_no_key_and_no_write(policy: str, share: float, size: in
     with leader_of(1, 128, policy) as client:
         keys = fill(client, share - size / (128 * MB), size, tag)
         overwrite_during_snapshots(client, keys, size, rounds=3)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("tag", ["", "{t}"])
+@pytest.mark.parametrize("options", [(), ("EX", "3600")], ids=["plain", "ttl"])
+@pytest.mark.parametrize("policy", ["noeviction", "volatile-lru", "allkeys-lfu"])
+def test_overwrites_of_tiny_keys_cost_no_key_and_no_write(
+    policy: str, options: tuple[str, ...], tag: str
+) -> None:
+    """The expiry index and the access records weigh most beside tiny values."""
+    with leader_of(1, 128, policy) as client:
+        keys = fill(client, 0.95, 30, tag, *options)
+        overwrite_during_snapshots(client, keys, 30, *options, rounds=2)
 
 
 @pytest.mark.nightly

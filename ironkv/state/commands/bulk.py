@@ -166,11 +166,11 @@ def _set_each(db: Database, calls: list[Args]) -> list[Reply]:
     all_deadlines = db.deadlines
     write_seen = db.write_seen
     accesses = db.accesses
-    if accesses is not None and accesses.skips_bulk(len(calls), others=db.keyspace.for_others):
-        accesses = None
+    skips_overwrites = False
     uses = None
     now_ms = 0
     if accesses is not None:
+        skips_overwrites = accesses.skips_bulk(len(calls), others=db.keyspace.for_others)
         uses = accesses.direct()
         now_ms = accesses.now_ms
     none_expires = not db.expiry_index.parts
@@ -178,12 +178,15 @@ def _set_each(db: Database, calls: list[Args]) -> list[Reply]:
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
         if write_seen[slot] and (none_expires or not all_deadlines[slot]):
             values = all_values[slot]
-            if key in values and type(values[key]) is not bytes:
+            exists = key in values
+            if exists and type(values[key]) is not bytes:
                 db.keyspace.garbage.add_value(values[key])
             values[key] = value
+            if accesses is None or (exists and skips_overwrites):
+                continue
             if uses is not None and (records := uses[slot]) is not None:
                 records[key] = now_ms
-            elif accesses is not None:
+            else:
                 accesses.note(slot, key)
         else:
             db.set(key, value)

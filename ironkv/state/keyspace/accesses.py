@@ -3,14 +3,18 @@
 Each node records the reads of its own clients, and the writes in the log. So records differ between nodes.
 They are not state, and no write may depend on them. A database has records only while its policy needs them.
 
-A key without a record counts as used when the recording began, or when a busy node last left out records.
-The choice of keys to evict gives such keys a record.
+A key gets its record when it is created, and the record shares the key's name object. If a later request added
+the record, it would store a second copy of the name. Overwriting or reading small keys would then take about
+100 more bytes per key, and make a nearly full node evict keys.
+
+Keys that are older than the recording, for example those of a snapshot, count as last used when the recording
+began. They get their records slot by slot: when a slot is first used, or else within about two minutes.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import repeat
 from typing import Final, TypeAlias
 
@@ -21,56 +25,52 @@ FREQUENCY_NEW: Final = 5
 FREQUENCY_MAX: Final = 255
 MINUTE_MS: Final = 60_000
 BUSY: Final = 500
-"""Uses by runs of commands for each turn of the clock, from which on only a sample is recorded."""
+"""Uses per turn (about 50 ms) by commands in bulk, above which only a sample of them is recorded."""
 BUSY_TURNS: Final = 10
 """Maximum number of turns for which a node without load still counts as busy."""
 SKIPPED: Final = 0.5
-"""Share of the runs without records on a busy node."""
+"""Share of the bulks whose uses a busy node does not record."""
 CHECKED: Final = 8
-"""Number of slots whose records each turn of the clock compares with the keys."""
+"""Number of slots whose records are compared with their keys in each turn."""
 _NO_RECORDS: Final[dict[bytes, int]] = {}
 
 
 class _Records:
-    """One integer for each used key, by slot. Keys that are used in the same turn share the object."""
+    """One integer for each key, by slot. Keys that are used in the same turn share the integer object."""
 
-    __slots__ = ("_gaps", "_in_runs", "_missing", "_slot", "by_slot", "now_ms", "paused")
+    __slots__ = ("_in_runs", "_keys", "_missing", "_slot", "by_slot", "now_ms", "paused")
 
     def __init__(self, now_ms: int) -> None:
         self.paused = False
         """True while a client with CLIENT NO-TOUCH is served."""
         self.now_ms = now_ms
-        """Steady time in ms, as of the last call of `advance`."""
+        """Monotonic time in ms, as of the last call of `advance`. Each call begins a *turn*."""
         self._in_runs = 0
-        """Uses by runs of commands that count against `BUSY`."""
+        """Recent uses by commands that ran in bulk. They are compared with `BUSY`."""
         self._slot = 0
         """Next slot that `_turn` checks."""
-        self.clear()
+        self.reset([{}] * SLOTS)
 
-    def clear(self) -> None:
-        """Begin again, because the database has other contents."""
+    def reset(self, keys: Sequence[Mapping[bytes, object]]) -> None:
+        """Drop all records, because the database has new contents. `keys` is its list of dicts by slot."""
+        self._keys = keys
         self.by_slot: list[dict[bytes, int] | None] = [None] * SLOTS
-        """Records by slot and key."""
+        """Records by slot and key; None for a slot whose records have not been created yet."""
         self._missing = self._first()
-        """Record of a key that has none."""
-        self._gaps = 0
-        """Number of slots, from `_slot` on, that may lack records because this node was busy."""
+        """Record for a key that has not been used since the recording began."""
 
     def skips_bulk(self, count: int, *, others: bool = False) -> bool:
-        """Return whether a bulk of `count` commands records no uses.
+        """Return whether a bulk of `count` commands may leave the records of existing keys as they are.
 
-        On a busy node every other bulk does not, because a record costs as much as the command itself. A key
-        in use has another chance soon. The choice is random, so no client's bulks are always skipped.
+        A busy node skips every other bulk, because updating a record costs as much as the command itself. A
+        hot key soon gets another chance. The choice is random, so that no client is always skipped. A new key
+        must get its record even in a skipped bulk.
 
-        `others` means that the log has brought the bulk from another node. This node does not know the reads
-        there, so a busy one records none of these writes.
+        `others` means that the commands come from the clients of another node. This node does not see the
+        reads of those clients anyway, so it skips all such bulks while it is busy.
         """
         self._in_runs += count
-        if self._in_runs <= BUSY or not (others or random.random() < SKIPPED):
-            return False
-        self._missing = self._first()
-        self._gaps = SLOTS
-        return True
+        return self._in_runs > BUSY and (others or random.random() < SKIPPED)
 
     def direct(self) -> list[dict[bytes, int] | None] | None:
         """Return None: `note` must be called for each use."""
@@ -85,36 +85,35 @@ class _Records:
         if records:
             records.pop(key, None)
 
-    def _turn(self, values: Sequence[Collection[bytes]]) -> None:
-        """Begin a turn of the clock, and check the records of some slots.
+    def _turn(self) -> None:
+        """Begin a turn, and make the records of the next few slots match their keys.
 
-        A busy node stays busy until its load falls. Then it adds the missing records. Others are removed: a
-        script may have used a key that it had created itself, and that never came to exist.
+        Records are missing for keys that came from a snapshot or from another shard. A record is left over if
+        a script has used a key that it had created itself, and that key was never committed.
         """
         self._in_runs = min(max(self._in_runs - BUSY, 0), BUSY_TURNS * BUSY)
         slots = range(self._slot, self._slot + CHECKED)
         self._slot = slots.stop % SLOTS
-        if self._gaps and not self._in_runs:
-            for slot in filter(values.__getitem__, slots):
-                self.scores(slot, values[slot])
-            self._gaps -= CHECKED
         for slot in slots:
-            records = self.by_slot[slot]
-            if records and len(records) > len(values[slot]):
-                for key in set(records).difference(values[slot]):
+            keys = self._keys[slot]
+            if len(self.by_slot[slot] or ()) == len(keys):
+                continue
+            records = self._of(slot)
+            if len(records) < len(keys):
+                records.update(dict.fromkeys(set(keys).difference(records), self._missing))
+            if len(records) > len(keys):
+                for key in set(records).difference(keys):
                     del records[key]
 
     def scores(self, slot: int, keys: Iterable[bytes]) -> list[int]:
-        """Return a number for each of these keys of a slot. The lowest belongs to the best key to evict.
-
-        Keys without a record get one, which is older than those of later uses.
-        """
-        return [*map(self._of(slot).setdefault, keys, repeat(self._missing))]
+        """Return a number for each of these keys of a slot. The lowest belongs to the best key to evict."""
+        return [*map(self._of(slot).get, keys, repeat(self._missing))]
 
     def _of(self, slot: int) -> dict[bytes, int]:
+        """Return the records of a slot. The first call creates one for each of the slot's keys."""
         records = self.by_slot[slot]
         if records is None:
-            records = self.by_slot[slot] = {}
+            records = self.by_slot[slot] = dict.fromkeys(self._keys[slot], self._missing)
         return records
 
 
@@ -126,10 +125,10 @@ class AccessTimes(_Records):
     def _first(self) -> int:
         return self.now_ms
 
-    def advance(self, now_ms: int, values: Sequence[Collection[bytes]]) -> None:
-        """Set the time of the following accesses. `values` are the keys by slot."""
+    def advance(self, now_ms: int) -> None:
+        """Set the time of the following accesses."""
         self.now_ms = now_ms
-        self._turn(values)
+        self._turn()
 
     def note(self, slot: int, key: bytes, *, always: bool = False) -> None:
         """Record the use of an existing key. `always` records it also while `paused` is set."""
@@ -137,7 +136,7 @@ class AccessTimes(_Records):
             return
         records = self.by_slot[slot]
         if records is None:
-            records = self.by_slot[slot] = {}
+            records = self._of(slot)
         records[key] = self.now_ms
 
     def direct(self) -> list[dict[bytes, int] | None] | None:
@@ -204,10 +203,10 @@ class AccessFrequencies(_Records):
         """By counter: the chance that a use increments it."""
         self._chances.append(0.0)
 
-    def advance(self, now_ms: int, values: Sequence[Collection[bytes]]) -> None:
-        """Set the time of the following accesses. `values` are the keys by slot."""
+    def advance(self, now_ms: int) -> None:
+        """Set the time of the following accesses."""
         self._set_time(now_ms)
-        self._turn(values)
+        self._turn()
 
     def _set_time(self, now_ms: int) -> None:
         self.now_ms = now_ms
@@ -221,10 +220,9 @@ class AccessFrequencies(_Records):
         """Record the use of an existing key. `always` records it also while `paused` is set."""
         if self.paused and not always:
             return
-        records = self._of(slot)
-        record = records.get(key)
-        if record is None:
-            records[key] = self._renewed[FREQUENCY_NEW]
+        records = self.by_slot[slot]
+        if records is None or (record := records.get(key)) is None:
+            self._of(slot)[key] = self._renewed[FREQUENCY_NEW]
             return
         counter = record & 255 if record >> 8 == self._minute else self._decayed(record)
         if self._random() < self._chances[counter]:

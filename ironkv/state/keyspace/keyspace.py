@@ -329,6 +329,8 @@ class Keyspace:
             accesses = make_accesses(database.index)
             if type(accesses) is not type(database.accesses):
                 database.accesses = accesses
+                if accesses is not None:
+                    accesses.reset(database.values)
 
     def pack_later(self, index: int, key: bytes, was_flat: bool = False) -> None:
         """Note that a key of database `index` has become a structure, which `pack_oldest` may pack again."""

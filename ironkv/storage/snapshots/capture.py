@@ -39,6 +39,8 @@ SLOT_BYTES: Final = 400
 """Approximate bytes of a detached slot without its dicts."""
 TABLE_BYTES_PER_SLOT: Final = 120
 """Approximate bytes that a capture needs for each slot that it covers."""
+TABLE_BYTES_PER_COPY: Final = 170
+"""Approximate bytes of an item of `Capture.detached` with its `HeldSlot`, but without the slot's contents."""
 
 
 class HeldSlot(Struct, gc=False):
@@ -182,7 +184,7 @@ class Capture:
     @property
     def table_bytes(self) -> int:
         """Approximate bytes of the capture's own tables."""
-        return TABLE_BYTES_PER_SLOT * len(self._where)
+        return TABLE_BYTES_PER_SLOT * len(self._where) + TABLE_BYTES_PER_COPY * len(self.detached)
 
     @property
     def progress(self) -> float:

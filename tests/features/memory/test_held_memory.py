@@ -53,6 +53,7 @@ def halves(writes: Writes) -> Writes:
 
 CASES: dict[str, tuple[Writes, Writes]] = {
     "pages": (strings(1_000, 5_000), strings(1_000, 5_000)),
+    "small values in most slots": (strings(30_000, 20), strings(30_000, 20)),
     "half of the pages": (strings(1_000, 5_000), halves(strings(1_000, 5_000))),
     "one hash tag": (strings(2_000, 2_000, b"{t}"), halves(strings(2_000, 2_000, b"{t}"))),
     "one long string": (one_long_among_short(b""), one_long_among_short(b"")),

@@ -149,13 +149,14 @@ def test_relative_deadlines_that_overflow_are_rejected(local: Local) -> None:
 @pytest.mark.parametrize("crowd", [2, 4_096], ids=["crowded", "whole"])
 @pytest.mark.parametrize("is_observed", [False, True], ids=["unobserved", "observed"])
 @pytest.mark.parametrize("refresh", ["SET {} v EX 200", "SETEX {} 200 v", "EXPIRE {} 200", "GETEX {} EX 200"])
+@pytest.mark.parametrize("first", ["SET {} v EX 100", "SET {} v"])
 def test_a_new_expiry_time_stores_no_second_copy_of_the_name(
-    local: Local, monkeypatch: pytest.MonkeyPatch, refresh: str, is_observed: bool, crowd: int
+    local: Local, monkeypatch: pytest.MonkeyPatch, first: str, refresh: str, is_observed: bool, crowd: int
 ) -> None:
     monkeypatch.setattr(expiry, "CROWD", crowd)
     if is_observed:
         observe(local.keyspace, lambda database, event, key: None)
-    for command in ("SET {} v EX 100", refresh):
+    for command in (first, refresh):
         for number in range(5):
             local.reply(command.format(f"session:{number}").encode().split())
     assert local.reply([b"TTL", b"session:0"]) == 200

@@ -10,7 +10,7 @@ import pytest
 
 from ironkv.state.commands.bulk import BULK_HANDLERS
 from ironkv.state.keyspace.accesses import BUSY, CHECKED, AccessFrequencies, AccessTimes
-from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.victims import POLICIES, VictimChooser
 from ironkv.state.slots import SLOTS, slot_of
 
@@ -45,7 +45,7 @@ def test_idle_time_counts_from_the_last_use() -> None:
     assert isinstance(db.accesses, AccessTimes)
     db.set(b"k", b"v")
     slot = slot_of(b"k")
-    db.accesses.advance(5_400, db.values)
+    db.accesses.advance(5_400)
     assert db.accesses.idle_s(slot, b"k") == 5
     assert db.peek(b"k") == b"v"
     assert db.accesses.idle_s(slot, b"k") == 5, "a look is no use"
@@ -69,52 +69,68 @@ def test_records_end_with_their_keys() -> None:
     assert [records for records in db.accesses.by_slot if records] == [{b"cleared": 0}]
     db.accesses.note(slot_of(b"temporary"), b"temporary")  # a script has created and deleted it
     for _ in range(SLOTS // CHECKED):
-        db.accesses.advance(10_000, db.values)
+        db.accesses.advance(10_000)
     assert [records for records in db.accesses.by_slot if records] == [{b"cleared": 0}]
     db.keyspace.flush([db.index])
     assert not any(db.accesses.by_slot)
 
 
-def test_busy_node_records_a_sample_of_the_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+def set_in_bulk(db: Database, count: int) -> None:
+    """Set the keys `key:0` and so on. As in a real request, each name is a new object."""
+    BULK_HANDLERS[b"SET"][0](db, [[b"SET", b"key:%d" % n, b"v"] for n in range(count)])
+
+
+def recorded_names(db: Database) -> set[int]:
+    assert db.accesses is not None
+    return {id(name) for records in filter(None, db.accesses.by_slot) for name in records}
+
+
+def stored_names(db: Database) -> set[int]:
+    return {id(name) for values in db.values for name in values}
+
+
+def test_busy_node_records_a_sample_of_the_overwrites() -> None:
     db = keyspace_with().database(0)
     accesses = db.accesses
     assert isinstance(accesses, AccessTimes)
-    keys = [b"%d" % n for n in range(100)]
 
-    def run() -> None:
-        BULK_HANDLERS[b"SET"][0](db, [[b"SET", key, b"v"] for key in keys])
+    def is_recorded(now_ms: int) -> bool:
+        accesses.now_ms = now_ms
+        set_in_bulk(db, 100)
+        return accesses.idle_s(slot_of(b"key:0"), b"key:0") == 0
 
-    def recorded() -> int:
-        return sum(map(len, filter(None, accesses.by_slot)))
-
-    for _ in range(BUSY // 100):
-        run()
-    assert recorded() == 100
-    seen = Counter()
-    for turn in range(200):
-        accesses.clear()
-        accesses.now_ms = 1_000 * turn
-        run()
-        seen[recorded()] += 1
-        assert {accesses.idle_s(slot_of(key), key) for key in keys} == {0}, (
-            "a new key must not be the first victim"
-        )
-    assert seen[0] + seen[100] == 200
-    assert 50 < seen[0] < 150
+    assert all(is_recorded(1_000 * turn) for turn in range(BUSY // 100))
+    assert 50 < sum(is_recorded(1_000 * turn) for turn in range(100, 300)) < 150
     db.keyspace.for_others = True
-    accesses.clear()
-    for _ in range(20):
-        run()
-    assert not recorded(), "a busy follower records no writes of the leader's clients"
-    for _ in range(100 + SLOTS // CHECKED):
-        accesses.advance(300_000, db.values)
-    assert recorded() == 100, "without load, the missing records follow"
-    assert {accesses.idle_s(slot_of(key), key) for key in keys} == {300 - 199}
+    assert not any(is_recorded(1_000 * turn) for turn in range(300, 320)), "a busy follower records none"
+
+
+@pytest.mark.parametrize("kind", [AccessTimes, AccessFrequencies])
+def test_busy_node_records_new_keys_so_that_overwrites_take_no_memory(kind: type[AccessTimes]) -> None:
+    db = keyspace_with(kind).database(0)
+    db.keyspace.for_others = True
+    db.write_seen[:] = b"\1" * SLOTS  # the first write to a slot is always recorded
+    set_in_bulk(db, 20 * BUSY)
+    assert recorded_names(db) == stored_names(db)
+
+
+@pytest.mark.parametrize("kind", [AccessTimes, AccessFrequencies])
+def test_records_of_loaded_keys_share_their_names(kind: type[AccessTimes]) -> None:
+    db = keyspace_with(kind).database(0)
+    assert db.accesses is not None
+    for n in range(200):
+        db.restore(b"key:%d" % n, b"v", None)
+    set_in_bulk(db, 100)
+    db.restore(b"{key:0}arrives later", b"v", None)
+    for _ in range(SLOTS // CHECKED):
+        db.accesses.advance(1_000)
+    assert recorded_names(db) == stored_names(db)
 
 
 def test_frequency_grows_by_the_logarithm_and_decays() -> None:
     """The expected counters are those of the table in Redis's redis.conf, for lfu-log-factor 10."""
     frequencies = AccessFrequencies(0)
+    frequencies.reset([{b"k": b"v"}] * SLOTS)
     frequencies._random = random.Random(1).random
     seen = {}
     for uses in range(1, 100_001):
@@ -126,7 +142,7 @@ def test_frequency_grows_by_the_logarithm_and_decays() -> None:
     assert 14 <= seen[1_000] <= 23
     assert 125 <= seen[100_000] <= 160
     before = seen[100_000]
-    frequencies.advance(30 * MINUTE_MS, [[b"k"]] * SLOTS)
+    frequencies.advance(30 * MINUTE_MS)
     assert frequencies.frequency(0, b"k") == before - 30
     frequencies.tune(10, 0)
     assert frequencies.frequency(0, b"k") == before, "lfu-decay-time 0: never"
@@ -183,7 +199,7 @@ def test_chance_of_a_key_depends_neither_on_its_slot_nor_on_its_database(
     for n in range(10_000):
         keyspace.database(index).set(b"cold{%d}%d" % (n % tags if tags else n, n), b"v")
     assert db.accesses is not None
-    db.accesses.advance(1_000, db.values)
+    db.accesses.advance(1_000)
     for n in range(10_000):
         db.set(b"hot%d" % n, b"v")
     chooser = chooser_of(keyspace, db0=policy, db5=policy)
@@ -222,7 +238,7 @@ def test_hit_rate_is_that_of_exact_lru(at_once: int) -> None:
     size = 0
     for turn, key in enumerate(reads):
         assert isinstance(db.accesses, AccessTimes)
-        db.accesses.advance(turn // 50, db.values)  # many reads share a time, as in a turn of the event loop
+        db.accesses.advance(turn // 50)  # many reads share a time, as in a turn of the event loop
         if key in exact:
             exact.move_to_end(key)
             hits["exact"] += 1

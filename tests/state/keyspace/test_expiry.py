@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from sys import getsizeof
 
 import pytest
@@ -16,7 +17,7 @@ KEYS = [b"%d" % n for n in range(8)]
 ONE_PART = sorted(b"%d" % n for n in range(500) if part_of(b"%d" % n) == 7)[:8]
 
 
-CROWDS = [2, 4_096]
+CROWDS = [1, 2, 4_096]
 """Maximum keys of a bucket that is not divided into parts. Results must not depend on it."""
 
 
@@ -140,7 +141,7 @@ def test_a_crowded_bucket_is_removed_once_empty() -> None:
             taken += some
         assert len(set(taken)) == len(taken) == 5_000
         assert expiry_index.due_from_ms() is None
-        assert not expiry_index._crowded
+        assert not expiry_index._divided
         assert not expiry_index.parts
 
 
@@ -174,7 +175,7 @@ def test_a_deadline_that_moves_often_leaves_no_empty_pages() -> None:
         expiry_index.add(b"session", bucket * bucket_ms)
         expiry_index.discard(b"session", bucket * bucket_ms)
     expiry_index.add(b"session", 500)
-    assert list(expiry_index.parts.values()) == [{b"session": b"session"}]
+    assert list(expiry_index.parts.values()) == [[b"session"]]
     assert len(expiry_index._order) < 200
     assert expiry_index.due(10_000 * bucket_ms, 10) == [b"session"]
     assert expiry_index.due_from_ms() is None
@@ -205,5 +206,31 @@ def test_renewed_deadlines_leave_no_memory_behind(count: int, staying: int) -> N
         for key in keys[staying:]:
             expiry_index.discard(key, bucket << BUCKET_BITS)
         del keys[:staying]
-    assert sum(map(getsizeof, expiry_index.parts.values())) <= 3 * staying * expiry.KEY_BYTES_MAX
-    assert len(expiry_index._crowded) <= 3 * staying
+    assert sum(map(getsizeof, expiry_index.parts.values())) <= 3 * staying * 100
+    assert len(expiry_index._divided) <= 3 * staying
+
+
+@pytest.mark.parametrize("per_second", [300, 2_700, 10_000])
+def test_refreshing_deadlines_takes_hardly_any_memory(per_second: int) -> None:
+    """A small key takes about 250 bytes, so a node at 95 % of maxmemory has 12 bytes per key to spare."""
+    expiry_index = ExpiryIndex()
+    deadlines = {b"%d" % number: number // per_second << BUCKET_BITS for number in range(10_000)}
+    for key, deadline_ms in deadlines.items():
+        expiry_index.add(key, deadline_ms)
+    sizes = []
+    for number, key in enumerate(random.Random(1).sample(list(deadlines), len(deadlines))):
+        if number % 500 == 0:
+            sizes.append(sum(map(getsizeof, expiry_index.parts.values())))
+        expiry_index.discard(key, deadlines[key])
+        expiry_index.add(key, 100 + number // 1_400 << BUCKET_BITS)
+    assert max(sizes) - sizes[0] < 6 * len(deadlines)
+
+
+@pytest.mark.usefixtures("crowd")
+def test_adding_a_key_twice_and_discarding_a_missing_key_change_nothing() -> None:
+    expiry_index = ExpiryIndex()
+    for key in ONE_PART[1:-1:2] * 2:
+        expiry_index.add(key, 500)
+    for key in (*ONE_PART[::2], ONE_PART[-1]):
+        assert expiry_index.discard(key, 500) is key
+    assert expiry_index.due(5_000, 10) == ONE_PART[1:-1:2]

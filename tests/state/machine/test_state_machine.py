@@ -350,7 +350,7 @@ def is_logged(item: Any) -> bool:
     return True
 
 
-def days_of_expiry(machine: StateMachine) -> list[dict[int, set[bytes]]]:
+def days_of_expiry(machine: StateMachine) -> list[dict[bytes, Any]]:
     return [database.expiry_index.parts for database in machine.keyspace.used()]
 
 
