@@ -121,7 +121,7 @@ class ExpiryIndex:
         return key
 
     def due_from_ms(self) -> int | None:
-        """Return the time in ms from which the earliest bucket can be purged, or None if there are no keys."""
+        """Return the time in ms from which the earliest bucket can be purged; None without any keys."""
         self._skip_empty()
         order = self._order
         return ((order[0] >> PART_BITS) + 1) << BUCKET_BITS if order else None

@@ -110,6 +110,6 @@ def test_written_snapshots_are_verified(
         environment.close()
 
     monkeypatch.setattr(create, "_write_parts", carelessly)
-    with pytest.raises(FatalError, match="not whole"):
+    with pytest.raises(FatalError, match="is incomplete"):
         build(builder.machine, {"a": tmp_path / "new"})
     assert not (tmp_path / "new").exists()

@@ -50,14 +50,18 @@ def write(client: Client, keys: list[str], size: int, *options: str) -> int:
     return refusals
 
 
-def fill(client: Client, share: float, size: int, tag: str, *options: str) -> list[str]:
-    """Write sessions with a TTL, and then pages up to a share of `maxmemory`. Return the pages' keys."""
+def write_sessions(client: Client) -> None:
     client.pipeline([["SET", f"session:{number}", "s" * 100, "EX", 3_600] for number in range(SESSIONS)])
+
+
+def fill(client: Client, share: float, size: int, tag: str) -> list[str]:
+    """Write sessions with a TTL, and then pages up to a share of `maxmemory`. Return the pages' keys."""
+    write_sessions(client)
     free = (1 - share) * int(facts(client)["maxmemory"])
     keys: list[str] = []
     while (missing := -excess(client) - free) > MB / 2:
         more = [f"{tag}page:{len(keys) + number}" for number in range(int(missing / 3 / (size + 200)) + 1)]
-        assert not write(client, more, size, *options)
+        assert not write(client, more, size)
         keys += more
         wait_for_snapshots(client)
         client.call("MEMORY", "PURGE")  # it forces a measurement
@@ -68,7 +72,9 @@ def wait_for_snapshots(client: Client) -> None:
     wait_for(lambda: facts(client)["rdb_bgsave_in_progress"] == "0", "the snapshot has ended")
 
 
-def overwrite_during_snapshots(client: Client, keys: list[str], size: int, *options: str, rounds: int) -> None:
+def overwrite_during_snapshots(
+    client: Client, keys: list[str], size: int, *options: str, rounds: int
+) -> None:
     for seed in range(rounds):
         random.Random(seed).shuffle(keys)
         client.call("BGSAVE", "SCHEDULE")
@@ -102,9 +108,15 @@ def test_overwrites_cost_no_key_and_no_write(policy: str, share: float, size: in
 def test_overwrites_of_tiny_keys_cost_no_key_and_no_write(
     policy: str, options: tuple[str, ...], tag: str
 ) -> None:
-    """The expiry index and the access records weigh most beside tiny values."""
-    with leader_of(1, 128, policy) as client:
-        keys = fill(client, 0.95, 30, tag, *options)
+    """The expiry index and the access records matter most when the values are tiny."""
+    with leader_of(1, 256, policy) as client:
+        write_sessions(client)
+        keys = [f"{tag}tiny:{number}" for number in range(300_000)]
+        assert not write(client, keys, 30, *options)
+        # `fill` could overshoot here: with a hash tag, one more key can double a table of 10 MB.
+        wait_for_snapshots(client)
+        client.call("MEMORY", "PURGE")
+        client.call("CONFIG", "SET", "maxmemory", int((256 * MB + excess(client)) / 0.95))
         overwrite_during_snapshots(client, keys, 30, *options, rounds=2)
 
 

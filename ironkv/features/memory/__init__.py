@@ -1,16 +1,21 @@
-"""Memory: keeps the data within `limits.maxmemory`, and within what the machine has.
+"""Memory: keeps the data below `limits.maxmemory`, and the process within the memory of the machine.
 
-Only the leader refuses writes or evicts keys, and it logs each eviction. So all replicas have the same keys,
-whatever their own limits are.
+Only the leader refuses writes or evicts keys. It writes each eviction to the Raft log, so all replicas have
+the same keys even if their own limits differ.
+
+Two limits apply. `maxmemory` limits the data, as in Redis: buffers and the old values that a snapshot keeps
+do not count. The machine, the container or `ulimit` limits the whole process, including those buffers and any
+fragmentation. A write must fit below both limits.
 
 Read in this order:
-    memory           the feature: what admission asks, the MEMORY commands, and INFO memory
-    headroom         how much more writes may add, and the error when they may not
-    free_memory      what the limits of this node and of its followers leave
-    counted_memory   what counts against the limit; `buffers` and `held_memory` do not
-    limit            how much of `limits.maxmemory` the container and fragmentation leave
-    default_limit    when the default of that setting does not apply
-    eviction         which keys the leader deletes, and when
-    pressure         how garbage and snapshots give way to entries, on every node
-    machine_memory, allocator, lazy_free, cycles, defragmenter, huge_pages    the process and the system
+    memory           the feature: answers admission's questions, and serves MEMORY and INFO memory
+    headroom         how many more bytes writes may add, and the error when they may add none
+    free_memory      how much memory is free on this node and on each follower
+    counted_memory   what counts against `maxmemory`; `buffers` and `held_memory` are subtracted
+    limit            lowers `maxmemory` to fit the container, and shrinks a fragmented cache
+    default_limit    turns the default `maxmemory` off if the existing data is already larger
+    eviction         when the leader evicts keys, and how many
+    pressure         frees garbage and aborts snapshots when memory is needed to apply entries
+    machine_memory   reads the free memory from the operating system
+    allocator, lazy_free, cycles, defragmenter, huge_pages    how the process gets and returns memory
 """

@@ -1,4 +1,4 @@
-"""Allocator: sets up glibc's `malloc` so that a node can return what it has freed.
+"""Allocator: configures glibc's `malloc` so that a node can return freed memory to the operating system.
 
 https://man7.org/linux/man-pages/man3/mallopt.3.html
 """
@@ -15,9 +15,9 @@ from ironkv.state.commands.admin.process_memory import process_memory
 log = logging.getLogger(__name__)
 
 M_MMAP_THRESHOLD: Final = -3
-"""Parameter of `mallopt`: the size from which a block gets a mapping of its own."""
+"""Parameter of `mallopt`: the size from which a block is allocated with `mmap` instead of from the heap."""
 M_ARENA_MAX: Final = -8
-"""Parameter of `mallopt`: the number of heaps."""
+"""Parameter of `mallopt`: the maximum number of heaps (arenas)."""
 MAPPED_FROM: Final = 128 << 10
 
 
@@ -25,19 +25,20 @@ def configure_allocator() -> None:
     """Configure the allocator of this process. Call it before the first thread starts."""
     if not process_memory.is_measurable:
         log.warning(
-            "the allocator does not report the memory in use, so maxmemory limits the resident size, and no "
-            "keys are evicted: eviction needs glibc 2.33 or newer, and no other allocator in LD_PRELOAD or "
-            "PYTHONMALLOC"
+            "the allocator does not report the memory in use, so maxmemory is compared with the resident "
+            "size (RSS), and eviction is disabled. To enable eviction, use glibc 2.33 or newer, and do not "
+            "select another allocator with LD_PRELOAD or PYTHONMALLOC"
         )
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    if mallopt is None:  # another C library
+    if mallopt is None:  # the C library is not glibc
         return
-    # By default each thread gets a heap of its own. Up to 64 MB stay resident at the end of such a heap,
-    # where `malloc_trim` does not look, and no other thread can use them. The threads mostly take turns with
-    # the interpreter's lock, so they rarely wait for a shared heap.
+    # By default, each thread gets its own heap. Up to 64 MB stay resident at the top of each of these heaps,
+    # because `malloc_trim` does not look there, and no other thread can use that memory. One shared heap
+    # costs little, because the GIL rarely lets two threads allocate at the same time.
     mallopt(M_ARENA_MAX, 1)
     if has_limit_on_addresses():
-        # glibc soon takes blocks of up to 32 MB from its heap, which shrinks only at its end. The gaps take
-        # no memory, but they count for `ulimit -d` and `-v`, and Python's small objects cannot use them. A
-        # node that has once held 300 MB of long lists would stay nearly full after they are deleted.
+        # By default, glibc soon serves blocks of up to 32 MB from the heap, which can shrink only at the top.
+        # Freed blocks in the middle use no physical memory, but their addresses still count against `ulimit
+        # -d` and `-v`, and Python's small objects cannot reuse them. A node that once held 300 MB of long
+        # lists would then stay close to the limit even after the lists were deleted.
         mallopt(M_MMAP_THRESHOLD, MAPPED_FROM)

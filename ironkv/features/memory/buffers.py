@@ -1,7 +1,7 @@
-"""Buffers: the memory of a node that does not count against `limits.maxmemory`.
+"""Buffers: measures the memory of the log and of clients, which does not count against `limits.maxmemory`.
 
-Evicting keys would not free it, so it has bounds of its own (docs/reference/limits.md). Redis treats its
-buffers for replicas and for the append-only file in the same way.
+Evicting keys would not free these buffers, so they have separate limits (docs/reference/limits.md). Redis
+excludes the buffers for replicas and for the append-only file in the same way.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from ironkv.replication.group import Group
 from ironkv.server.clients import Clients
 
 TAIL_MAX: Final = 1 << 20
-"""Size in bytes up to which the journal's tail stays in memory: freeing it costs an LMDB transaction."""
+"""Bytes of recent journal entries that always stay cached, because freeing them costs an LMDB transaction."""
 _UNSHARED: Final = 2
-"""References to an element that only its list holds, including that of `map`."""
+"""Reference count of an object that only one list holds, as seen by `map(getrefcount, ...)`."""
 
 
 def log_bytes(group: Group) -> int:
-    """Return the bytes of writes on their way into the log, and of the log's caches."""
+    """Return the bytes of the writes that are still being replicated, plus the caches of the log."""
     if group.loading:
         return group.persistence.journal.memory_bytes
     unsent = sum(link.unsent for link in group.links.view())
@@ -29,7 +29,7 @@ def log_bytes(group: Group) -> int:
 
 
 def drop_log_caches(group: Group) -> bool:
-    """Free the caches of the log. Return True if the journal's thread has yet to free a part."""
+    """Free the caches of the log. Return True if the journal's thread will free some of them only later."""
     group.driver.core.drop_tail()
     if is_large := group.persistence.journal.memory_bytes > TAIL_MAX:
         group.persistence.writer.release_tail()
@@ -49,10 +49,11 @@ def client_bytes(clients: Clients) -> int:
 
 
 def _copied_bytes(pieces: list[bytes]) -> int:
-    """Return the memory that is freed when these pieces of replies have been sent.
+    """Return the bytes that will be freed once these pieces of replies have been sent.
 
-    A piece may be a stored value itself, or a view of one, and that value is data. But most replies with many
-    elements consist of copies, to which nothing else refers.
+    The reply to a GET of a large value refers to the stored value itself, or to a view of it. That value is
+    data, and must not be counted as a buffer. Most other pieces are copies, which we recognize because
+    nothing but the list refers to them.
     """
     if not pieces:
         return 0

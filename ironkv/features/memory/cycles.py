@@ -1,11 +1,12 @@
-"""Cycles: runs Python's cycle collector when the memory has grown.
+"""Cycles: runs Python's cycle collector on young objects whenever memory use has grown.
 
-A full collection visits the whole state, and would stop a large node for seconds. So a node collects only its
-young objects, and objects that live long must not form a cycle once they are unused. The simulation checks
-that (`tests.sim.whole.cycles`).
+A full garbage collection visits every key and value, and would block a large node for seconds. So a node
+collects only the young generations, and long-lived objects must not be part of a reference cycle when they
+are dropped. The simulation checks that rule (`tests.sim.whole.cycles`).
 
-Short cycles cannot be ruled out, because a caught exception refers to its frames. Python collects them after
-so many new objects, however large these are, and the frames hold requests of any size. Hence this check.
+Short-lived cycles cannot be avoided: a caught exception refers to its stack frames, which refer to the
+request. Python starts a collection after a fixed number of new objects, regardless of their size, so a few
+failed requests of 100 MB could stay in memory for a long time. This module also starts one by size.
 """
 
 from __future__ import annotations
@@ -17,20 +18,20 @@ from ironkv.state.commands.admin.process_memory import SELDOM, process_memory
 
 INTERVAL_S: Final = 0.25
 GROWTH_BYTES: Final = 8 << 20
-"""Growth of the memory after which the youngest objects are collected."""
+"""Growth of memory use in bytes after which the youngest generation is collected."""
 YOUNG_COLLECTIONS: Final = 10
-"""Number of such collections after which their survivors are examined once more, for the last time."""
+"""Number of young collections after which the middle generation is collected, too. The oldest never is."""
 
 
 class CycleCollector:
-    """Collects young cycles by bytes, in addition to Python's own schedule."""
+    """A trigger for young collections by allocated bytes, in addition to Python's trigger by object count."""
 
     def __init__(self) -> None:
         self._least_bytes = process_memory.bytes(SELDOM)
-        """Lowest memory since the last collection."""
+        """Lowest memory use in bytes since the last collection."""
 
     def check(self) -> None:
-        """Collect if that is due. Call it every `INTERVAL_S`."""
+        """Run a collection if memory use has grown enough. Call this every `INTERVAL_S` seconds."""
         used_bytes = process_memory.bytes(SELDOM)
         self._least_bytes = min(self._least_bytes, used_bytes)
         if used_bytes - self._least_bytes >= GROWTH_BYTES and gc.isenabled():

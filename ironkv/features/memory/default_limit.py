@@ -1,13 +1,14 @@
-"""Default limit: keeps the default of `limits.maxmemory` from hurting data that is older than that default.
+"""Default limit: turns the default `limits.maxmemory` off if the node's existing data is already larger.
 
-Without a setting, the limit is half of the machine's memory. Version 0.6.0 had no limit there, so a node may
-hold 10 GB on a machine of 16 GB when it is upgraded. With a limit of 8 GB, it would evict 2 GB of keys, or
-refuse every write. Such a node warns, and runs without the default until its next start.
+If `maxmemory` is not set, it defaults to half of the machine's memory. Version 0.6.0 had no default outside
+of containers, so a node may hold 10 GB on a 16 GB machine when it is upgraded. With the new default of 8 GB,
+the node would evict 2 GB of keys, or refuse every write. Instead it logs a warning, and runs without the
+default until the next restart.
 
-But a cache that has filled its default limit is often slightly above it, and must not lose the limit at a
-restart. So a node records in its data directory that its data has once fitted below the default. After that,
-it drops the default only for data beyond the margin that writes may use. Such data has come from elsewhere,
-for example from a leader with a larger machine.
+However, a full cache is often slightly above its limit, and must not lose the limit when it restarts. So a
+node writes a file to its data directory once it has seen the data fit below the default. From then on, the
+default is turned off only if the data also exceeds the margin that writes may use above `maxmemory`. That
+much data must have come from elsewhere, for example from a leader on a larger machine.
 """
 
 from __future__ import annotations
@@ -27,16 +28,16 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 FILE: Final = "default-maxmemory"
-"""File with the default in bytes, as a decimal number. It exists once the data has fitted below it."""
+"""Name of the file that exists once the data has fitted. It holds the default in bytes, in decimal."""
 
 
 class DefaultLimit:
-    """Compares the data with the default when the node begins to serve, and when it becomes the leader."""
+    """The check of the data against the default, when the node starts serving and when it becomes leader."""
 
     def __init__(
         self, group: Group, memory: CountedMemory, limit: ReachableLimit, changed: Callable[[], None]
     ) -> None:
-        """Read the record. `changed` is called after `limits.maxmemory` has changed."""
+        """Read `FILE` if it exists. `changed` is called whenever this object changes `limits.maxmemory`."""
         self._group = group
         self._memory = memory
         self._limit = limit
@@ -44,17 +45,18 @@ class DefaultLimit:
         self._file = group.persistence.directory.path / FILE
         self._has_compared = False
         self._fitted_below = 0
-        """The default in bytes below which the data has once fitted; 0 if it never has."""
+        """Default in bytes at the time when the data was seen to fit; 0 if that has never happened."""
         try:
             self._fitted_below = int(self._file.read_bytes())
         except (OSError, ValueError):
             log.debug("the data has not been compared with the default of maxmemory yet")
 
     def check(self) -> None:
-        """Drop the default if the data exceeds it, and cannot have grown to that size under it."""
+        """Turn the default off if the data is larger than it could have grown with the default in force."""
         if not self._group.is_serving or not self._limit.is_default_of_machine:
             return
-        # A follower may briefly hold its data twice, while it loads the leader's snapshot.
+        # A follower is checked only once, because it briefly holds its data twice while it loads a snapshot
+        # from the leader.
         if self._has_compared and not self._group.leading:
             return
         self._has_compared = True
@@ -73,8 +75,9 @@ class DefaultLimit:
             return
         log.warning(
             "the data takes %s, which is more than the default maxmemory of %s (half of the machine's "
-            "memory), so this node runs without that default. One write to a huge collection can now "
-            "exhaust its memory: add memory or delete keys and then restart it, or set maxmemory",
+            "memory), so this node ignores the default until it restarts. A write that grows a huge "
+            "collection can now make the node run out of memory. Set maxmemory explicitly, or add memory or "
+            "delete keys and then restart the node",
             units.size(used),
             units.size(default),
         )

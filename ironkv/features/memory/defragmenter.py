@@ -1,9 +1,9 @@
-"""Defragmenter: returns memory to the system after nearly all keys were deleted.
+"""Defragmenter: returns memory to the operating system after nearly all keys were deleted.
 
-Python returns an arena of 1 MB to the system only when the last object in it is gone. A key name in the slow
-log, a small log entry, a cached option or the table of an empty slot is enough to hold a whole arena. Without
-this module, a node would keep much of its former size after FLUSHALL. So these small objects are freed, and
-allocated again next to each other.
+Python allocates small objects in arenas of 1 MB, and can return an arena only when it is completely empty.
+One surviving object is enough to keep an arena: a key name in the slow log, a small log entry, a cached
+option, or the dict of an empty slot. After FLUSHALL, a node would therefore keep much of its former size.
+This module frees those scattered objects and allocates them again, so that they end up in a few arenas.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 KEYS_LEFT: Final = 2_000
 """Number of keys up to which a node counts as nearly empty."""
 QUIET: Final = 100
-"""Number of changes between two checks up to which a node counts as idle.
+"""Number of writes between two checks up to which a node counts as idle.
 
-A busy node would soon need the memory again.
+A busy node is not defragmented, because it would soon need the memory again.
 """
 GROWTH_MIN: Final = 24 << 20
-"""Bytes by which the process must have grown since its start for an attempt to be worthwhile."""
+"""Bytes by which the process must have grown since startup for defragmenting to be worthwhile."""
 PAUSE_S: Final = 10.0
-"""Minimum seconds between two attempts. They may be futile, because a few large keys can hold the memory."""
+"""Minimum seconds between two attempts. An attempt gains nothing if a few large keys use the memory."""
 
 
 def _held() -> int:
@@ -45,7 +45,7 @@ def _held() -> int:
 
 @contextmanager
 def _set_aside(held: deque[Any] | dict[Any, Any]) -> Iterator[None]:
-    """Free the contents of a collection, and then fill it with equal ones."""
+    """Empty a collection while the block runs, and then refill it with new copies of its contents."""
     saved = pickle.dumps(held)
     held.clear()
     try:
@@ -58,31 +58,31 @@ def _set_aside(held: deque[Any] | dict[Any, Any]) -> Iterator[None]:
 
 
 def _clear_free_lists() -> None:
-    """Free the objects that Python keeps for reuse. Only a full collection does that."""
-    # The cache of attribute lookups keeps the names that C code has made for them.
+    """Empty Python's free lists of reusable objects, which only a full garbage collection does."""
+    # The type attribute cache keeps strings alive that C code has created for its lookups.
     getattr(sys, "_clear_internal_caches", sys._clear_type_cache)()
     gc.collect(1)
-    # Hide all objects from the full collection, which would otherwise visit millions of elements.
+    # Freeze all objects, so that the full collection does not have to visit millions of them.
     gc.freeze()
     gc.collect()
     gc.unfreeze()
 
 
 class Defragmenter:
-    """Returns memory once the keys are gone and the writes have ended."""
+    """The periodic check that defragments a node once it is nearly empty and idle."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self._keyspace = server.group.keyspace
         self._at_start = _held()
         self._changes = self._changes_when_returned = 0
-        """Changes of the keyspace up to the last check, and up to the last attempt."""
+        """Count of keyspace changes at the last check, and at the last attempt to defragment."""
         self._changes_when_asked = 0
-        """Changes of the keyspace up to the last time that the caches of the log were dropped."""
+        """Count of keyspace changes when the caches of the log were last dropped."""
         self._next_s = 0.0
 
     def check(self) -> None:
-        """Return memory if that is due. Call it once a second."""
+        """Defragment if the node is nearly empty, idle and still large. Call this once a second."""
         group = self._server.group
         keyspace = self._keyspace
         now_s = group.cron.now_s
@@ -106,12 +106,12 @@ class Defragmenter:
             self._gather()
         except Exception as error:
             raise FatalError(
-                f"the databases were left incomplete while memory was returned: {error!r}"
+                f"defragmenting memory failed, and may have left the databases inconsistent: {error!r}"
             ) from error
         process_memory.return_pages()
 
     def _gather(self) -> None:
-        """Replace the small objects that lie between the deleted keys by equal ones that lie together."""
+        """Reallocate the small long-lived objects that were scattered among the deleted keys."""
         server = self._server
         stats = self._server.group.stats
         scattered: list[deque[Any] | dict[Any, Any]] = [server.group.persistence.compaction.marks]
@@ -120,8 +120,8 @@ class Defragmenter:
         scattered += [log.entries for log in server.command_stats.logs.values()]
         scattered += [record() for record in server.records]
         forget_recent()
-        # Free all of them before allocating any again. Otherwise Python would put the new objects into the
-        # gaps of the arenas that should become empty.
+        # Free all objects before allocating any of them again. Otherwise Python would put the new objects
+        # into the free blocks of the very arenas that we want to empty.
         with ExitStack() as aside:
             for database in self._keyspace.used():
                 aside.enter_context(database.empty_slots_set_aside())

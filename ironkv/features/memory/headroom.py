@@ -1,4 +1,4 @@
-"""Room for writes: how many bytes they may add, and their error while the disk or the memory is full."""
+"""Headroom: how many more bytes writes may add, and the error that they get when memory or disk is full."""
 
 from __future__ import annotations
 
@@ -17,25 +17,25 @@ if TYPE_CHECKING:
 
 MARGIN_MIN: Final = 48 << 20
 MARGIN_SHARE: Final = 0.075
-"""Margin by which writes may exceed `limits.maxmemory`: the larger of these bytes and of this share of it.
+"""Margin by which writes may exceed `limits.maxmemory`: this fraction of it, but at least `MARGIN_MIN` bytes.
 
-The margin is three quarters of what docs/reference/guarantees.md promises. The rest is for errors of the
-estimates.
+This is three quarters of the margin that the documentation promises. The last quarter covers errors in the
+estimated sizes of writes.
 """
 PROMISED_MARGIN: Final = 4 / 3
-"""The promised margin as a multiple of that one."""
+"""The documented margin, as a multiple of `margin_of`."""
 FAR_SHARE: Final = 2 / 3
-"""Share of the limit up to which the resident size stands in for the memory in use.
+"""Fraction of the limit below which the resident size (RSS) is used instead of measuring the memory in use.
 
-The resident size is an upper bound, and takes microseconds to read. Measuring the memory in use can block a
-large node for 80 ms.
+The resident size is an upper bound, and takes microseconds to read. Asking the allocators for the memory in
+use can block a large node for 80 ms.
 """
 AMPLE_MIN: Final = 256 << 20
-"""Fewest bytes that the machine must leave to writes for `Headroom.is_ample`."""
+"""Minimum bytes that writes may take from the machine for `Headroom.is_ample` to be true."""
 UNNOTICED_MIN: Final = 4 << 20
-"""Bytes of writes after which a leader near its limit checks the memory again."""
+"""Bytes of writes after which a leader that is close to `maxmemory` checks its memory again."""
 IMPORTING: Final = 0.05
-"""Maximum share of the time for measurements while keys arrive from another shard."""
+"""Maximum fraction of the time that measurements may take while keys arrive from another shard."""
 
 
 def margin_of(limit: int) -> int:
@@ -44,7 +44,7 @@ def margin_of(limit: int) -> int:
 
 
 class WriteHeadroom:
-    """Decision whether commands may add data."""
+    """The calculation of how much data commands may still add."""
 
     def __init__(self, settings: Settings, memory: CountedMemory, free: FreeMemory) -> None:
         self._settings = settings
@@ -52,18 +52,19 @@ class WriteHeadroom:
         self._free = free
         self._memory_full = False
         self._limit = self._base = 0
-        """`limits.maxmemory`, and the bytes at which the margin begins.
+        """The last seen `limits.maxmemory`, and the memory use in bytes from which the margin is counted.
 
-        The margin normally begins at the limit. If the limit was set below the memory in use, it begins at
-        that memory instead, because Redis lets some writes pass in this case, too.
+        The margin normally starts at the limit. If an operator sets the limit below the memory that is
+        already in use, the margin starts at that memory instead. Redis also accepts some writes in this
+        situation.
         """
         self._measurement = self._unmeasured = 0
         """`CountedMemory.measurements` at the last call of `headroom`, and the bytes admitted since."""
 
     def check_memory(self, *, urgent: bool = False) -> None:
-        """Compare the memory in use with `limits.maxmemory`.
+        """Update whether the memory in use exceeds `limits.maxmemory`, for `refusal`.
 
-        `urgent` requests a more recent measurement, because a write is about to be rejected.
+        `urgent` asks for a more recent measurement, because a write is about to be refused.
         """
         limit = self._settings.limits.maxmemory
         if process_memory.own_bytes() < FAR_SHARE * limit:
@@ -75,7 +76,11 @@ class WriteHeadroom:
         self._memory_full = limit > 0 and self._memory.bytes(share) > limit
 
     def headroom(self, admitted: int, *, evicts: bool) -> Headroom:
-        """Return the room for writes, after writes of `admitted` bytes. This includes `check_memory`."""
+        """Return the headroom for writes. Like `check_memory`, this updates whether the memory is full.
+
+        `admitted` is the estimated bytes of the writes that were accepted since the last call. `evicts` says
+        whether this node evicts keys when it is full.
+        """
         limit = self._settings.limits.maxmemory
         memory = self._memory
         machine = self._free.for_writes()
@@ -90,7 +95,8 @@ class WriteHeadroom:
             self._memory_full = False
             evictable = max(0, resident - process_memory.unused - memory.empty) if evicts else 0
             data = limit + margin - resident
-            # A meter stops a write that makes the process grow by `machine` bytes, which is before `data`.
+            # A dry run aborts a write once the process has grown by `machine` bytes. If that is less than
+            # `data`, the write cannot exceed `maxmemory` and its margin either.
             is_ample = AMPLE_MIN <= machine <= data
             return Headroom(data, machine, table, limit - resident, evictable, is_ample)
         if self._measurement != memory.measurements:
@@ -98,7 +104,7 @@ class WriteHeadroom:
         self._unmeasured += admitted
         self._measurement = memory.measurements
         memory.notice_clears()
-        # Only a measurement notices the writes that reuse free pages.
+        # Writes that reuse free pages do not raise the resident size, so only a measurement notices them.
         is_urgent = self._unmeasured > 4 * margin or admitted > margin // 4 * 3
         used = memory.bytes(URGENT if is_urgent else USUAL)
         if limit != self._limit:
@@ -107,17 +113,19 @@ class WriteHeadroom:
             self._base = max(limit, min(used, self._base))
         self._limit = limit
         self._memory_full = used > limit
-        # If deleted data frees less than estimated, the writes that took its room would exceed the margin.
+        # Deleted data may free less memory than estimated. Writes must not rely on that memory, or they could
+        # exceed the margin.
         data = self._base + margin - used - memory.uncertain
         if evicts:
             return Headroom(data, machine, table, data, max(0, used - memory.empty))
         return Headroom(data, machine, table, max(limit - used, UNNOTICED_MIN), 0)
 
     def headroom_for_import(self, *, is_frozen: bool) -> int:
-        """Return the bytes that the keys of a move may add, which may be negative. Nothing is evicted for it.
+        """Return the bytes that keys from another shard may add. The result may be negative.
 
-        Once the moving slots are frozen, their clients wait for the move to end. So the last keys may also
-        take half of the margin.
+        No keys are evicted for a slot move. `is_frozen` says that the moving slots are frozen, so their
+        clients are blocked until the move completes. The last keys may then also use half of the minimum
+        margin.
         """
         limit = self._settings.limits.maxmemory
         memory = self._memory
@@ -130,13 +138,14 @@ class WriteHeadroom:
         return min(highest - used, machine)
 
     def refusal(self, lacking: str | None, *, may_be_full: bool) -> NotAvailable | None:
-        """Return the error for commands that add data, or None. `lacking` says why the disk is full.
+        """Return the error for commands that add data, or None if they are accepted.
 
-        Full memory is a reason only on a leader that cannot evict keys (`may_be_full`). A follower applies
-        the log whatever its own limit is.
+        `lacking` is the reason why the disk is full, or None. `may_be_full` is true on a leader that cannot
+        evict keys, which is the only node that refuses writes with OOM. A follower applies the log regardless
+        of its own `maxmemory`.
         """
         if lacking is not None:
-            return OutOfSpace(f"MISCONF {lacking}. Commands that add data are refused until there is room")
+            return OutOfSpace(f"MISCONF {lacking}. Commands that add data are refused until space is freed")
         if self._memory_full and may_be_full:
             return OUT_OF_MEMORY
         return None

@@ -1,17 +1,18 @@
-"""Held memory: estimates what snapshots and comparisons of replicas hold in addition to the data.
+"""Held memory: estimates the old values that snapshots and comparisons of replicas keep alive.
 
-Redis forks for a snapshot, so the old values live in the child process and never count against `maxmemory`.
-Here they stay in the node's own process. For example, a client overwrites a value of 10 kB before the
-snapshot has reached its slot. The process grows by 10 kB, although the data is as large as before.
+Redis forks for a snapshot, so old values live in the child process and never count against `maxmemory`.
+IronKV keeps them in the node's own process. For example, a client overwrites a value of 10 kB before the
+snapshot has reached that key's slot. The process grows by 10 kB, although the data is no larger than before.
 
-A detached slot (`storage.snapshots.capture`) shares all unchanged values with the keyspace, so its size does
-not tell how much it holds. Reference counts do. This module follows the references from the detached slots,
-and counts each object to which nothing else refers. That works for every type of value, for a value that was
-renamed, and for two captures that hold the same old value. It costs a write nothing.
+Before a slot changes, the snapshot *detaches* it: it makes a shallow copy (`storage.snapshots.capture`). The
+copy shares all unchanged values with the keyspace, so its total size does not tell how much extra memory it
+holds. Reference counts do. This module follows the references from the detached slots, and counts every
+object that nothing else refers to. That works for every type of value, for a renamed key, and for an old
+value that a snapshot and a comparison both hold. It also adds no work to writes.
 
-Following all references would block the event loop for about half a second per million keys. So large states
-are sampled, with an error of about 1 %. Slots are sampled by size class, because a plain sample would miss
-the one bitmap among a million short strings.
+Following all references would block the event loop for about half a second per million keys. So a large state
+is sampled, with an error of about 1 %. Slots are grouped into size classes, and each class is sampled
+separately. A plain random sample would miss the one huge bitmap among a million short strings.
 """
 
 from __future__ import annotations
@@ -35,15 +36,15 @@ if TYPE_CHECKING:
     from ironkv.storage.snapshots.encoder import CaptureEncoder
 
 SAMPLE_BYTES: Final = 512 << 10
-"""Bytes of references (`HeldSlot.references`) in a sample of slots. Following them takes about 15 ms."""
+"""Size of the sample of slots, as the sum of `HeldSlot.references`. Following these takes about 15 ms."""
 SAMPLE_ITEMS: Final = 8_192
-"""Items in a sample of lists and dicts. Up to four times as many items are not sampled."""
+"""Size of a sample of list and dict items. Up to four times as many items are all visited."""
 FEW_ITEMS: Final = 16
 """Length up to which a list or a dict is never sampled."""
 SEARCHED_MAX: Final = 500_000
-"""Number of items up to which the long ones are found before the sample is taken, in about 50 ms."""
+"""Number of items up to which all are scanned for unusually long ones before sampling, in about 50 ms."""
 LONG_FACTOR: Final = 64
-"""Length from which an item is long, as a multiple of the mean. There can only be few such items."""
+"""Multiple of the mean length from which an item is counted exactly. Only few items can be that long."""
 ALIGNMENT: Final = 16
 ALLOCATION_BYTES: Final = 12
 """Average bytes that an allocator adds to the size of an object, for alignment and headers."""
@@ -53,12 +54,12 @@ _OWN_REFERENCES: Final = next(map(getrefcount, {0: object()}.values()))
 
 
 class HeldMemory:
-    """Estimator for one keyspace. Only the event loop may use it."""
+    """The estimator of held memory for one keyspace. Only the event loop may use it."""
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
         self._flushed_weights: dict[int, int] = {}
-        """Weights of the slots of flushed databases, by the identity of their dicts."""
+        """Cached `HeldSlot.weight` of each slot of a flushed database, by the `id` of the slot's dict."""
 
     def estimate(self, encoders: Sequence[CaptureEncoder]) -> int:
         """Return the bytes that these encoders and all flushed databases hold in addition to the data."""
@@ -82,14 +83,14 @@ class HeldMemory:
 
 
 def _sampled_bytes(slots: Iterable[list[HeldSlot]]) -> int:
-    """Estimate the bytes that only these slots hold. Each item has all held copies of one slot."""
+    """Estimate the bytes that only these slots keep alive. Each item lists all held copies of one slot."""
     classes: defaultdict[int, list[list[HeldSlot]]] = defaultdict(list)
     for copies in slots:
         classes[copies[0].weight.bit_length()].append(copies)
     weights = [sum([copies[0].weight for copies in members]) for members in classes.values()]
     total = 0
     for members, weight in zip(classes.values(), weights, strict=True):
-        # Each class gets a share of the sample that equals its share of the weight.
+        # A class that has 10 % of the total weight gets 10 % of the sample.
         references = sum([copies[0].references for copies in members])
         stride = ceil(references * sum(weights) / (SAMPLE_BYTES * weight))
         sample = members[::stride]
@@ -99,11 +100,11 @@ def _sampled_bytes(slots: Iterable[list[HeldSlot]]) -> int:
 
 
 class _Walk:
-    """One pass over objects, which descends into an object once it has seen every reference to it."""
+    """A traversal of the object graph that enters an object only after it has seen every reference to it."""
 
     def __init__(self) -> None:
         self._seen: Counter[int] = Counter()
-        """Number of references seen so far, by the identity of their target."""
+        """Number of references seen so far, by the `id` of the object that they refer to."""
 
     def bytes_of(self, objects: list[Any]) -> int:
         """Return the bytes of these objects, and of all objects to which only they refer."""
@@ -115,7 +116,7 @@ class _Walk:
         return total
 
     def _descend(self, objects: list[Any]) -> tuple[list[Any], int]:
-        """Return the objects that only these refer to, and the bytes of those that were sampled instead."""
+        """Return the objects that only `objects` refer to, and the estimated bytes of any sampled items."""
         found: list[Any] = []
         collections: list[Collection[Any]] = []
         for each in objects:
@@ -125,7 +126,7 @@ class _Walk:
                 collections += each.keys(), each.values()
             elif type(each) is list and len(each) > FEW_ITEMS:
                 collections.append(each)
-            elif isinstance(each, Struct):  # it may be hidden from the garbage collector
+            elif isinstance(each, Struct):  # `get_referents` does not see into a Struct with gc=False
                 found += astuple(each)
             else:
                 found += get_referents(each)
@@ -137,7 +138,8 @@ class _Walk:
 
     def _bytes_of_items(self, collections: list[Collection[Any]], count: int) -> int:
         """Estimate `bytes_of` for the `count` items of lists and dicts."""
-        # An odd stride does not resonate with items that alternate, such as fields and values.
+        # With an even stride, a list that alternates between fields and values would yield only one of the
+        # two.
         stride = count // SAMPLE_ITEMS | 1
         long_from = maxsize
         if count <= SEARCHED_MAX:
@@ -145,8 +147,8 @@ class _Walk:
         long: list[Any] = []
         sample: list[Any] = []
         for items in collections:
-            # The start is arbitrary, but the same in two copies of a collection, which must yield the same
-            # items. Otherwise an old value that two captures hold would seem to be in use.
+            # The start is arbitrary, but two copies of a collection must yield the same items. Otherwise only
+            # one of the two references to an old value would be seen, and the value would seem to be in use.
             start = id(next(iter(items))) // ALIGNMENT % stride
             sample += [item for item in islice(items, start, None, stride) if length_hint(item) < long_from]
             if count <= SEARCHED_MAX:
@@ -154,7 +156,7 @@ class _Walk:
         return self.bytes_of(self._unshared(long)) + stride * self.bytes_of(self._unshared(sample))
 
     def _unshared(self, found: list[Any]) -> list[Any]:
-        """Count the references in `found`, and return the objects that have no others. Empties `found`."""
+        """Count the references in `found`, empty it, and return the objects that have no unseen ones."""
         identities = [*map(id, found)]
         self._seen.update(identities)
         distinct = dict(zip(identities, found, strict=True))

@@ -1,10 +1,11 @@
-"""Huge pages: keeps the node's data in memory pages of 2 MB.
+"""Huge pages: moves the node's memory to transparent huge pages of 2 MB.
 
-The keys that a request needs are rarely in the processor's caches. With pages of 4 KB, the entries of the
-page table that lead to them are not there either. So huge pages save 5 to 15 % of a request's processor time.
+The keys that a request needs are rarely in the CPU's caches. With pages of 4 KB, their addresses are not in
+the TLB either, so each lookup also has to read the page tables. Huge pages save 5 to 15 % of the CPU time of
+a request.
 
-Redis disables them, because a fork would then copy 2 MB for each changed key. A node does not fork while it
-has data.
+Redis disables huge pages, because after a fork each changed key would copy 2 MB. An IronKV node never forks
+while it holds data.
 
 https://docs.kernel.org/admin-guide/mm/transhuge.html
 """
@@ -24,19 +25,20 @@ from ironkv.storage.io_thread import IoThread
 HUGE: Final = 2 << 20
 """Size of a huge page in bytes."""
 MADV_COLLAPSE: Final = 25
-"""Advice to move memory to huge pages now (Linux 6.1). Older kernels refuse it, and nothing changes."""
+"""`madvise` flag that moves memory to huge pages now (Linux 6.1). Older kernels harmlessly reject it."""
 GROWTH_MIN: Final = 16 << 20
 """Minimum growth in bytes after which the memory is moved again."""
 STEP: Final = 8 * HUGE
-"""Bytes per system call, which then takes about 40 ms.
+"""Bytes per call of `madvise`, which then takes about 40 ms.
 
-A killed process ends only after its current system call. Until then its connections stay open, and the other
-nodes take it for busy. So a longer call would delay a failover.
+A killed process exits only after its current system call has returned. Until then its connections stay open,
+and the other nodes assume that it is merely busy. A longer call would therefore delay a failover.
 """
 RESIDENT_MIN: Final = 0.9
-"""Minimum resident share of a range that is moved.
+"""Fraction of an address range that must be resident for the range to be moved.
 
-A huge page is always resident as a whole. So memory that the allocators have returned would be taken again.
+A huge page is always fully resident. Moving a sparse range would take back the memory that the allocators
+have returned to the operating system.
 """
 _region: Final = re.compile(
     r"^([0-9a-f]+)-([0-9a-f]+) rw-p \S+ \S+ 0 *(?:\[heap\])?\n(?:.*\n)*?Rss: +(\d+) kB", re.MULTILINE
@@ -44,7 +46,7 @@ _region: Final = re.compile(
 
 
 class HugePages:
-    """Moves the process's memory to huge pages whenever it has grown."""
+    """The periodic check that moves the process's memory to huge pages whenever it has grown."""
 
     def __init__(self) -> None:
         self._resident = 0
@@ -53,9 +55,9 @@ class HugePages:
         self._is_moving = False
 
     def check(self) -> None:
-        """Move the memory in a thread of its own if it has grown by an eighth.
+        """Move the memory to huge pages in a background thread if the process has grown by an eighth.
 
-        The first call only starts that thread, because a node that has just started has more urgent work.
+        The first call only starts the thread, because a node that has just started has more urgent work.
         """
         if self._thread is None:
             self._thread = IoThread("huge pages")
@@ -83,7 +85,7 @@ def is_allowed() -> bool:
 
 
 def move_to_huge_pages() -> None:
-    """Move the process's own memory to huge pages: about 4 ms for each. The other threads continue."""
+    """Move the process's anonymous memory to huge pages, in about 4 ms per page, without holding the GIL."""
     try:
         smaps = Path("/proc/self/smaps").read_text()
     except OSError:
@@ -93,16 +95,15 @@ def move_to_huge_pages() -> None:
     returns = process_memory.returns
     for begin, end in own_regions(smaps):
         if process_memory.returns != returns:
-            return  # the other ranges may have lost pages, which would be taken again
+            return  # pages were returned to the system since `smaps` was read; do not take them back
         madvise(begin, end - begin, MADV_COLLAPSE)
-        process_memory.forget()  # unused parts of these pages are resident now, too
+        process_memory.forget()  # the unused parts of these pages are now resident, so measure again
 
 
 def own_regions(smaps: str) -> Iterator[tuple[int, int]]:
-    """Yield the address ranges that are worth moving, from the text of `/proc/PID/smaps`.
+    """Yield `(start, end)` of the address ranges that are worth moving, from the text of `/proc/PID/smaps`.
 
-    Each has at most `STEP` bytes. Ranges with many unused pages, such as the stacks of threads, stay as they
-    are.
+    Each range has at most `STEP` bytes. Ranges with many unused pages, such as thread stacks, are skipped.
     """
     for first, last, resident_kb in _region.findall(smaps):
         size = int(last, 16) - int(first, 16)

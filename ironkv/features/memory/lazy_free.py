@@ -1,4 +1,4 @@
-"""Lazy free: frees flushed databases and large values in slices (Redis: lazyfree)."""
+"""Lazy free: frees flushed databases and large deleted values in short slices of time (Redis: lazyfree)."""
 
 from __future__ import annotations
 
@@ -15,27 +15,28 @@ INTERVAL_S: Final = 0.005
 SLICE_SLOTS: Final = 64
 """Slots of a flushed database that one slice frees: 1 to 2 ms for a database of a million keys."""
 LATE_S: Final = 0.025
-"""Each delay of the timer by these seconds adds a slice. Otherwise a busy node would free hardly anything."""
+"""Seconds of timer delay for which one extra slice is freed. Otherwise a busy node would free very little."""
 SLICES_MAX: Final = 20
-"""Maximum slices in one turn of the event loop."""
+"""Maximum slices in one iteration of the event loop."""
 MACHINE_SHARE: Final = 0.125
-"""Share of the machine's room for writes that may wait to be freed. Further values are freed at once."""
+"""Fraction of the available memory that may wait to be freed. Further values are freed immediately."""
 
 
 class LazyFree:
-    """Frees a little at a time. After a flushed database, it returns the free pages to the system."""
+    """The timer that frees garbage in slices. After a flush, it also returns free pages to the kernel."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
         self._keyspace = group.keyspace
         self._scheduler = group.scheduler
         self._due_ms: float | None = None
-        """Time at which the next slice is due; None if none is scheduled."""
+        """Monotonic time in ms at which the next slice is due; None if no slice is scheduled."""
 
     def refresh_allowance(self) -> None:
-        """Tell the keyspace how much garbage may wait. While the log is replayed, none may.
+        """Set how many bytes of garbage may wait to be freed. While the log is replayed, nothing may wait.
 
-        A replay applies in a moment what the timer had minutes to free between.
+        A replay applies within seconds the deletes that were originally minutes apart, so the timer could not
+        keep up.
         """
         allowance = 0
         if not self._group.is_replay(self._group.machine.applied + 1):
@@ -46,7 +47,7 @@ class LazyFree:
         self._keyspace.garbage.allow(allowance)
 
     def check(self) -> None:
-        """Begin if there is something to free."""
+        """Start freeing if there is garbage and no slice is scheduled yet."""
         if self._keyspace.garbage.is_pending and self._due_ms is None:
             self._free_some()
 

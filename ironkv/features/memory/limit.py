@@ -1,9 +1,10 @@
-"""Memory limit: fits `limits.maxmemory` to the container, and tells a cache how much of it to use.
+"""Memory limit: lowers `limits.maxmemory` to fit the container, and shrinks a cache that is fragmented.
 
-Two measures can refuse a write: the memory in use, and the free memory of the voters. They differ by the
-fragmentation. Python keeps objects of up to 512 bytes apart from larger ones, and hardly returns their pages.
-So when the values of a cache grow from 200 bytes to 5 kB, the resident size nearly doubles while the memory
-in use stays the same. A cache must evict for both measures, or it would refuse writes for ever (decision 69).
+A write can be refused for two reasons: the memory in use exceeds `maxmemory`, or a voting node has too little
+free memory. Fragmentation makes these two differ. Python keeps objects of up to 512 bytes in separate pages,
+and rarely returns those pages. So if the values of a cache grow from 200 bytes to 5 kB, the resident size
+nearly doubles while the memory in use stays the same. A cache that evicted only for `maxmemory` would then
+refuse writes forever, so it also evicts when free memory is low (decision 69).
 """
 
 from __future__ import annotations
@@ -21,22 +22,24 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 CACHE_SHARE: Final = 0.75
-"""Share of a container's usable memory that a cache may fill. The rest is for values of other sizes."""
+"""Fraction of a container's usable memory that a cache may fill. The rest allows for fragmentation."""
 HEADROOM: Final = 16 << 20
-"""Free bytes of the fullest voter at which a cache has shrunk to its floor."""
+"""Free bytes on the fullest voting node at which a cache has shrunk to its minimum size, the *floor*."""
 BUFFERS: Final = 16 << 20
-"""Bytes that the caches of the log usually take beside the data."""
+"""Bytes that the caches of the Raft log usually take."""
 SLOPE: Final = 3
-"""Bytes that a cache may hold above its floor for each further free byte."""
+"""Bytes that a cache may hold above its floor for each free byte above `HEADROOM`."""
 
 
 def cache_size(maxmemory: int, empty: int, free: int) -> int:
-    """Return the bytes in use above which keys are evicted, if the fullest voter has `free` bytes left.
+    """Return the memory use in bytes above which keys are evicted.
 
-    A node without keys uses `empty` bytes. Evicting hardly lowers the resident size: it mostly makes room
-    within it. So a cache that evicted until enough is free would end up empty. Instead, its size is a
-    function of the free memory, with a floor. The floor is two thirds of `maxmemory`, or less if that would
-    not fit into the container beside the pages of a whole former content.
+    `empty` is the memory use of a node without keys, and `free` the free memory of the fullest voting node.
+
+    Evicting keys hardly lowers the resident size. It mostly frees blocks inside pages that stay resident. A
+    cache that evicted until enough memory was free would therefore end up empty. Instead, the size of the
+    cache falls linearly with the free memory, down to a floor. The floor is two thirds of `maxmemory`. It is
+    lower if the container could not hold that much in addition to the pages of a previous full cache.
     """
     return min(_floor(maxmemory, empty) + SLOPE * max(free - HEADROOM, 0), maxmemory)
 
@@ -53,49 +56,50 @@ def _floor(maxmemory: int, empty: int) -> int:
 
 
 class ReachableLimit:
-    """Keeper of `limits.maxmemory`: the configured value, or the highest one that the container allows."""
+    """The owner of `limits.maxmemory`, which is the configured value unless the container is too small."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._configured = settings.limits.maxmemory
-        """Bytes that the operator has asked for, or the default. They apply again if the container grows."""
+        """The configured or default limit in bytes. It applies again if the container grows."""
         self._without_machine = int((process_limit() or 0) * DATA_SHARE)
-        """The default if the size of the machine is ignored, as it was up to version 0.6.0."""
+        """The default of version 0.6.0: half of the container or `ulimit`, and no limit without either."""
         self.is_default_of_machine = (
             settings.has_default_maxmemory and self._configured != self._without_machine
         )
-        """Whether the limit is the default, and follows from the size of the machine."""
+        """Whether the limit is the default, and was derived from the machine's total memory."""
 
     def note_configured(self) -> None:
-        """Remember the present value as that of the operator."""
+        """Record the current value of `limits.maxmemory` as the one that the operator has configured."""
         self._configured = self._settings.limits.maxmemory
         self.is_default_of_machine = False
 
     def ignore_machine(self) -> None:
-        """Replace the default by that of the container alone, or by no limit outside of a container."""
+        """Replace the default by half of the container or `ulimit`, or by no limit if there is neither."""
         self._settings.change({"limits.maxmemory": self._without_machine})
         self.note_configured()
 
     def fit(self, *, is_cache: bool) -> None:
-        """Read the container's limit, which can change while the node runs, and adapt the setting."""
+        """Read the container's limit again, since it can change at run time, and adjust `maxmemory` to it."""
         machine_memory.container_size.cache_clear()
         limit = self._configured
         container = machine_memory.container_size()
         if container is not None:
             highest = machine_memory.usable_in_container() * (CACHE_SHARE if is_cache else 1)
             limit = min(limit, int(max(highest, container * DATA_SHARE)))
-        # Fragmentation counts in full against `ulimit -d`, so a cache gets no more there than by default.
+        # All fragmented address space counts against `ulimit -d`, so a cache may use only the default share
+        # of that limit.
         if is_cache and (ulimit := ulimit_on_data()) is not None:
             limit = min(limit, int(ulimit * DATA_SHARE))
         if limit == self._settings.limits.maxmemory:
             return
         self._settings.change({"limits.maxmemory": limit})
         if limit == self._configured:
-            log.info("maxmemory is %s again, as configured", units.size(limit))
+            log.info("maxmemory is back at the configured value of %s", units.size(limit))
         else:
             log.warning(
-                "maxmemory is lowered from %s to %s, because the node's memory limit allows no more: "
-                "lower the setting, or give the node more memory",
+                "maxmemory is lowered from %s to %s, because the node's container or ulimit is too small "
+                "for the configured value. Lower maxmemory, or give the node more memory",
                 units.size(self._configured),
                 units.size(limit),
             )

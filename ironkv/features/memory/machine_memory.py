@@ -1,4 +1,8 @@
-"""Machine memory: how much more memory this process can get, whatever `limits.maxmemory` says."""
+"""Machine memory: how much more memory this process can get from the machine, its container and `ulimit`.
+
+All of this is independent of `limits.maxmemory`. *Unused* bytes are resident in the process, but are not
+allocated to any object.
+"""
 
 from __future__ import annotations
 
@@ -15,21 +19,22 @@ _find_sizes: Final = re.compile(rb"\n(MemAvailable|RssAnon|VmSize|VmData):\s+(\d
 """Finds the fields of /proc/meminfo and /proc/self/status that this module uses."""
 UNLIMITED: Final = UNKNOWN
 SHARE_OF_MACHINE: Final = 0.25
-"""Share of the machine's available memory that writes may take at once. Other nodes may need as much."""
+"""Fraction of the machine's available memory that writes may take. Other nodes may share the machine."""
 RESERVE: Final = 64 << 20
-"""Bytes that stay free for the log's caches, for snapshots and for deletes."""
+"""Bytes that writes must leave free, for the caches of the log, for snapshots and for deletes."""
 QUERY_RESERVE_SHARE: Final = 0.5
-"""Share of that reserve that a read may take. It gives the memory back, and must work on a full node."""
+"""Fraction of `RESERVE` that a read may use. Reads must work on a full node, and free their memory again."""
 OTHERS_IN_CONTAINER: Final = 32 << 20
-"""Bytes of a container that are not the node's: a probe's process, and the kernel's page tables.
+"""Bytes of a container that are left for others: the process of a health probe, and the kernel's page tables.
 
-The uploader of an archive is not included. The kernel ends it first, and the node starts it again.
+The archive's uploader process is not included. If memory runs out, the kernel kills the uploader first, and
+the node restarts it.
 """
 
 
 @cache
 def container_size() -> int | None:
-    """Return the limit of the container in bytes, or None. `ReachableLimit.fit` has it read again."""
+    """Return the container's memory limit in bytes, or None. `ReachableLimit.fit` clears the cached value."""
     return memory_limit()
 
 
@@ -40,15 +45,15 @@ def _container_limit() -> int | None:
 
 
 def usable_in_container() -> int:
-    """Return the resident size up to which the container has room for writes, or UNLIMITED."""
+    """Return the resident size in bytes at which writes are refused in this container, or UNLIMITED."""
     limit = _container_limit()
     return UNLIMITED if limit is None else limit - RESERVE
 
 
 def available_bytes(unused: int) -> int:
-    """Return the bytes that writes may take. `unused` bytes of the process are free for small objects.
+    """Return the bytes that writes may take now, given the `unused` bytes of this process.
 
-    A limit counts only where the system reports what is used of it.
+    A limit is ignored if the operating system does not report how much of it is in use.
     """
     machine = _fields("/proc/meminfo")
     free = int(machine["MemAvailable"] * SHARE_OF_MACHINE) if "MemAvailable" in machine else UNLIMITED
@@ -56,33 +61,33 @@ def available_bytes(unused: int) -> int:
 
 
 def until_full(unused: int) -> int:
-    """Return the bytes by which this process can grow, write by write, until `available_bytes` is 0."""
+    """Return the bytes by which many small writes can grow this process until `available_bytes` is 0."""
     free = _fields("/proc/meminfo").get("MemAvailable", UNLIMITED)
     kept = int((RESERVE - reusable(unused)) / SHARE_OF_MACHINE)
     return min(free - kept, below_limits() + reusable(unused))
 
 
 def reusable(unused: int) -> int:
-    """Return how many of a process's `unused` bytes count as free. New values may not fit into them."""
+    """Return how many `unused` bytes count as free. There is a cap, because new values may not fit there."""
     return min(unused, RESERVE // 2)
 
 
 def free_for_query() -> int:
-    """Return the bytes that a query, or any other read, may still take from the machine.
+    """Return the bytes that a search query, or any other read, may still allocate.
 
-    Unused bytes count less than for writes, so that a quarter of the reserve always stays free. The log's
-    entries and frames are large objects, which do not fit into the gaps between small ones.
+    Fewer unused bytes count as free than for writes, so that a quarter of the reserve always remains. That
+    quarter is needed for log entries and network frames, which are too large to reuse fragmented memory.
     """
     return available_bytes(min(process_memory.unused, RESERVE // 4)) + int(QUERY_RESERVE_SHARE * RESERVE)
 
 
 def free_for_lua() -> int:
-    """Return the bytes that the machine, the container and `ulimit` all leave to this process."""
+    """Return the bytes that Lua may allocate within the limits of the machine, container and `ulimit`."""
     return min(_fields("/proc/meminfo").get("MemAvailable", UNLIMITED), below_limits())
 
 
 def below_limits() -> int:
-    """Return the bytes that the container and `ulimit` leave to this process, apart from the reserve."""
+    """Return the bytes until this process reaches the limit of its container or `ulimit`, minus `RESERVE`."""
     limits = _limits()
     own = _fields("/proc/self/status") if limits else {}
     free = (limit - own[field] for field, limit in limits.items() if field in own)
@@ -90,9 +95,10 @@ def below_limits() -> int:
 
 
 def without_fragmentation(counted: int) -> int:
-    """Return what `below_limits` would be if gaps took only `counted` bytes of the addresses under `ulimit`.
+    """Return what `below_limits` would be if only `counted` bytes of fragmentation counted against `ulimit`.
 
-    Gaps in a container always count. They are pages in use, and no large value fits into them.
+    In a container, fragmentation always counts in full: those pages are resident, and large values cannot use
+    them.
     """
     free = min(_limits().values(), default=UNLIMITED) - process_memory.bytes() - counted
     if (container := _container_limit()) is not None:
@@ -101,7 +107,7 @@ def without_fragmentation(counted: int) -> int:
 
 
 def _limits() -> dict[str, int]:
-    """Return the limits of this process in bytes, by the field of /proc/self/status that each limits."""
+    """Return the limits of this process in bytes, by the field of /proc/self/status that each applies to."""
     limits = {
         "RssAnon": _container_limit(),
         "VmSize": resource.getrlimit(resource.RLIMIT_AS)[0],
@@ -111,14 +117,14 @@ def _limits() -> dict[str, int]:
 
 
 def has_limit_on_addresses() -> bool:
-    """Return whether `ulimit` limits this process. It also counts pages that were returned."""
+    """Return whether `ulimit -d` or `-v` is set. Both count address space, even if it is not resident."""
     return bool(_limits().keys() & {"VmSize", "VmData"})
 
 
 def _fields(path: str) -> dict[str, int]:
-    """Return the sizes that `_find_sizes` names from a file of /proc, in bytes. A missing file has none.
+    """Return the fields that `_find_sizes` matches in a file of /proc, in bytes; none if the file is missing.
 
-    A script may ask every 10 ms, so the other fifty lines are not parsed.
+    A running script may call this every 10 ms, so the other fifty lines of the file are not parsed.
     """
     try:
         with open(path, "rb", buffering=0) as file:

@@ -1,11 +1,14 @@
-"""Memory pressure: what a node holds beside its state gives way to the entries that it must apply.
+"""Memory pressure: frees garbage and aborts snapshots when a node needs the memory to apply entries.
 
-When a node applies an entry, it may hold much more than the leader did: a flushed database that the leader
-has freed long ago, or the old values that its own snapshot keeps. That node cannot refuse the entry, and its
-reports come too late (`free_memory`). So every node checks its memory between two entries while it holds
-anything of that kind, and lets go of it if memory is short. None of this is state, so the result of an entry
-stays the same (decision 69). In the same way, old keys give way to the snapshot that replaces them
-(`storage.snapshots.transfer`).
+When a follower applies an entry, it may be using much more memory than the leader did for the same entry. For
+example, it may not have freed a flushed database yet, or its own snapshot may be keeping old values alive.
+The follower cannot refuse the entry, and its reports of free memory (`free_memory`) would reach the leader
+too late.
+
+So while a node holds any such extra memory, it checks its free memory between entries, and releases the extra
+memory if it runs short. Garbage and running snapshots are not part of the replicated state, so this never
+changes the result of an entry (decision 69). For the same reason, a follower may free its old keys early
+while it loads a snapshot from the leader (`storage.snapshots.transfer`).
 """
 
 from __future__ import annotations
@@ -22,21 +25,21 @@ if TYPE_CHECKING:
     from ironkv.state.keyspace.keyspace import Keyspace
 
 UNMEASURED_BYTES: Final = 1 << 20
-"""Growth of the process after which an entry waits for a measurement, which takes about 0.1 ms."""
+"""Change of the process size in bytes after which free memory is checked before the next entry (0.1 ms)."""
 HELD_MIN: Final = machine_memory.RESERVE
-"""Bytes that a snapshot may take before it yields to mere headroom. Its buffers alone need about a third."""
+"""Bytes that a snapshot may use before it is aborted just to keep headroom. A third is for its buffers."""
 
 
 class MemoryPressure:
-    """Frees garbage at once, and gives up a snapshot in progress, when the machine runs short of memory."""
+    """The check that frees garbage immediately, and aborts a running snapshot, when memory runs short."""
 
     def __init__(self, group: Group, empty: int, is_cache: Callable[[], bool]) -> None:
-        """`empty` has the bytes that the process needs without any key."""
+        """Register the checks. `empty` is the memory use in bytes of the process without any keys."""
         self._limits = group.settings.limits
         self._empty = empty
         self._is_cache = is_cache
         self._first_size = 0
-        """Size of the process at the first measurement since a snapshot or a check began, else 0."""
+        """Process size at the first measurement during the current snapshot or comparison; 0 if none runs."""
         self._first_used = 0
         """Bytes in use at that time, which excludes the free pages of the process."""
         self._keyspace = group.keyspace
@@ -48,7 +51,11 @@ class MemoryPressure:
         group.keyspace.observers.report_string_copies(self._before_string_copy)
 
     def _before_string_copy(self, size: int) -> None:
-        """Give up a snapshot amid an entry: with one bit in each bitmap, a short one can double the data."""
+        """Abort the snapshot, even in the middle of an entry, if a string of `size` bytes cannot be copied.
+
+        Waiting until the next entry could be too late. A short entry that sets one bit in each of many
+        bitmaps copies all of them, and can double the memory use.
+        """
         if not _has_room_for_snapshot(size):
             self._persistence.give_up_snapshot()
 
@@ -57,14 +64,14 @@ class MemoryPressure:
             self.check()
 
     def check(self) -> None:
-        """Let go of what the machine has no room for. No entry may be running."""
+        """Release garbage and snapshots if memory is short. Call this only between entries."""
         keyspace = self._keyspace
         if not keyspace.captures:
             self._first_size = 0
         if not holds_extra(keyspace):
             return
         self._measured_size = process_memory.own_bytes()
-        # Freeing only costs a pause, so it begins well before writes are refused.
+        # Freeing garbage costs nothing but a pause, so do it well before writes would be refused.
         free = machine_memory.available_bytes(process_memory.unused)
         if free < machine_memory.RESERVE:
             keyspace.free_at_once()
@@ -72,22 +79,23 @@ class MemoryPressure:
             self._check_snapshot(free)
 
     def _check_snapshot(self, free: int) -> None:
-        """Hurry or give up the snapshot or check in progress. Writes may take `free` bytes."""
+        """Speed up or abort the running snapshot or comparison. `free` is the bytes that writes may take."""
         used = process_memory.bytes()
         if not self._first_size:
             self._first_size = self._measured_size
             self._first_used = used
         taken = used - self._first_used
         spare = machine_memory.until_full(process_memory.unused) - self._headroom()
-        if spare < 3 * taken:  # the sooner a snapshot ends, the fewer old values it collects
+        if spare < 3 * taken:  # the sooner a snapshot finishes, the fewer old values it keeps
             self._persistence.hurry_snapshot()
-        # A snapshot must end before it costs keys or writes. But one that fits into the pages of the process
-        # goes on, or a fragmented node could never shorten its log.
+        # Abort a snapshot before it causes evictions or refused writes. But let it continue if it only reuses
+        # pages that the process already has. Otherwise a fragmented node could never finish a snapshot and
+        # trim its log.
         has_grown = self._measured_size - self._first_size > HEADROOM // 4
         is_in_the_way = (spare < 0 and taken > HELD_MIN) or (free < HEADROOM and self._is_cache())
         if (has_grown and is_in_the_way) or (free < machine_memory.RESERVE and not _has_room_for_snapshot(0)):
             self._persistence.give_up_snapshot()
-            self._keyspace.free_at_once()  # a snapshot keeps flushed databases
+            self._keyspace.free_at_once()  # the snapshot was keeping flushed databases alive
 
     def _headroom(self) -> int:
         """Return the bytes that must stay free so that no write is refused, and no cache shrinks."""
@@ -98,10 +106,10 @@ class MemoryPressure:
 
 
 def holds_extra(keyspace: Keyspace) -> bool:
-    """Return whether memory is held beside the state: by the garbage, or by a snapshot in progress."""
+    """Return whether garbage or a running snapshot or comparison uses memory in addition to the data."""
     return bool(keyspace.captures) or keyspace.garbage.is_pending
 
 
 def _has_room_for_snapshot(size: int) -> bool:
-    """Return whether a snapshot may take `size` more bytes. Like a read, it must work on a full node."""
+    """Return whether a snapshot may allocate `size` more bytes. Like a read, it may use the reserve."""
     return size <= machine_memory.free_for_query()

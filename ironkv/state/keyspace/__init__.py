@@ -1,4 +1,4 @@
-"""The keyspace: 16 databases of typed values with deadlines, and the tables beside them.
+"""The keyspace: 16 databases of typed values with deadlines, and the tables with all other replicated state.
 
 Guarantees
     A key is expired for all replicas from the same entry on. A draft never changes the keyspace below it.

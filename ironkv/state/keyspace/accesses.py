@@ -3,9 +3,9 @@
 Each node records the reads of its own clients, and the writes in the log. So records differ between nodes.
 They are not state, and no write may depend on them. A database has records only while its policy needs them.
 
-A key gets its record when it is created, and the record shares the key's name object. If a later request added
-the record, it would store a second copy of the name. Overwriting or reading small keys would then take about
-100 more bytes per key, and make a nearly full node evict keys.
+A key gets its record when it is created, and the record shares the key's name object. If a later request
+added the record, it would store a second copy of the name. Overwriting or reading small keys would then take
+about 100 more bytes per key, and make a nearly full node evict keys.
 
 Keys that are older than the recording, for example those of a snapshot, count as last used when the recording
 began. They get their records slot by slot: when a slot is first used, or else within about two minutes.

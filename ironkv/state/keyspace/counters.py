@@ -20,7 +20,7 @@ class KeyspaceCounters(Struct):
     misses: int = 0
     """Keys that reads have not found."""
     clears: int = 0
-    """Flushes of a database, and steps of `Keyspace.sweep`. After each, the memory must be measured again."""
+    """Number of flushes and of calls of `Keyspace.sweep`. After each, the memory must be measured again."""
     swept: int = 0
     """Large values, and keys of flushed databases, that `Keyspace.sweep` has freed."""
 

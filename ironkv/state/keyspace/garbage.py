@@ -14,7 +14,7 @@ the result would be lost data. So the interpreter's reference count decides, for
 object in it. Of a shared object, the garbage only drops its own reference, and the last user frees it as
 usual.
 
-Nothing here is part of the state. Each node frees at its own pace, or at once.
+Nothing here is part of the state. Each node frees at its own pace, or immediately.
 """
 
 from __future__ import annotations
@@ -162,7 +162,7 @@ class Garbage:
                 self._counters.swept += heap.is_counted
 
     def free_all(self) -> None:
-        """Free everything at once."""
+        """Free everything immediately."""
         self._counters.swept += self.pending_values
         self.heaps.clear()
         self._bytes = 0

@@ -266,13 +266,13 @@ class Keyspace:
         self.report_new_state(cause)
 
     def discard_keys(self) -> None:
-        """Free all keys at once, and tell no observer. Nothing may use this keyspace until `adopt`."""
+        """Free all keys now, without telling observers. Nothing may use this keyspace until `adopt`."""
         for database in self.used():
             database.drop_keys()
         self.free_at_once()
 
     def close(self) -> None:
-        """Let go of the state. This keyspace must not be used any more.
+        """Release the state. This keyspace must not be used any more.
 
         Its databases and tables refer back to it, and a node does not search its old objects for cycles. So
         without this call, the whole state would stay in memory.
@@ -359,7 +359,8 @@ class Keyspace:
         """Leave the memory of a database's present keys to `sweep`, if they are many or a snapshot runs.
 
         Without an allowance, nobody may be calling `sweep`, as in a replay or a tool. The keys are then freed
-        at once. Otherwise a log that fills and flushes a database ten times would need ten times its memory.
+        immediately. Otherwise a log that fills and flushes a database ten times would need ten times the
+        memory.
         """
         is_held_by_snapshot = bool(self.captures) and len(self.garbage.flushed) < DATABASES
         if is_held_by_snapshot or (self.garbage.allowance and len(database) > SWEEP_WORTH):
@@ -376,7 +377,7 @@ class Keyspace:
         """Free up to `slots` slots of flushed databases, and a slice of garbage. Return whether more is left.
 
         Freeing a million keys takes a quarter of a second, which is too long for one iteration of the event
-        loop. A snapshot in progress needs the flushed databases, so they stay until it ends.
+        loop. A snapshot in progress needs the flushed databases, so they stay until it is done.
         """
         if self.garbage.flushed and not self.captures:
             self.counters.clears += 1

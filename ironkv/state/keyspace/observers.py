@@ -12,17 +12,17 @@ simulations check that after every entry. Two things are left out on purpose. As
 count as changed if a consumer group reads it, or if a trim frees a block that holds no entry. And on a shard,
 the keys of slots that it does not own do not exist for commands, so they do not exist for observers either.
 
-No trial measures an observer. So a notice must take about constant time, or remove what it visits. An
+Dry runs do not measure observers. So a call must take about constant time, or remove what it visits. An
 observer that has more to do only notes the change, and does its work once after the entry.
 
 An observer belongs to one node. The offline tools have none, and a draft only those that `draft_begun` gives
 it. The one exception is the state machine's own `ChangeRecorder`, which follows the same two rules, and
 writes only after it has stopped observing:
 
-    O1  An observer never changes the state. Other replicas, and a replay of the log, would lack that change.
+    O1  An observer never changes the state. Other replicas, and a replay of the log, would miss that change.
     O2  An observer only takes notes, such as "this key is dirty", and does its work between two entries. It
         is called in the middle of a command, sometimes before the new value is stored. And an exception
-        there would end the command on this replica only.
+        there would abort the command on this replica only.
 """
 
 from __future__ import annotations
@@ -186,7 +186,8 @@ class Observers:
     def report_string_copies(self, make_room: Callable[[int], None]) -> None:
         """Call a function with the length of each long string that a write is about to copy for a capture.
 
-        Unlike an `Observer` (O2), it acts at once, because the copy may not fit. It must not raise.
+        Unlike an `Observer` (O2), the function acts immediately, because the copy may not fit. It must not
+        raise.
         """
         self.before_string_copy = make_room
 

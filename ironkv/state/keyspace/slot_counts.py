@@ -63,7 +63,7 @@ class SlotCounts:
         for block, known in enumerate(sums):
             if known is None:
                 slots = BLOCKS[block]
-                # The flags come first, because a trial may be ended between any two steps.
+                # The flags come first, because a dry run may be aborted between any two statements.
                 self._write_seen[slots] = bytes(BLOCK_SLOTS)
                 sums[block] = total_size(by_slot[slots])
         return cast("list[int]", sums[:])

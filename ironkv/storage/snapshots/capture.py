@@ -1,12 +1,14 @@
-"""Copy-on-write snapshot of the keyspace while it serves commands, without a fork and without a pause.
+"""Capture: a copy-on-write view of the keyspace, which lets a snapshot run without a fork or a pause.
 
-`walk` encodes the groups that changed since the last snapshot, slot by slot. Before a write changes a slot
-that was not encoded yet, `before_write` detaches it. So all images show the state at the moment when
-`Capture` was created. It also keeps the data of databases that are cleared or swapped meanwhile.
+`walk` encodes the slot groups that have changed since the last snapshot, one slot at a time, while clients
+keep writing. Suppose that the walk has reached slot 100 when a SET is about to change slot 9,000. The
+keyspace first calls `before_write`, which *detaches* slot 9,000: it makes a shallow copy for the walk to
+encode later. So all images show the state at the moment when the `Capture` was created. A database that is
+flushed or swapped during the walk is kept in the same way.
 
-Detaching a slot copies its references, and there may be no memory for that. `walk` then reads the slot in
-place, so a snapshot of a state that does not change always succeeds. A write cannot wait, and must not fail.
-If a write needs a copy that does not fit, the capture gives up (`has_given_up`).
+There may not be enough memory even for a shallow copy. `walk` then reads the slot in place, so a snapshot
+always succeeds if there are no writes. A write, however, can neither wait nor fail. If a write needs a copy
+that does not fit, the capture is aborted instead (`has_given_up`).
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ Place = tuple[int, int]
 """(database, slot)."""
 
 UNCHECKED_BYTES: Final = 1 << 20
-"""Bytes of copies after which a capture asks again whether there is room."""
+"""Bytes that a capture may copy before it checks the free memory again."""
 SLOT_BYTES: Final = 400
 """Approximate bytes of a detached slot without its dicts."""
 TABLE_BYTES_PER_SLOT: Final = 120
@@ -44,7 +46,7 @@ TABLE_BYTES_PER_COPY: Final = 170
 
 
 class HeldSlot(Struct, gc=False):
-    """Former contents of a slot that are still in memory (`features.memory.held_memory`)."""
+    """The old contents of a slot that are still in memory (see `features.memory.held_memory`)."""
 
     contents: Any
     references: int
@@ -54,14 +56,15 @@ class HeldSlot(Struct, gc=False):
 
 
 def weight_of(values: dict[bytes, Value], references: int) -> int:
-    """Return `HeldSlot.weight`. Most values are strings or packed, so their length is about their size."""
+    """Return `HeldSlot.weight`. Most values are strings or packed bytes, whose length is about their size."""
     return references + sum(map(length_hint, values.values()))
 
 
 class Capture:
-    """Snapshot in progress.
+    """The state of the keyspace at one moment, for a snapshot or a comparison of replicas.
 
-    It is created between two commands, and the keyspace then reports slot changes. Captures may overlap.
+    Create it between two commands. From then on, the keyspace calls `before_write` before it changes a slot.
+    Several captures can exist at the same time.
     """
 
     def __init__(
@@ -71,9 +74,11 @@ class Capture:
         *,
         for_check: bool = False,
     ) -> None:
-        """`has_room(size)` tells whether the machine can spare that many bytes for a copy.
+        """Capture the current state. `has_room(size)` returns whether `size` bytes are free for a copy.
 
-        A capture `for_check` has all groups with keys, and leaves the changed ones due for the next snapshot.
+        A capture for a snapshot covers the slot groups that have changed, and resets their changed flags.
+        With `for_check`, it covers all slot groups that have keys, and leaves the flags for the next
+        snapshot.
         """
         self._keyspace = keyspace
         self.has_room = has_room
@@ -82,9 +87,9 @@ class Capture:
         self._checked = 0
         """Value of `_copied` at the last call of `has_room`."""
         self._in_place: Place | None = None
-        """Last slot that `walk` has begun to read without a copy."""
+        """The last slot that `walk` started to read in place, because there was no memory for a copy."""
         self.has_given_up = False
-        """Whether a write has changed a slot that could not be copied. `walk` must not be continued then."""
+        """Whether a write has changed a slot that could not be copied. If so, `walk` must not be resumed."""
         self.stamp_ms = keyspace.stamp_ms
         self.keys = sum(map(len, keyspace.used()))
         self.extras = encode_globals(keyspace)
@@ -93,16 +98,17 @@ class Capture:
         self._deadlines: dict[int, list[dict[bytes, int] | None]] = {}
         self._todo: dict[int, bytearray] = {}
         self._where: dict[int, int] = {}
-        """Identity of a slot's dict → `database * SLOTS + slot` at the start. SWAPDB moves the dict.
+        """`database * SLOTS + slot` at the start of the capture, by the `id` of the slot's dict.
 
-        Slots outside `groups` are missing.
+        The dict identifies the slot, because SWAPDB can move it to another database. Only the slots of
+        `groups` are listed.
         """
         if for_check:
             wanted = [(database, bytearray(map(bool, database.values))) for database in keyspace.used()]
         else:
             wanted = keyspace.mark_images()
         for database, slots in wanted:
-            # Copy the lists, because clearing a database empties its lists slot by slot.
+            # Copy the lists, because freeing a flushed database removes their items slot by slot.
             index = database.index
             values = database.values[:]
             self._values[index], self._deadlines[index] = values, database.deadlines[:]
@@ -115,15 +121,15 @@ class Capture:
             numbers = range(index * SLOTS, (index + 1) * SLOTS)
             self._where.update(zip(map(id, compress(values, todo)), compress(numbers, todo), strict=True))
         self.detached: dict[int, HeldSlot] = {}
-        """Slots that are detached and not completely encoded yet, by the identity of their original dict.
+        """Detached slots that are not completely encoded yet, by the `id` of their original dict.
 
-        The contents of each are an iterator over the parts of its image.
+        The `contents` of each slot are an iterator over the parts of its image.
         """
         self._walked = 0
         keyspace.add_capture(self.before_write)
 
     def before_write(self, values: dict[bytes, Value]) -> None:
-        """Keep the image of the slot with these values before it changes, unless that is done."""
+        """Detach the slot whose dict is `values`, unless it is already detached or encoded."""
         number = self._where.get(id(values))
         if number is None:
             return
@@ -135,7 +141,7 @@ class Capture:
             self.end()
 
     def _detach(self, index: int, slot: int) -> bool:
-        """Keep an image of a slot that later changes do not affect. Return False if memory is too short."""
+        """Make a copy of a slot that later writes do not affect. Return False if the copy does not fit."""
         values = self._values[index][slot]
         if values:
             copied = self._copied
@@ -149,7 +155,7 @@ class Capture:
         return True
 
     def _before_copy(self, size: int) -> None:
-        """Raise MemoryError if a copy does not fit. In a container, the allocation would kill the node."""
+        """Raise MemoryError if a copy does not fit. In a container, trying would get the node OOM-killed."""
         self._copied += size
         if self._copied - self._checked >= UNCHECKED_BYTES:
             self._checked = self._copied
@@ -157,9 +163,9 @@ class Capture:
                 raise MemoryError
 
     def walk(self) -> Iterator[tuple[tuple[int, int], list[Any] | None]]:
-        """Yield the parts of each group as `(group, [slot, part])`, then `(group, None)` at its end.
+        """Yield `(group, [slot, part])` for each part of a slot group's image, and then `(group, None)`.
 
-        The keyspace may change between two of them. The end of the iteration ends the capture.
+        The keyspace may change between two items. After the last item, the capture is released.
         """
         for group in self.groups:
             self._walked += 1
@@ -188,11 +194,11 @@ class Capture:
 
     @property
     def progress(self) -> float:
-        """Fraction of the groups that `walk` has reached, from 0 to 1."""
+        """Fraction of the slot groups that `walk` has reached, from 0 to 1."""
         return self._walked / max(len(self.groups), 1)
 
     def end(self) -> None:
-        """Stop tracking changes and release the state, which may have been cleared meanwhile."""
+        """Stop tracking changes, and release the captured slots, which may belong to a flushed database."""
         self._keyspace.remove_capture(self.before_write)
         self._values = {}
         self._deadlines = {}
@@ -200,13 +206,13 @@ class Capture:
         self.detached = {}
 
     def abandon(self) -> None:
-        """Abort the capture. Its groups remain due for the next one."""
+        """Abort the capture, and mark its slot groups as changed so that the next snapshot includes them."""
         self.end()
         mark_changed(self._keyspace, self.groups)
 
 
 def mark_changed(keyspace: Keyspace, groups: Iterable[tuple[int, int]]) -> None:
-    """Make the next `Capture` include these groups even if they do not change."""
+    """Make the next `Capture` include these slot groups even if they do not change."""
     for index, group in groups:
         changed = keyspace.database(index).changed
         changed[group * GROUP_SLOTS : (group + 1) * GROUP_SLOTS] = b"\1" * GROUP_SLOTS

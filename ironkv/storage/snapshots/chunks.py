@@ -1,4 +1,4 @@
-"""Snapshot chunks: joins slot images to chunks of bounded size, and computes the digests of groups."""
+"""Snapshot chunks: packs slot images into chunks of limited size, and computes a digest per slot group."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ CHUNK_BYTES: Final = 256 << 10
 
 
 class Chunker:
-    """Splits the output of `Capture.walk` into chunks, group by group. At most one chunk is incomplete."""
+    """Collector that turns the output of `Capture.walk` into chunks. A chunk never spans two slot groups."""
 
     def __init__(self) -> None:
         self._content: list[Any] = []
@@ -20,7 +20,7 @@ class Chunker:
         self._bytes = 0
 
     def take(self, group: SlotGroup, piece: list[Any] | None) -> Chunk | None:
-        """Add [slot, part] of a group, or None at its end. Return the chunk that this completes, if any."""
+        """Add `[slot, part]`, or None at the end of a slot group. Return the chunk if it is now complete."""
         if piece is not None:
             self._content += piece
             self._bytes += len(piece[1])
@@ -34,16 +34,16 @@ class Chunker:
 
 
 def extras(content: bytes) -> Chunk:
-    """Return the chunk with the state outside the slots."""
+    """Return the chunk for the state outside the slots, such as users and functions."""
     return Chunk(EXTRAS, 0, [0, content], last=True)
 
 
 class Digests:
-    """Digests of all groups whose chunks were added."""
+    """The digests of all slot groups whose chunks were added."""
 
     def __init__(self) -> None:
         self.by_group: dict[SlotGroup, bytes] = {}
-        """Digest of each group; empty if the group has no keys any more."""
+        """Digest of each slot group; `b""` if the slot group no longer has any keys."""
         self._digest = slot_codec.GroupDigest()
 
     def add(self, chunk: Chunk) -> None:

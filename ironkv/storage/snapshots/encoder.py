@@ -1,7 +1,7 @@
-"""Snapshot encoder: turns a capture into chunks, in slices on the event loop.
+"""Snapshot encoder: turns a capture into chunks, in short slices of time on the event loop.
 
-The disk thread computes the digests of the chunks. For a snapshot (`writer`), it also stores them. For a
-comparison of replicas (`hasher`), it does not.
+The chunks are handed to the disk thread, which computes their digests. For a snapshot (`writer`), that thread
+also compresses and stores them. For a comparison of replicas (`hasher`), it discards them.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from ironkv.storage.snapshots.store import Chunk, SlotGroup
 from ironkv.system import clock
 
 ORDER_BYTES: Final = 2 << 20
-"""Image bytes handed to the disk thread at once."""
+"""Bytes of images that are handed to the disk thread as one task."""
 QUEUED_MAX: Final = 16 << 20
-"""Maximum image bytes waiting for the disk. Beyond that, the walk waits too."""
+"""Maximum bytes of images that may wait for the disk thread. Encoding pauses while there are more."""
 WRITE_COPIES: Final = 3
-"""Copies that the disk thread makes of a part. They matter for a huge element, which no part divides."""
-NO_MEMORY: Final = "too little memory is free for copies of the data"
+"""Number of copies that the disk thread makes of an image. They matter for a single huge element."""
+NO_MEMORY: Final = "not enough free memory to keep copies of the data that clients are changing"
 
 
 class AppliedState(Protocol):
-    """The state to capture: what `state.machine.state_machine` has made of the log."""
+    """The state to capture, as `state.machine.state_machine` has built it by applying the log."""
 
     keyspace: Keyspace
     applied: int
@@ -36,12 +36,12 @@ class AppliedState(Protocol):
 
 
 class EncoderEnv(Protocol):
-    """Everything that the encoder needs from outside."""
+    """The clock and the disk thread, which the node provides and tests replace."""
 
     def monotonic_ms(self) -> float: ...
 
     def in_thread(self, work: Callable[[], object], done: Done) -> None:
-        """Run `work` outside the event loop, in order. `done` is then called on the loop."""
+        """Run `work` in the disk thread, after all earlier work. Then call `done` on the event loop."""
 
 
 def reason_of(error: BaseException) -> str:
@@ -50,7 +50,7 @@ def reason_of(error: BaseException) -> str:
 
 
 class CaptureEncoder:
-    """Encoding of one capture. Its owner calls `step` until there is an `error`, or it `is_complete`."""
+    """The encoding of one capture. The owner calls `step` until `is_complete` is true or `error` is set."""
 
     def __init__(
         self, env: EncoderEnv, capture: Capture, store: Callable[[list[Chunk]], int] = lambda chunks: 0
@@ -65,7 +65,7 @@ class CaptureEncoder:
         """Complete chunks not yet handed to the disk thread."""
         self._chunks_bytes = 0
         self._orders: deque[list[Chunk]] = deque()
-        """Chunks of the tasks that the disk thread has not begun, oldest first."""
+        """Chunks of each task that the disk thread has not started yet, oldest first."""
         self._tasks = 0
         """Number of tasks that the disk thread has not finished."""
         self._queued = 0
@@ -83,12 +83,12 @@ class CaptureEncoder:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all is encoded and every task has succeeded, however small it was."""
+        """Whether everything is encoded, and all tasks of the disk thread have succeeded."""
         return self._walk is None and not self._tasks and self.error is None
 
     @property
     def work_ms(self) -> float:
-        """Processor time in ms that the slices and the tasks have taken so far."""
+        """CPU time in ms that the encoding has used so far, on the event loop and in the disk thread."""
         return 1000 * (self._loop_s + self._thread_s)
 
     @property
@@ -98,7 +98,7 @@ class CaptureEncoder:
         return self._encoded - self._released + of_disk_thread + self.capture.table_bytes
 
     def step(self, slice_ms: float) -> bool:
-        """Encode for about `slice_ms`. Return False if there was nothing to do but to wait."""
+        """Encode for about `slice_ms`. Return False if encoding is done or must wait for the disk thread."""
         if self.capture.has_given_up:
             self.give_up()
         if self._walk is None or self._queued >= QUEUED_MAX:
@@ -106,22 +106,23 @@ class CaptureEncoder:
         began_s = clock.cpu_s()
         try:
             self._encode(self._walk, self._env.monotonic_ms() + slice_ms)
-        except MemoryError:  # the walk only reads, so the state is not in doubt
+        except MemoryError:  # the walk only reads, so the keyspace is still consistent
             self.error = NO_MEMORY
             self.stop()
         self._loop_s += clock.cpu_s() - began_s
         return True
 
     def give_up(self) -> None:
-        """Fail for lack of memory, unless everything is encoded."""
+        """Abort with `NO_MEMORY`, unless everything is already encoded."""
         if self._walk is not None:
             self.error = NO_MEMORY
             self.stop()
 
     def stop(self) -> None:
-        """Release the state and the waiting chunks at once. From now on, they would count as data.
+        """Release the captured state and the waiting chunks immediately.
 
-        Tasks of the disk thread may still hold this object.
+        Tasks of the disk thread may keep this object alive for a while. Any memory that it still held would
+        then count against `maxmemory`, because the encoder is no longer known to be running.
         """
         self.capture.end()
         self._orders.clear()
@@ -129,7 +130,7 @@ class CaptureEncoder:
         self._walk = None
 
     def in_thread(self, work: Callable[[], object], done: Done) -> None:
-        """Run `work` in the disk thread, and add its time to `work_ms`."""
+        """Run `work` in the disk thread, and add its CPU time to `work_ms`."""
 
         def timed() -> None:
             began_s = clock.cpu_s()
@@ -139,7 +140,7 @@ class CaptureEncoder:
         self._env.in_thread(timed, done)
 
     def add_task(self, work: Callable[[], object], size: int = 0) -> None:
-        """Give the disk thread work that must succeed, and that holds `size` bytes of images."""
+        """Queue a task that holds `size` bytes of images. If the task fails, the whole encoding fails."""
 
         def done(error: BaseException | None) -> None:
             self._queued -= size

@@ -1,8 +1,8 @@
-"""State hasher: computes the digest that replicas compare (`replication.comparison`).
+"""State hasher: computes the digest that replicas compare with each other (`replication.comparison`).
 
-A *check* encodes the whole state as a snapshot would, and keeps only the digest. It has a capture of its own,
-so a check and a snapshot never wait for each other. A busy node is taking a snapshot much of the time, and
-would otherwise miss many comparisons.
+A *check* encodes the whole state as a snapshot would, but keeps only the digest. Each check has its own
+capture, so a check and a snapshot can run at the same time. A busy node is taking a snapshot most of the
+time, and would miss many comparisons if a check had to wait for it.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from ironkv.storage.snapshots.encoder import AppliedState, CaptureEncoder, Encod
 log = logging.getLogger(__name__)
 
 WORK_PER_INTERVAL_MS: Final = 3_000.0
-"""Processor time in ms that checks may take in each `cluster.compare_every_s`: by default, 1 % of a core."""
+"""CPU time in ms that checks may use per `cluster.compare_every_s`. By default, that is 1 % of a core."""
 
 
 class StateHasher:
-    """Runs one check at a time. It calls `hashed(index, digest)` on the loop."""
+    """The runner of checks, one at a time. It calls `hashed(index, digest)` on the event loop after each."""
 
     def __init__(self, env: EncoderEnv, machine: AppliedState, hashed: Callable[[int, bytes], None]) -> None:
         self._env = env
@@ -32,11 +32,11 @@ class StateHasher:
         """Encoder of the check in progress, if there is one."""
         self._index = 0
         self._work_ms = 0.0
-        """Processor time in ms of the last complete check."""
+        """CPU time in ms of the last complete check."""
         self.failures = 0
-        """Number of checks that have failed since then."""
+        """Number of checks that have failed since the last complete one."""
         self.has_room: Callable[[int], bool] = lambda size: True
-        """Function that tells whether the machine can spare some bytes for a copy."""
+        """Function that returns whether the given number of bytes is free for a copy."""
 
     @property
     def active(self) -> bool:
@@ -44,15 +44,15 @@ class StateHasher:
 
     @property
     def index(self) -> int | None:
-        """Entry of the check in progress, if there is one."""
+        """Log index of the state that is being hashed, or None if no check is running."""
         return self._index if self.active else None
 
     @property
     def intervals(self) -> int:
-        """Number of intervals from one check to the next.
+        """Number of comparison intervals from one check to the next, which keeps the CPU cost limited.
 
-        It is a power of two, so replicas need not agree on it: one that checks every fourth interval meets
-        all those that check more often.
+        The number is a power of two, so replicas need not agree on it. A replica that checks every fourth
+        interval does so at the same entries as the replicas that check every first or second interval.
         """
         count = 1
         while count * WORK_PER_INTERVAL_MS < self._work_ms:
@@ -73,12 +73,12 @@ class StateHasher:
             self.encoder = None
 
     def give_up(self) -> None:
-        """Let the check fail for lack of memory, unless it has encoded everything."""
+        """Make the running check fail because memory is short, unless it has already encoded everything."""
         if self.encoder is not None:
             self.encoder.give_up()
 
     def step(self, slice_ms: float) -> None:
-        """Do one slice of the check in progress, if there is one."""
+        """Continue the running check, if there is one, for about `slice_ms`."""
         encoder = self.encoder
         if encoder is None:
             return

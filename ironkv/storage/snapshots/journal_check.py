@@ -1,9 +1,11 @@
 """Journal check: detects a journal that is older than the node's newest snapshot.
 
-A node takes a snapshot only of entries that are on disk in its journal. So the journal reaches at least as
-far. One that ends earlier is an older copy, for example from a disk that was rolled back or a restored file.
-The node has then forgotten later votes and entries. Only a snapshot that was received may be ahead of the
-journal, after a crash during its installation.
+A node completes a snapshot only after its journal has all the included entries on disk. So if the snapshot is
+at entry 900 and the journal ends at entry 700, the journal must be an older copy, for example a restored file
+or a disk that was rolled back. The node has then forgotten votes and entries, which Raft does not allow.
+
+The exception is a snapshot that was received from the leader. It may be ahead of the journal if the node
+crashed while installing it.
 """
 
 from __future__ import annotations
@@ -13,9 +15,9 @@ from ironkv.storage.snapshots.store import SnapshotStore
 
 
 def find_mismatch(journal: Journal, snapshots: SnapshotStore) -> str | None:
-    """Return why the journal does not match the newest snapshot, or None.
+    """Return a message that explains why the journal does not match the newest snapshot, or None.
 
-    A missing journal is not a mismatch: the node then knows that it has forgotten everything.
+    A missing journal is not a mismatch, because the node then knows that it has lost its votes and entries.
     """
     newest = snapshots.newest
     if newest is None or journal.hard is None or newest.index in snapshots.received:
@@ -23,7 +25,7 @@ def find_mismatch(journal: Journal, snapshots: SnapshotStore) -> str | None:
     if journal.last_index < newest.index:
         return (
             f"the journal ends at entry {journal.last_index}, but held entry {newest.index} when this node "
-            "took its newest snapshot: it is an older copy, and later votes and entries are lost"
+            "took its newest snapshot. The journal must be an older copy, so later votes and entries are lost"
         )
     held = journal.first_index <= newest.index + 1 and journal.commit >= newest.index
     if held and journal.term(newest.index) != newest.term:

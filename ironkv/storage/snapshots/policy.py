@@ -1,15 +1,16 @@
 """Snapshot policy: decides when to take a snapshot, and how much of the journal to keep.
 
-A restart repeats the work of applying the entries since the last snapshot. So the next one is due once that
-work is a few times that of a snapshot. It is also due once the journal has grown by a number of bytes or
-entries, or if the last one is old and anything has changed.
+After a restart, a node loads its newest snapshot and applies all later entries again. To keep restarts short,
+a snapshot is due once applying those entries has taken a few times as long as taking a snapshot does. A
+snapshot is also due once the journal has grown by a configured number of bytes or entries, or if the last
+snapshot is old and anything has changed.
 
-The journal is then trimmed up to the newest snapshot, except for a tail. From this tail, a follower that was
-briefly disconnected catches up, which is cheaper than a transfer of the whole state. The journal also keeps
-entries that a follower will need soon. Otherwise a follower that receives a snapshot while clients write
-would need the next one immediately, and so on.
+After a snapshot, the journal is trimmed up to the snapshot's index, except for a *tail* of recent entries. A
+follower that was briefly disconnected catches up from the tail, which is cheaper than receiving the whole
+state. The journal also keeps the entries that a lagging follower will need soon. Otherwise a follower that
+receives a snapshot while clients keep writing would need another snapshot immediately, and never catch up.
 
-A small or nearly full disk lowers the limits of the settings (`fit`).
+If the disk is small or nearly full, `fit` lowers the configured sizes.
 """
 
 from __future__ import annotations
@@ -29,36 +30,37 @@ if TYPE_CHECKING:
 MARK_BYTES: Final = 1 << 20
 """Approximate bytes between two recorded log positions."""
 WORK_FACTOR: Final = 4
-"""Work of applying entries that makes a snapshot due, as a multiple of the work of the last snapshot.
+"""Time spent applying entries after which a snapshot is due, as a multiple of the last snapshot's CPU time.
 
 Loading a snapshot takes a little longer than writing it. So the slowest restart takes about five times as
-long as one without entries. A lower factor would cost a node more of its time while it runs.
+long as a restart directly after a snapshot. With a lower factor, a running node would spend more of its time
+on snapshots.
 """
 PAUSE_FACTOR: Final = 2
-"""Time after a snapshot in which work makes no other one due, as a multiple of that snapshot's duration.
+"""Pause after a snapshot during which `WORK_FACTOR` is ignored, as a multiple of that snapshot's duration.
 
-It matters only on a saturated node. There a snapshot takes about 15 % of the processor time, and lasts until
-the next one would be due. The pause lowers that to 5 to 7 %, at the price of a slower restart.
+The pause matters only on a saturated node. There, a snapshot gets about 15 % of the CPU time, and lasts until
+the next one is due. The pause lowers the average to 5 to 7 %, at the price of a slower restart.
 """
 SIZE_FACTOR: Final = 2
 """Minimum growth of the journal that makes a snapshot due, as a multiple of the size of the last one."""
 RETRY_MS: Final = 60_000.0
-"""Delay in ms before the next snapshot after a failed one."""
+"""Delay in ms before a failed snapshot is retried."""
 SHORT_RETRY_MS: Final = 2_000.0
-"""Delay in ms if a follower waits for a snapshot, or if the disk is short of space.
+"""Delay in ms before a retry if a follower is waiting for a snapshot, or if disk space is low.
 
-Any snapshot may free some, because keys may have been deleted.
+Each new snapshot may free disk space, because keys may have been deleted since the last one.
 """
 SPARED: Final = 4
-"""Maximum journal kept for a follower that catches up, as a multiple of the growth that makes a snapshot due.
+"""Maximum journal size that is kept for a lagging follower, as a multiple of the growth between snapshots.
 
-A follower that lags further is receiving more slowly than clients write. Keeping its entries would let the
-journal grow until the disk is full.
+A follower that lags even further is receiving entries more slowly than clients write them. Keeping the
+entries for it would let the journal grow until the disk is full.
 """
 
 
 class LogPosition(msgspec.Struct, frozen=True):
-    """Position in the log: the applied entry, and the bytes and apply time of all entries up to it."""
+    """A position in the log: an entry's index, and the total bytes and apply time of the entries up to it."""
 
     index: int
     bytes: int
@@ -66,7 +68,7 @@ class LogPosition(msgspec.Struct, frozen=True):
 
 
 class SnapshotPolicy:
-    """Counts log growth; `due` and `trim_to` return the decisions. Times are in ms of the steady clock."""
+    """Tracker of log growth, whose decisions are `due` and `trim_to`. Times are monotonic, in ms."""
 
     def __init__(self, settings: SnapshotSection, now: float) -> None:
         self._settings = settings
@@ -80,7 +82,7 @@ class SnapshotPolicy:
         self._failed_at = -inf
         self._paused_until = -inf
         self._work_ms = 0.0
-        """Processor time in ms of the last snapshot; 0 until this process has taken one."""
+        """CPU time in ms of the last snapshot; 0 until this process has taken one."""
         self._size = 0
         """Compressed bytes of the newest snapshot."""
         self.snapshot_index = 0
@@ -88,7 +90,7 @@ class SnapshotPolicy:
         self._tail_bytes = settings.trailing_log_bytes
 
     def fit(self, *, growth_max: int, tail_max: int) -> None:
-        """Set the bytes of new entries, and those of the tail, for which the disk has space."""
+        """Limit the journal's growth between snapshots, and its tail, to the bytes that the disk can hold."""
         self._growth_max = growth_max
         self._tail_bytes = min(self._settings.trailing_log_bytes, tail_max)
 
@@ -110,18 +112,19 @@ class SnapshotPolicy:
 
     @property
     def _enough(self) -> int:
-        """Bytes of journal growth that make a snapshot due.
+        """Bytes of journal growth after which a snapshot is due.
 
-        The value grows with the data. Otherwise rewriting a large state would cost more than the writes
-        themselves.
+        The threshold grows with the data. Otherwise rewriting a large state would cost more than the clients'
+        writes themselves.
         """
         return max(self._settings.after_journal_bytes, SIZE_FACTOR * self._size)
 
     @property
     def behind(self) -> bool:
-        """Whether the journal has grown enough for the next snapshot while one is being taken.
+        """Whether the journal has grown enough for the next snapshot while this one is still running.
 
-        The work of the entries does not count: a shorter restart is no reason to slow down a saturated node.
+        The running snapshot then gets more CPU time. The time spent applying entries is ignored here, because
+        a shorter restart is not worth slowing down a saturated node.
         """
         return self.bytes_since_begun >= self._enough
 
@@ -132,12 +135,12 @@ class SnapshotPolicy:
 
     @property
     def bytes_since(self) -> int:
-        """Size of these entries."""
+        """Bytes of the entries applied since the newest complete snapshot began."""
         return self.applied.bytes - self._last.bytes
 
     @property
     def bytes_since_begun(self) -> int:
-        """Size of the entries applied since the last snapshot began, which may still be in progress."""
+        """Bytes of the entries applied since the latest snapshot began, even if it is not complete yet."""
         return self.applied.bytes - self._begun.bytes
 
     @property
@@ -153,8 +156,8 @@ class SnapshotPolicy:
     def due(self, now: float, *, short_of_room: bool = False, wanted: bool = False) -> bool:
         """Return whether a snapshot should begin.
 
-        `short_of_room`: the disk is short of space, and any snapshot lets the journal be trimmed. `wanted`: a
-        follower needs a snapshot, and there is none.
+        `short_of_room` means that disk space is low, so any snapshot helps by letting the journal be trimmed.
+        `wanted` means that a follower needs a snapshot, and no usable one exists.
         """
         settings = self._settings
         entries = self.entries_since
@@ -180,9 +183,9 @@ class SnapshotPolicy:
         self._last_at = now
 
     def finished(self, manifest: Manifest | None, size: int, now: float, work_ms: float = 0.0) -> None:
-        """Record the end of a snapshot. `manifest` is None if it failed.
+        """Record that a snapshot has completed, or has failed if `manifest` is None.
 
-        `size` has the bytes of all its images, and `work_ms` the processor time that it took.
+        `size` is the compressed bytes of all its images, and `work_ms` is the CPU time that it took.
         """
         if manifest is None:
             self._failed_at = now
@@ -195,11 +198,11 @@ class SnapshotPolicy:
         self._size = size
 
     def trim_to(self, pinned: int, matched: int, keep_tail: bool = True) -> int:
-        """Return the last entry that the journal may drop.
+        """Return the index up to which the journal may be trimmed.
 
-        `pinned` is the index of the oldest snapshot that is being sent: its receiver needs all later entries.
-        `matched` is the highest index that all reachable followers have. Without `keep_tail`, free space is
-        more important than a short catch-up of the others.
+        `pinned` is the index of the oldest snapshot that is being sent, whose receiver will need all later
+        entries. `matched` is the highest index that all reachable followers have. If `keep_tail` is false, no
+        tail is kept for disconnected followers, because disk space matters more.
         """
         spared = max(matched, self._back(SPARED * self._enough))
         if not keep_tail:
@@ -211,7 +214,7 @@ class SnapshotPolicy:
         return min(self.snapshot_index, pinned, tail, spared)
 
     def _back(self, size: int) -> int:
-        """Return the entry after which about `size` bytes were applied; 0 if there were fewer."""
+        """Return the index of the entry about `size` bytes before the last applied one, or else 0."""
         if self.applied.bytes <= size:
             return 0
         place = bisect_left(self.marks, self.applied.bytes - size, key=lambda mark: mark.bytes)

@@ -1,7 +1,8 @@
-"""Salvage of a damaged snapshot: loads its intact chunks, and names the slots of the others.
+"""Salvage: loads the intact chunks of a corrupt snapshot, and reports which slots have lost keys.
 
-Each key is loaded with its whole value or not at all. An older image never takes the place of a damaged one,
-because its values would pass for current. Only offline tools use this. It holds the records in memory.
+A key is loaded with its complete value or not at all. An older image is never loaded in place of a corrupt
+one, because its stale values would look current. Only the offline tools use this module, which reads all
+records into memory.
 """
 
 from __future__ import annotations
@@ -31,19 +32,19 @@ from ironkv.storage.snapshots.store import (
 )
 
 Image: TypeAlias = dict[int, Record]
-"""Intact records of one group, by the numbers of their chunks."""
+"""Intact records of one slot group, by chunk number."""
 ImageId: TypeAlias = tuple[SlotGroup, int]
-"""Group of an image, and the index of the snapshot that wrote it. Images are stored in this order."""
+"""An image's slot group, and the index of the snapshot that wrote it. LMDB stores images in this order."""
 
 
 @dataclass(slots=True)
 class SnapshotLoss:
-    """What a salvaged state lacks."""
+    """The data that is missing from a salvaged state."""
 
     slots: dict[int, int] = field(default_factory=dict)
     """Slots that may have lost keys, as a bit set for each database."""
     has_unknown_slots: bool = False
-    """Whether images are missing whose slots are unknown. These slots may show an older image."""
+    """Whether the digest shows that unknown images are missing. Their slots may have stale values."""
     has_lost_tables: bool = False
     """Whether the users and the other state outside the slots are lost."""
 
@@ -52,7 +53,7 @@ class SnapshotLoss:
 
 
 def load_intact_chunks(path: Path, manifest: Manifest, keyspace: Keyspace) -> SnapshotLoss:
-    """Fill an empty keyspace with what is left of a snapshot in the store at `path`. Raises FatalError."""
+    """Load what is intact of a snapshot at `path` into an empty keyspace. Raises FatalError."""
     loss = SnapshotLoss()
     images = _images_of(list(read_table(path / DATA, b"images")), manifest)
     extras = images.pop(EXTRAS, {}).get(0)
@@ -73,7 +74,7 @@ def load_intact_chunks(path: Path, manifest: Manifest, keyspace: Keyspace) -> Sn
 
 
 def _images_of(records: list[Record], manifest: Manifest) -> dict[SlotGroup, Image]:
-    """Return the image of each group. It is empty if all its chunks are damaged, or may be lost."""
+    """Return the image of each slot group. An image is empty if all its chunks are corrupt or may be lost."""
     found: defaultdict[ImageId, Image] = defaultdict(dict)
     keys = [b"", *(key for key, _ in records), b"\xff\xff"]
     previous: ImageId = (0, 0), 0
@@ -102,9 +103,9 @@ def _images_of(records: list[Record], manifest: Manifest) -> dict[SlotGroup, Ima
 
 
 def _images_between(before: ImageId, after: ImageId, manifest: Manifest) -> Iterator[ImageId]:
-    """Yield the images that the snapshot may have lost in a gap between two others.
+    """Yield the images that may have been in an unreadable range of records between two readable images.
 
-    These include a newer image of the group before the gap, whose surviving image may thus be outdated.
+    The range may have held a newer image of the slot group of `before`. The image `before` may then be stale.
     """
     databases = range(before[0][0], min(after[0][0] + 1, DATABASES))
     for group in product(databases, range(slot_codec.GROUPS)):
@@ -113,17 +114,18 @@ def _images_between(before: ImageId, after: ImageId, manifest: Manifest) -> Iter
 
 
 def _belongs(image: ImageId, manifest: Manifest) -> bool:
-    """Return whether a snapshot uses an image, unless it has a newer one of that group."""
+    """Return whether an image belongs to a snapshot, provided that its slot group has no newer image."""
     group, index = image
-    # Older tables would bring back deleted users. Each snapshot writes its own.
+    # Every snapshot writes the state outside the slots. An older copy could bring back deleted users.
     oldest = manifest.index if group == EXTRAS else manifest.base
     return oldest <= index <= manifest.index
 
 
 def _verified_key(key: bytes, record: bytes) -> bytes | None:
-    """Return the key with which a record's checksum is right, or None.
+    """Return the LMDB key for which the record's checksum is correct, or None.
 
-    The key may have a flipped bit. It would then name other slots than those that are concerned.
+    If the stored key fails, all keys that differ from it in one bit are tested. A flipped bit in the key
+    would otherwise make the report name the wrong slots.
     """
     if is_intact(key, record):
         return key
@@ -133,7 +135,7 @@ def _verified_key(key: bytes, record: bytes) -> bytes | None:
 
 
 def _is_plausible(key: bytes, manifest: Manifest) -> bool:
-    """Return whether the key of a damaged record can be one of this snapshot."""
+    """Return whether the LMDB key of a corrupt record could belong to this snapshot."""
     if len(key) != KEY.size:
         return False
     database, group, index, _ = KEY.unpack(key)
@@ -142,7 +144,7 @@ def _is_plausible(key: bytes, manifest: Manifest) -> bool:
 
 
 def _load_image(path: Path, group: SlotGroup, image: Image, keyspace: Keyspace, loss: SnapshotLoss) -> bytes:
-    """Load the chunks of a group, note the slots in their gaps, and return the digest of these chunks."""
+    """Load a slot group's intact chunks, add the slots of missing chunks to `loss`, and return the digest."""
     database = group[0]
     slots = slot_codec.slots_of(group[1])
     loader = slot_codec.SlotLoader(keyspace.database(database))

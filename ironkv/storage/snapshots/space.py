@@ -1,4 +1,4 @@
-"""Room for snapshots: how much of the disk the newest one takes, and whether the next one may grow."""
+"""Snapshot space: how much disk space the newest snapshot takes, and whether the next one still fits."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from collections.abc import Callable
 from typing import Final, TypeAlias
 
 GroupBytes: TypeAlias = Counter[tuple[int, int]]
-"""Bytes on the disk by (database, group)."""
+"""Bytes on disk by (database, slot group)."""
 
 RECORD_OVERHEAD: Final = 32
 """Approximate bytes of a record's key and of LMDB's headers."""
 
 
 class SnapshotSpace:
-    """Sizes of one `SnapshotStore`, in bytes. The thread that writes reports them; any thread may read.
+    """The sizes in bytes of one `SnapshotStore`. The disk thread updates them, and any thread may read them.
 
-    The size of the file does not tell that of the newest snapshot, because the file also holds older and
-    incomplete ones.
+    The size of the LMDB file is not the size of the newest snapshot, because the file also holds older and
+    incomplete snapshots, and free pages.
     """
 
     def __init__(self, page_bytes: int) -> None:
@@ -26,33 +26,34 @@ class SnapshotSpace:
         """Whether the disk has space for further images (`DiskSpace.for_snapshot`)."""
         self._newest: GroupBytes = Counter()
         self._written: GroupBytes = Counter()
-        """Images of the snapshot in progress."""
+        """Sizes of the images that the snapshot in progress has written."""
         self.written_bytes = 0
-        """Size of these images."""
+        """Total size of those images."""
         self.newest_bytes = 0
         self.refused_bytes = 0
-        """Size that a snapshot had reached when it found no room; 0 once another one is complete."""
+        """Size of a snapshot when it ran out of disk space; 0 after the next complete snapshot."""
         self.scattered_bytes = 0
-        """Free pages that were left when the file last grew. A large record needs adjacent pages.
+        """Bytes of free pages that LMDB could not use when it last grew the file.
 
-        They do not count as room until a snapshot is complete. Otherwise each repetition of a failed snapshot
-        would rely on them, and enlarge the file a little more.
+        A large record needs adjacent pages, so scattered free pages may be useless. They do not count as free
+        space until a snapshot has completed. Otherwise each retry of a failed snapshot would count on those
+        pages again, and would grow the file a little more.
         """
 
     def on_disk(self, record: bytes) -> int:
-        """Return the space that a record takes. LMDB gives whole pages to one of more than half a page."""
+        """Return the bytes that a record takes on disk. LMDB rounds records above half a page up to pages."""
         size = len(record) + RECORD_OVERHEAD
         if size > self._page_bytes // 2:
             size += -size % self._page_bytes
         return size
 
     def begin(self) -> None:
-        """Record that the images of an incomplete snapshot are gone."""
+        """Start counting a new snapshot, after the images of any incomplete one were removed."""
         self._written = Counter()
         self.written_bytes = 0
 
     def take(self, images: GroupBytes, free: int, *, is_last: bool) -> bool:
-        """Count further images, and return whether they fit. `free` has the free pages of the file."""
+        """Count more images, and return whether they fit. `free` is the bytes of free pages in the file."""
         self._written.update(images)
         self.written_bytes += images.total()
         self.scattered_bytes = min(self.scattered_bytes, free)

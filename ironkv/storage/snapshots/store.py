@@ -1,6 +1,6 @@
-"""Snapshot store: complete states by log index, in an LMDB environment of their own.
+"""Snapshot store: keeps snapshots on disk, by the index of their last log entry.
 
-Because of that, writing a snapshot never delays a commit of the journal.
+The snapshots have their own LMDB environment, so writing one never delays a commit of the journal.
 
 Tables      manifests   index u64 → record(manifest): a complete snapshot
             images      database u8 | group u16 | index u64 | chunk u32 → record(chunk)
@@ -10,16 +10,18 @@ Tables      manifests   index u64 → record(manifest): a complete snapshot
     chunk    = msgpack([slot, part, slot, part, …])             zstd; parts: see `state.keyspace.slot_codec`
     manifest = msgpack of the fields of `Manifest`
 
-A group of eight slots is written if one of them has changed since the last snapshot. So a snapshot's image of
-a group is the one with the highest index from the snapshot's `base` to its own index. Snapshots share
-unchanged images. The state outside the slots is stored as group 0 of database 255.
+A snapshot writes a slot group (eight slots) only if one of its slots has changed, and shares all other images
+with earlier snapshots. For example, slot group 3 has images with the indexes 100 and 250. Snapshot 200 then
+uses image 100, and snapshot 300 uses image 250. In general, a snapshot uses the image with the highest index
+between the snapshot's `base` and its own index. The state outside the slots, such as users, is stored as
+group 0 of database 255.
 
 Invariants
-    S1  a manifest exists only if everything it needs is durable: it is written last, in its own transaction
-    S2  nothing that a kept manifest needs is removed before a newer manifest is durable
-    S3  images above the newest manifest are leftovers of an incomplete snapshot
-    S4  the manifest's digest covers all its groups, so a missing image is detected like a damaged one
-    S5  all images of a snapshot, also the shared ones, are read and checked before its manifest is written
+    S1  A manifest is written last, in its own transaction. So it exists only if all its images are durable.
+    S2  No image that a kept manifest needs is removed before a newer manifest is durable.
+    S3  Images with a higher index than the newest manifest are leftovers of an incomplete snapshot.
+    S4  A manifest's digest covers all slot groups, so a missing image is detected like a corrupt one.
+    S5  All images of a snapshot, including shared ones, are read and verified before its manifest is written.
 """
 
 from __future__ import annotations
@@ -58,14 +60,14 @@ SNAPSHOT_TABLES: Final = (b"manifests", b"images")
 FORMAT: Final = 1
 LEVEL: Final = 1
 EXTRAS: Final = (255, 0)
-"""Group that stores the state outside the slots."""
+"""The pseudo slot group that stores the state outside the slots."""
 PRUNE_KEYS: Final = 1_000
 """Maximum images removed in one transaction."""
 LOAD_BYTES: Final = 1 << 20
 """Bytes of the records that are read at once while a snapshot is loaded."""
 CHECK_BYTES: Final = 2 << 20
 CHECK_RECORDS: Final = 200
-"""Bytes, and number of records, after which a step of a check for damage ends."""
+"""Maximum records (and `CHECK_BYTES`, maximum bytes) that one step of a checksum verification reads."""
 WHOLE: Final = 1 << 62
 """Size limit in bytes that no image reaches."""
 
@@ -79,7 +81,7 @@ _RECEIVED = 1
 """Flag of a manifest: the snapshot came from another node, and may be ahead of the journal."""
 
 SlotGroup: TypeAlias = tuple[int, int]
-"""(database, group)."""
+"""(database, number of the slot group)."""
 Record: TypeAlias = tuple[bytes, bytes]
 """Key and value, as stored in the images table and as sent to a follower."""
 
@@ -89,17 +91,17 @@ class Manifest:
     """Description of a complete snapshot."""
 
     index: int
-    """Last entry whose effects it includes."""
+    """Index of the last log entry that the snapshot includes."""
     term: int
     """Term of that entry."""
     base: int
-    """Minimum index of its images."""
+    """Lowest index of an image that the snapshot may use: that of the last snapshot that wrote everything."""
     stamp_ms: int
     """Cluster time of the state, in ms."""
     digest: bytes
     """Result of `state.keyspace.slot_codec.digest_of_state`."""
     membership: tuple[int, Configuration] = (0, ALONE)
-    """Members of the cluster as of `index`: the index of the entry that names them, and the configuration.
+    """The cluster's members as of `index`: the index of the last configuration entry, and that configuration.
 
     Index 0 means the members that the data directory was created with. See `StateMachine.membership`.
     """
@@ -108,7 +110,7 @@ class Manifest:
     took_ms: int = 0
     keys: int = 0
     bytes_written: int = 0
-    """Compressed bytes of the groups that had changed."""
+    """Compressed bytes of the slot groups that this snapshot wrote itself."""
 
     def packed(self, flags: int = 0) -> bytes:
         """Encode this manifest as a record of the manifests table."""
@@ -121,14 +123,14 @@ class Manifest:
     def unpacked(cls, record: bytes) -> Manifest:
         """Decode a manifest record. Raises Damaged, or FatalError if it is of another version."""
         if len(record) < _HEAD.size:
-            raise Damaged("a snapshot's manifest is cut short")
+            raise Damaged("a snapshot's manifest is truncated")
         try:
             plain = unpack(record[_HEAD.size :])
             key = _INDEX.pack(plain["index"])
         except (ValueError, TypeError, LookupError, struct.error, UnpackError) as damage:
             raise Damaged(f"a snapshot's manifest cannot be read: {damage!r}") from damage
         _verified(key, record, f"the manifest of snapshot {plain['index']}")
-        if "members" in plain:  # format from before members could change
+        if "members" in plain:  # an old format, from before membership changes existed
             del plain["members"]
             plain["membership"] = [0, b""]
         if set(plain) != {field.name for field in fields(cls)}:
@@ -147,7 +149,7 @@ class Manifest:
 
 
 def lost_for_good(error: BaseException | None) -> bool:
-    """Return whether LMDB has reported its own state as unreliable (MDB_PANIC)."""
+    """Return whether the error is MDB_PANIC, after which the LMDB environment cannot be used any more."""
     return isinstance(error, lmdb.PanicError) or isinstance(
         getattr(error, "__cause__", None), lmdb.PanicError
     )
@@ -173,7 +175,7 @@ def _is_manifest(plain: dict[str, Any]) -> bool:
 
 
 class Chunk(NamedTuple):
-    """Part of a group's image. `last` marks the end of the group."""
+    """A piece of a slot group's image. `last` is true for the final piece."""
 
     group: SlotGroup
     number: int
@@ -183,16 +185,19 @@ class Chunk(NamedTuple):
 
 
 class Damaged(FatalError):
-    """Error: an image or a manifest fails verification."""
+    """Corruption: an image or a manifest has failed verification."""
 
 
 class SnapshotStore:
-    """Snapshots of one data directory. One thread writes; any thread reads, in short transactions."""
+    """The snapshots of one data directory. One thread writes; any thread may read, in short transactions."""
 
     def __init__(
         self, path: Path, map_size: int = 1 << 40, *, readonly: bool = False, accept_loss: bool = False
     ) -> None:
-        """With `accept_loss`, damaged manifests are left out if an intact one remains. Raises FatalError."""
+        """Open the store. Raises FatalError.
+
+        With `accept_loss`, corrupt manifests are ignored, provided that at least one manifest is intact.
+        """
         self.path = path
         try:
             self._env = open_env(path, map_size, SNAPSHOT_TABLES, readonly=readonly)
@@ -210,13 +215,13 @@ class SnapshotStore:
             raise
         self.space = SnapshotSpace(self._env.stat()["psize"])
         self.digests: dict[SlotGroup, bytes] = {}
-        """Digests of the newest snapshot's groups, set by `load` and by `SnapshotWriter`."""
+        """Digests of the newest snapshot's slot groups, set by `load` and by `SnapshotWriter`."""
         self.expected: dict[SlotGroup, int] = {}
-        """Index of each group's image in that snapshot. The disk is damaged if `plan` finds other images."""
+        """Index of each slot group's image in the newest snapshot. If `plan` differs, the file is corrupt."""
         self.damaged_index = -1
-        """Index of the newest snapshot that any reader has found damaged."""
+        """Index of the newest snapshot in which any reader has found corruption; -1 if there is none."""
         self.on_damage: Callable[[str], None] = lambda what: None
-        """Called with a description of new damage, in the thread that has found it."""
+        """Function that gets a description of newly found corruption, in the thread that found it."""
 
     # -- contents
 
@@ -238,7 +243,7 @@ class SnapshotStore:
         return manifests
 
     def view(self) -> dict[str, int]:
-        """Return sizes in bytes."""
+        """Return the bytes of the file (`bytes_used`), of the free pages in it, and of LMDB's map."""
         info = self._env.info()
         page = self._env.stat()["psize"]
         with self._env.begin() as txn:
@@ -259,7 +264,7 @@ class SnapshotStore:
         self.space.begin()
 
     def _remove_misplaced(self) -> None:
-        """Remove damaged records whose keys are out of order. They mislead LMDB's search for other keys."""
+        """Remove corrupt records whose keys are out of order, because they mislead LMDB's binary search."""
         with self._env.begin(write=True, db=self._images) as txn:
             cursor = txn.cursor()
             keys = list(cursor.iternext(values=False))
@@ -275,9 +280,9 @@ class SnapshotStore:
         return self.put_records([self._record(index, chunk) for chunk in chunks])
 
     def put_records(self, records: list[Record]) -> int:
-        """Write image records durably, for example those of another node.
+        """Write encoded records durably, for example those that another node has sent.
 
-        Return their bytes. Raises FatalError.
+        Return their total bytes. Raises FatalError, also if the disk has no space for them.
         """
         images: GroupBytes = Counter()
         for key, record in records:
@@ -285,7 +290,7 @@ class SnapshotStore:
         before = self.view()
         if not self.space.take(images, before["bytes_free"], is_last=EXTRAS in images):
             raise FatalError(
-                f"no room for a snapshot in {self.path}: the disk is too full. See {FULL_DISK_GUIDE}"
+                f"not enough free disk space for a snapshot in {self.path}. See {FULL_DISK_GUIDE}"
             )
         try:
             with self._env.begin(write=True, db=self._images) as txn:
@@ -316,14 +321,15 @@ class SnapshotStore:
         return key, _sealed(key, flags, body)
 
     def finish(self, manifest: Manifest, *, received: bool = False) -> None:
-        """Write the manifest, which makes the snapshot current (S1).
+        """Write the manifest, which makes the snapshot current (S1). Raises FatalError.
 
-        `received`: it came from another node.
+        `received` says that the snapshot came from another node.
         """
         key = _INDEX.pack(manifest.index)
         try:
             with self._env.begin(write=True, db=self._manifests) as txn:
-                # One damaged manifest would keep the node from starting, so all are written again.
+                # Rewrite all manifests from memory, because a single corrupt one would keep the node from
+                # starting.
                 txn.drop(self._manifests, delete=False)
                 for each in self.manifests:
                     flags = _RECEIVED if each.index in self.received else 0
@@ -360,7 +366,8 @@ class SnapshotStore:
     def _superseded(self) -> Iterator[bytes]:
         """Yield the keys of images that no snapshot needs, apart from those of an incomplete one (S3)."""
         indexes = [manifest.index for manifest in self.manifests]
-        # An image is needed if the first snapshot from its index on uses it: no later one would otherwise.
+        # It is enough to look at the first snapshot at or after an image's index. If that snapshot does not
+        # use the image, no later snapshot does.
         used: dict[tuple[SlotGroup, int], int] = {}
         for key, index in sorted(self._all_keys(), reverse=True):
             place = bisect_left(indexes, index)
@@ -370,12 +377,12 @@ class SnapshotStore:
                     yield key
 
     def _all_keys(self) -> Iterator[tuple[bytes, int]]:
-        """Yield each image's key and its snapshot's index. Raises Damaged if a key cannot be right."""
+        """Yield each record's key and its snapshot's index. Raises Damaged for an invalid key."""
         with self._env.begin(db=self._images) as txn:
             keys = list(txn.cursor().iternext(values=False))
         for before, key in pairwise([b"", *keys]):
             if len(key) != KEY.size or key <= before:
-                raise Damaged(f"{self.path} has an image under {key[:32]!r}, which is not a valid key there")
+                raise Damaged(f"{self.path} has a record with an invalid or misplaced key: {key[:32]!r}")
         for key in keys:
             yield key, KEY.unpack(key)[2]
 
@@ -389,17 +396,17 @@ class SnapshotStore:
             if deleted := self._delete(batch):
                 last = deleted[-1]
         if last is not None:
-            # LMDB reuses freed pages only after one further commit. Without this one, which changes nothing,
-            # the next images would enlarge the file.
+            # LMDB reuses freed pages only after one more commit. Without this transaction, which changes
+            # nothing, the next images would grow the file.
             with self._env.begin(write=True, db=self._images) as txn:
                 txn.put(last, b"")
                 txn.delete(last)
 
     def _delete(self, keys: list[bytes]) -> list[bytes]:
-        """Delete records in one transaction, and return their keys.
+        """Delete records in one transaction, and return the keys that were deleted.
 
-        LMDB cannot delete a large record whose first page is lost. That one is left behind. Otherwise no
-        image could ever be removed again, and the disk would fill up.
+        LMDB cannot delete a large record whose first page is corrupt, so that record is skipped. Otherwise
+        every later pruning would fail on it, and the disk would fill up.
         """
         while keys:
             key = keys[0]
@@ -408,7 +415,10 @@ class SnapshotStore:
                     for key in keys:
                         txn.delete(key)
             except lmdb.CorruptedError:
-                log.warning("%s is damaged, and stays until `ironkv compact`", _named(self.path, key))
+                log.warning(
+                    "%s is damaged and cannot be deleted. `ironkv compact` will free its disk space",
+                    _named(self.path, key),
+                )
                 keys = [each for each in keys if each != key]
             else:
                 break
@@ -417,7 +427,7 @@ class SnapshotStore:
     # -- reading
 
     def plan(self, manifest: Manifest) -> list[tuple[SlotGroup, int]]:
-        """Return the groups of a snapshot, each with the index of its image."""
+        """Return the slot groups of a snapshot, each with the index of the image that the snapshot uses."""
         newest: dict[SlotGroup, int] = {}
         for key, index in self._all_keys():
             if manifest.base <= index <= manifest.index:
@@ -426,9 +436,9 @@ class SnapshotStore:
         return list(newest.items())
 
     def records(self, group: SlotGroup, index: int, after: int = -1, maximum: int = WHOLE) -> list[Record]:
-        """Return the records of one image after its chunk `after`, until they exceed `maximum` bytes.
+        """Return the records of one image that follow chunk number `after`, up to about `maximum` bytes.
 
-        Return none if the image does not have that chunk. Raises Damaged if records are missing.
+        The list is empty if the image has no chunk `after`. Raises Damaged if records are missing.
         """
         begin = KEY.pack(*group, index, max(after, 0))
         found: list[Record] = []
@@ -450,20 +460,21 @@ class SnapshotStore:
 
     @staticmethod
     def group_of(key: bytes) -> SlotGroup:
-        """Return the group of a record."""
+        """Return the slot group that a record's key names."""
         database, group, _, _ = KEY.unpack(key)
         return database, group
 
     @staticmethod
     def chunk_of(key: bytes) -> int:
-        """Return the number of a record's chunk within its group."""
+        """Return the chunk number that a record's key names."""
         chunk: int = KEY.unpack(key)[3]
         return chunk
 
     def load(self, manifest: Manifest, keyspace: Keyspace) -> Iterator[float]:
-        """Fill an empty keyspace. Yield the progress from 0 to 1, so that the caller may pause.
+        """Load a snapshot into an empty keyspace, yielding the progress from 0 to 1.
 
-        Verifies every checksum, and finally the digest of the whole state. Raises Damaged.
+        The caller can pause at each yield. This verifies every checksum, and finally the digest of the whole
+        state. Raises Damaged.
         """
         plan = self.plan(manifest)
         digests: dict[SlotGroup, bytes] = {}
@@ -489,11 +500,11 @@ class SnapshotStore:
             with closing(Keyspace()) as keyspace:
                 for done in loading(self.path, manifest, held, keyspace, {}, skips_keys=True):
                     yield done / len(plan)
-        except MemoryError as error:  # a record may claim any size
+        except MemoryError as error:  # a corrupt record can claim any size
             raise Damaged(f"{self.path}: a record does not fit into memory") from error
 
     def verify_decoded(self, manifest: Manifest) -> Iterator[float]:
-        """Do what `verify` does, and also decode and count the keys, a few at a time. Raises FatalError."""
+        """Like `verify`, but also decode and count the keys, a few at a time. Raises FatalError."""
         plan = self.plan(manifest)
         held = (self._image(group, index) for group, index in plan)
         with closing(Keyspace()) as keyspace:
@@ -506,10 +517,10 @@ class SnapshotStore:
             )
 
     def load_key(self, manifest: Manifest, keyspace: Keyspace, key: bytes) -> Iterator[float]:
-        """Do what `load` does, but only for the tables and the keys with this name.
+        """Like `load`, but load only the state outside the slots, and `key` in each database.
 
-        If this snapshot has itself written the key's group, no other group is read. Otherwise all are hashed,
-        because only the digest shows that no newer image is missing (S4).
+        If this snapshot wrote the key's slot group itself, no other slot group is read. Otherwise all slot
+        groups are hashed, because only the digest can show that no newer image is missing (S4).
         """
         plan = self.plan(manifest)
         number = slot_of(key) // slot_codec.GROUP_SLOTS
@@ -534,26 +545,26 @@ class SnapshotStore:
                 return
             after = self.chunk_of(key)
 
-    # -- damage (`replication.scrubbing`)
+    # -- corruption (`replication.scrubbing`)
 
     @property
     def is_damaged(self) -> bool:
-        """Whether the newest snapshot is known to be damaged."""
+        """Whether the newest snapshot is known to be corrupt."""
         newest = self.newest
         return newest is not None and not self.is_usable(newest)
 
     def is_usable(self, manifest: Manifest) -> bool:
-        """Return whether a snapshot shares no image with one that was found damaged."""
+        """Return whether a snapshot shares no image with a snapshot that was found to be corrupt."""
         return manifest.base > self.damaged_index
 
     @contextmanager
     def noting_damage(self, manifest: Manifest | None = None) -> Iterator[None]:
-        """Note and report a Damaged that the block raises for a snapshot, by default for the newest."""
+        """If the block raises Damaged, mark the snapshot (by default the newest) as corrupt, and re-raise."""
         try:
             yield
         except Damaged as damage:
             manifest = manifest or self.newest
-            # A snapshot that was pruned meanwhile only seems damaged.
+            # A snapshot that was pruned while it was being read only looks corrupt.
             if manifest is not None and manifest in self.manifests and self.is_usable(manifest):
                 self.damaged_index = manifest.index
                 self.on_damage(str(damage))
@@ -578,10 +589,10 @@ class SnapshotStore:
 
     def _must_have(self, manifest: Manifest, expected: dict[SlotGroup, int]) -> None:
         if dict(self.plan(manifest)) != expected:
-            raise Damaged(f"{self.path}: snapshot {manifest.index} is not whole: an image is missing")
+            raise Damaged(f"{self.path}: snapshot {manifest.index} is incomplete: some data is missing")
 
     def check_plan(self, manifest: Manifest) -> None:
-        """Raise Damaged if a snapshot is known to lack an image."""
+        """Raise Damaged if an image of the snapshot is missing. Only the newest snapshot can be checked."""
         if self._is_expected(manifest):
             self._must_have(manifest, self.expected)
 
@@ -590,7 +601,7 @@ class SnapshotStore:
         return self.expected.get(EXTRAS) == manifest.index
 
     def check_newest(self) -> Iterator[None]:
-        """Verify the manifests, and `check` the newest snapshot, in the writing thread. Raises Damaged."""
+        """Verify all manifests and the newest snapshot's images, in the disk thread. Raises Damaged."""
         newest = self.newest
         if newest is None or not self._is_expected(newest):
             return  # a snapshot that was just received and verified is not loaded yet
@@ -617,18 +628,20 @@ def loading(
     is_partial: bool = False,
     make_loader: Callable[[Database], slot_codec.SlotLoader] = slot_codec.SlotLoader,
 ) -> Iterator[int]:
-    """Fill an empty keyspace from the records of all groups of a snapshot, one record at a time.
+    """Fill an empty keyspace from a snapshot's records. `held` has the records of each slot group.
 
-    Yields the number of the present group, from 1, after each record. Stores the groups' digests in
-    `digests`. Raises Damaged if records are damaged or missing. With `skips_keys`, the keys are only hashed.
-    With `is_partial`, `held` has only some groups, so that a missing one is not noticed.
+    After each record, this yields the position of the current slot group, starting at 1. It stores the
+    digests of the slot groups in `digests`. Raises Damaged if records are corrupt or missing.
+
+    With `skips_keys`, the keys are hashed but not loaded. With `is_partial`, `held` has only some slot
+    groups, so the digest of the whole state is not verified.
     """
     beside = b""
     for number, image in enumerate(held, 1):
         records = iter(image)
         first = next(records)
         group = SnapshotStore.group_of(first[0])
-        # Open the first record at once, because only its checksum shows that `group` is right.
+        # Verify the first record before using `group`. Only its checksum shows that the key is intact.
         contents = chain([open_record(path, *first)], (open_record(path, *each) for each in records))
         if group == EXTRAS:
             beside = b"".join(part for content in contents for part in content[1::2])
@@ -647,7 +660,9 @@ def loading(
         if value := digest.value():
             digests[group] = value
     if not is_partial and slot_codec.digest_of_state(digests, beside, manifest.stamp_ms) != manifest.digest:
-        raise Damaged(f"{path}: snapshot {manifest.index} is not whole: its digest does not match")
+        raise Damaged(
+            f"{path}: snapshot {manifest.index} is incomplete or corrupt: its digest does not match"
+        )
     keyspace.advance(manifest.stamp_ms)
     keyspace.applied_index = manifest.index
 
@@ -673,7 +688,7 @@ def is_intact(key: bytes, record: bytes) -> bool:
 def _verified(key: bytes, record: bytes, what: str) -> bytes:
     """Return the body of a record. Raises Damaged, or FatalError if it has another format."""
     if len(record) < _HEAD.size:
-        raise Damaged(f"{what} is cut short")
+        raise Damaged(f"{what} is truncated")
     _, version, _ = _HEAD.unpack_from(record)
     if not is_intact(key, record):
         raise Damaged(f"{what} is damaged (checksum)")
@@ -700,7 +715,7 @@ def open_record(path: Path, key: bytes, record: bytes) -> list[Any]:
 
 
 def rekeyed(path: Path, key: bytes, record: bytes, index: int) -> Record:
-    """Return the same record for the snapshot at `index`. Raises Damaged."""
+    """Return a record with the key and checksum that it has in the snapshot at `index`. Raises Damaged."""
     database, group, _, chunk = KEY.unpack(key)
     body = _verified(key, record, _named(path, key))
     new = KEY.pack(database, group, index, chunk)
@@ -722,21 +737,21 @@ def unsealed(path: Path, sent: Any, index: int) -> Record:
 
 def _named(path: Path, key: bytes) -> str:
     database, group, index, chunk = KEY.unpack(key)
-    return f"{path}: chunk {chunk} of database {database}, group {group}, of snapshot {index}"
+    return f"{path}: chunk {chunk} of database {database}, slot group {group}, of snapshot {index}"
 
 
 def check_whole(
     path: Path, group: SlotGroup, records: list[Record], of: str = "", *, first: int = 0, cut: bool = False
 ) -> None:
-    """Raise Damaged unless the records are all chunks of an image from `first` on, in order.
+    """Raise Damaged unless the records are all chunks of an image from number `first` on, in order.
 
-    `cut`: the last chunks were not requested.
+    `cut` says that the caller has stopped reading before the last chunk. `of` is added to the error message.
     """
     numbers = [KEY.unpack(key)[3] for key, _ in records]
     lasts = [is_last(value) for _, value in records]
     expected = [False] * (len(records) - 1) + [not cut]
     if numbers != list(range(first, first + len(records))) or lasts != expected:
-        raise Damaged(f"{path}: the image of database {group[0]}, group {group[1]}{of} is not whole")
+        raise Damaged(f"{path}: chunks are missing in database {group[0]}, slot group {group[1]}{of}")
 
 
 def is_last(record: bytes) -> bool:

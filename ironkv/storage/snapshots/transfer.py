@@ -1,24 +1,26 @@
-"""Snapshot transfer to a follower that needs entries which the journal has trimmed (Raft §7).
+"""Snapshot transfer: sends a snapshot to a follower that needs entries which were already trimmed (Raft §7).
 
-The follower pulls. So it receives only as much as its disk can store, and continues after a broken
-connection:
+The follower pulls the snapshot. It therefore receives data no faster than its disk can store it, and can
+resume after a broken connection. These are the messages:
 
-    leader → follower   offer    index, manifest         repeated while the follower lacks entries
-    follower → leader   fetch    index, after            the records after `after`, about `FETCH_BYTES`
-    leader → follower   records  index, after, [[key, record], …], more     several of these answer one fetch;
-                                                         more: 2 in this answer, 1 in another, 0 none
-    follower → leader   want     index                   a snapshot from this index on, though the
-                                                         follower lacks no entries (`state_refetch`)
+    leader → follower   offer    index, manifest     repeated for as long as the follower needs a snapshot
+    follower → leader   fetch    index, after        asks for about `FETCH_BYTES` after the record key `after`
+    leader → follower   records  index, after, [[key, record], …], more
+                                                     one fetch is answered by several of these; `more` is 2 if
+                                                     the answer continues, 1 if it is time to fetch again, and
+                                                     0 at the end of the snapshot
+    follower → leader   want     index               asks for a snapshot at this index or later, although the
+                                                     follower has all entries (`state_refetch`)
 
-The follower stores what it fetches in its own images table, as an incomplete snapshot (S3), so a crash leaves
-nothing to repair. When all records are there, it verifies all digests, and only then the snapshot becomes
-current on disk. The follower loads it into a separate keyspace, which replaces the state, and the log
-continues after it.
+The follower stores the records in its own snapshot store without a manifest (S3 in `store`), so a crash
+during the transfer leaves nothing to repair. When all records have arrived, the follower verifies the digest,
+and only then writes the manifest. It loads the snapshot into a separate keyspace, replaces its state with
+that keyspace, and continues with the log entries after the snapshot.
 
-The old and the new state may not fit into memory together. If memory gets short, the follower discards its
-old keys and loads the rest at once. Its event loop stands still meanwhile, so nothing can see or change the
-state without keys. A node that runs out of memory even so restarts with only the new state, because the
-snapshot has become current before it is loaded.
+The old and the new state may not fit into memory together. If memory runs short, the follower frees its old
+keys and loads the rest of the snapshot without pausing. The event loop is blocked during that time, so no
+client or timer can see the node without keys. If the node still runs out of memory, it restarts with only the
+new state, because the manifest was written before loading began.
 """
 
 from __future__ import annotations
@@ -46,45 +48,45 @@ log = logging.getLogger(__name__)
 
 FETCH_BYTES: Final = 1 << 20
 PART_BYTES: Final = 128 << 10
-"""Maximum bytes of records in one snapshot part.
-
-Heartbeats share the connection and must not wait for long.
-"""
+"""Maximum bytes of records in one message. Heartbeats use the same connection, and must not wait long."""
 OFFER_EVERY_MS: Final = 500.0
 TIMEOUT_MS: Final = 60_000.0
-"""Time in ms for which a snapshot and the log after it are kept for a follower that fetches nothing."""
+"""Time in ms without a fetch after which the leader stops keeping a snapshot and its log for a follower."""
 INSTALL_MS: Final = 30_000.0
-"""Maximum silence in ms of a follower that has received everything. After that it gets a newer offer."""
+"""Time in ms that a follower which has all records may stay silent before it is offered a newer snapshot."""
 RETRY_MS: Final = 1_000.0
-"""Time in ms after which an unanswered fetch is repeated.
+"""Time in ms after which an unanswered fetch is retried.
 
-If heartbeats arrive in time, so do snapshot parts.
+This can be short, because a connection that delivers heartbeats in time also delivers records in time.
 """
 LOAD_SLICE_MS: Final = 5.0
 LOAD_ROOM: Final = 96 << 20
-"""Bytes that must stay free while a snapshot is loaded beside the old keys: a record may end a huge value."""
+"""Bytes that must stay free during a load, because one record can complete a huge value."""
 LATEST: Final = 1 << 63
 
 OFFER, FETCH, RECORDS, DIGEST, DIFFERS, WANT, SUSPECT, CONFIRMED, SKIPS = range(9)
-"""Kinds of snapshot parts. DIGEST, DIFFERS, SUSPECT and CONFIRMED belong to `replication.comparison`, and
-SKIPS to `replication.skip_check`."""
+"""Kinds of the messages that `TransferEnv.send_snapshot_part` sends.
+
+DIGEST, DIFFERS, SUSPECT and CONFIRMED belong to `replication.comparison`, and SKIPS to
+`replication.skip_check`.
+"""
 
 
 class TransferEnv(Protocol):
-    """Everything that a transfer needs from outside."""
+    """The clock, the network and the disk thread, which the node provides and tests replace."""
 
     def monotonic_ms(self) -> float: ...
 
     def send_snapshot_part(self, peer: str, part: list[Any]) -> None:
-        """Send a snapshot part to a peer. It may be lost."""
+        """Send a message to a peer. The message may be lost."""
 
     def in_thread(self, work: Callable[[], object], done: Done) -> None:
-        """Run `work` outside the event loop, in order. `done` is then called on the loop."""
+        """Run `work` in the disk thread, after all earlier work. Then call `done` on the event loop."""
 
     def run_later(self, ms: float, work: Callable[[], None]) -> None: ...
 
     def discard_keys(self, index: int) -> bool:
-        """Free all keys of the state if a snapshot at `index` can replace it now, and return whether it can.
+        """If a snapshot at `index` can replace the state now, free all keys and return True.
 
         After True, the caller must install that snapshot before it returns to the event loop.
         """
@@ -92,10 +94,10 @@ class TransferEnv(Protocol):
 
 @dataclass(slots=True)
 class _SnapshotOffer:
-    """Snapshot offered to a follower.
+    """A snapshot that the leader has offered to a follower.
 
-    It remains after a broken connection, until the follower has the snapshot or `stays` gives up. Until then,
-    the snapshot and the log after it are kept.
+    The offer survives a broken connection. It is dropped once the follower has the snapshot, or after a
+    timeout (`stays`). Until then, the leader keeps the snapshot and all log entries after it.
     """
 
     manifest: Manifest
@@ -106,10 +108,7 @@ class _SnapshotOffer:
     """Whether the last records were sent."""
 
     def stays(self, now: float, *, wanted: bool) -> bool:
-        """Return whether to keep the offer.
-
-        `wanted`: the follower still lacks entries, as far as is known.
-        """
+        """Return whether to keep the offer. `wanted` says that the follower still seems to need it."""
         idle = now - self.at
         if self.sent:
             return wanted and idle <= INSTALL_MS
@@ -117,7 +116,7 @@ class _SnapshotOffer:
 
 
 class SnapshotSender:
-    """Leader's side of transfers. Per follower it stores only the offer."""
+    """The leader's side of transfers. Its only state per follower is the current offer."""
 
     def __init__(self, env: TransferEnv, snapshots: SnapshotStore) -> None:
         self._env = env
@@ -134,11 +133,11 @@ class SnapshotSender:
 
     @property
     def offered(self) -> int:
-        """Index of the oldest snapshot for a follower, which also needs the log after it."""
+        """Index of the oldest snapshot that is on offer. The log entries after it must be kept."""
         return min([offer.manifest.index for offer in self._offered.values()], default=LATEST)
 
     def pin(self, manifest: Manifest) -> None:
-        """Keep a snapshot for a client that backs it up, while the client continues to read."""
+        """Keep a snapshot from being pruned for as long as a backup keeps reading it."""
         self._pinned[manifest.index] = manifest, self._env.monotonic_ms()
 
     def renew_pin(self, index: int) -> None:
@@ -147,16 +146,16 @@ class SnapshotSender:
             self._pinned[index] = self._pinned[index][0], self._env.monotonic_ms()
 
     def pinned_records(self, index: int, after: bytes) -> list[Record]:
-        """Return the next records of a pinned snapshot, or none at its end.
+        """Return the records of a pinned snapshot after the key `after`; an empty list at the end.
 
-        Raises Damaged or KeyError. Call it in the disk thread, because it reads from the disk.
+        Raises Damaged, or KeyError if the snapshot is not pinned. Call this in the disk thread.
         """
         manifest, _ = self._pinned[index]
         with self._snapshots.noting_damage(manifest):
             return list(self._behind(manifest, after))
 
     def offer(self, needs_snapshot: tuple[str, ...]) -> None:
-        """Offer the newest snapshot to the connected ones of these followers. Call it often."""
+        """Offer the newest snapshot to these followers, and drop expired offers. Call this periodically."""
         now = self._env.monotonic_ms()
         self._pinned = {index: each for index, each in self._pinned.items() if now - each[1] <= TIMEOUT_MS}
         for peer, offer in list(self._offered.items()):
@@ -172,14 +171,18 @@ class SnapshotSender:
                 self._env.send_snapshot_part(peer, [OFFER, offer.manifest.index, offer.manifest.packed()])
 
     def withdraw_old_offers(self) -> None:
-        """End the transfers of all snapshots but the newest, so that the log after them can be trimmed."""
+        """Abort the transfers of all snapshots but the newest, so that the journal can be trimmed further."""
         for peer, offer in list(self._offered.items()):
             if offer.manifest != self._snapshots.newest:
-                log.warning("the journal has no room to wait for %s, which gets a newer snapshot", peer)
+                log.warning(
+                    "not enough disk space to keep the journal for the snapshot transfer to %s: restarting "
+                    "the transfer with a newer snapshot",
+                    peer,
+                )
                 del self._offered[peer]
 
     def _holds(self, manifest: Manifest) -> bool:
-        """Return whether the snapshot can be sent. It may have been pruned, or found damaged."""
+        """Return whether the snapshot can still be sent: it has not been pruned or found to be corrupt."""
         return manifest in self._snapshots.manifests and self._snapshots.is_usable(manifest)
 
     def fetched(self, peer: str, index: int, after: bytes) -> None:
@@ -189,8 +192,9 @@ class SnapshotSender:
             return  # the follower gets an offer if it still needs a snapshot
         manifest = offer.manifest
         if not after and manifest != self._snapshots.newest:
-            # The follower has nothing of this snapshot, so it gets the newest. If its disk is full, it begins
-            # again and again, and would otherwise keep this node from trimming its journal for ever.
+            # The follower has no records of this snapshot yet, so offer it the newest one instead. A follower
+            # with a full disk starts over again and again, and would otherwise keep this node from ever
+            # trimming its journal.
             del self._offered[peer]
             return
         offer.at = self._env.monotonic_ms()
@@ -203,7 +207,7 @@ class SnapshotSender:
         self._env.in_thread(read, lambda error: self._send(peer, offer, after, found, error))
 
     def _behind(self, manifest: Manifest, after: bytes) -> Iterator[Record]:
-        """Yield records of a snapshot by key, with the snapshot's own index: about FETCH_BYTES."""
+        """Yield about `FETCH_BYTES` of records after the key `after`, rekeyed to the snapshot's index."""
         if self._plan[0] != manifest.index:
             self._snapshots.check_plan(manifest)
             self._plan = manifest.index, self._snapshots.plan(manifest)
@@ -214,8 +218,8 @@ class SnapshotSender:
         for group, index in plan[start:]:
             if size > FETCH_BYTES:
                 return
-            # Skip chunks that were fetched. Reading them again would make the cost of a large value
-            # quadratic.
+            # Skip the chunks that were already fetched. Reading them again for each fetch would take
+            # quadratic time for a large value.
             chunk = SnapshotStore.chunk_of(after) if group == begun else -1
             for key, record in self._snapshots.records(group, index, chunk, FETCH_BYTES - size):
                 size += len(record)
@@ -231,7 +235,7 @@ class SnapshotSender:
     ) -> None:
         manifest = offer.manifest
         if self._offered.get(peer) is not offer or not self._holds(manifest):
-            return  # the snapshot was pruned or found damaged while it was read
+            return  # the snapshot was pruned or found to be corrupt while it was being read
         if error is not None:
             raise (
                 error
@@ -254,10 +258,10 @@ class SnapshotSender:
 
 
 class SnapshotReceiver:
-    """Follower's side of transfers: receives one snapshot at a time.
+    """The follower's side of transfers, which receives one snapshot at a time.
 
-    It calls `begun()` before it writes anything, and `install(manifest, keyspace)` when the snapshot is
-    current on disk and loaded.
+    It calls `begun()` before it writes anything. It calls `install(manifest, keyspace)` once the snapshot is
+    complete on disk and loaded into a new keyspace.
     """
 
     def __init__(
@@ -276,14 +280,14 @@ class SnapshotReceiver:
         self._after = b""
         """Key of the last stored record."""
         self._arrived: list[Record] = []
-        """Records of the incomplete answer."""
+        """Records that have arrived for the current fetch, and are not stored yet."""
         self._asked_at = 0.0
         self._loading = False
         self.bytes = 0
         self.steps = 0
-        """Number of answers that were received, and of slices in which they were loaded."""
+        """Count of answered fetches and of loading slices. It stops increasing if the transfer is stuck."""
         self.has_room: Callable[[int], bool] = lambda size: True
-        """Returns whether so many bytes of memory are free."""
+        """Function that returns whether the given number of bytes of memory is free."""
 
     @property
     def active(self) -> bool:
@@ -293,14 +297,14 @@ class SnapshotReceiver:
         """Handle an offer of the leader of `term`. Raises Damaged if the offer is not valid."""
         try:
             manifest = Manifest.unpacked(packed)
-        except FatalError as fault:  # perhaps a manifest of a later version, which must not stop this node
+        except FatalError as fault:  # perhaps from a newer version, which must not crash this node
             raise Damaged(str(fault)) from fault
         if manifest.term > term:
             raise Damaged(f"it ends with an entry of term {manifest.term}, but the current term is {term}")
         if manifest.index != index or index <= applied or self._loading:
             return
         mine = self._manifest
-        # Another node may offer the same state. Then everything fetched so far remains valid.
+        # A new leader may offer the same state. Everything that was fetched so far then remains valid.
         if mine is not None and (mine.index, mine.digest) == (index, manifest.digest):
             if self._from != peer:
                 self._from = peer
@@ -318,18 +322,18 @@ class SnapshotReceiver:
         self._ask()
 
     def run_periodic(self) -> None:
-        """Repeat a fetch that was not answered. Call it often.
+        """Retry a fetch that was not answered. Call this periodically.
 
-        It also repeats the last fetch while the snapshot is loaded, which may take minutes. From that the
-        leader knows that it must keep the log after the snapshot.
+        The last fetch is also repeated while the snapshot is being loaded, which may take minutes. That tells
+        the leader to keep the log entries after the snapshot.
         """
         if self._manifest is not None and self._env.monotonic_ms() - self._asked_at > RETRY_MS:
             self._ask()
 
     def caught_up_to(self, applied: int) -> None:
-        """End a transfer that the log has overtaken, as under a new leader with a longer journal.
+        """Abort the transfer if the node has caught up from the log, as under a new leader with a longer log.
 
-        Nobody would send the rest, and a node takes no snapshots while it receives one.
+        Nobody would send the remaining records, and a node takes no snapshots of its own during a transfer.
         """
         if self._manifest is not None and self._manifest.index <= applied and not self._loading:
             self.abandon()
@@ -374,7 +378,7 @@ class SnapshotReceiver:
         if manifest is not self._manifest:
             return  # another snapshot has replaced this one
         if error is not None:
-            log.error("snapshot %d of %s could not be stored: %s", manifest.index, self._from, error)
+            log.error("snapshot %d from %s could not be stored: %s", manifest.index, self._from, error)
             self.abandon()
         elif last:
             self._verify(manifest)
@@ -397,8 +401,8 @@ class SnapshotReceiver:
         self._in_slices(manifest, self._snapshots.verify(manifest), finish, self.abandon)
 
     def _finished(self, manifest: Manifest, error: BaseException | None) -> None:
-        if error is not None:  # for example a full disk; nothing has become current
-            log.error("snapshot %d of %s could not be stored: %s", manifest.index, self._from, error)
+        if error is not None:  # for example a full disk; the previous snapshot is still current
+            log.error("snapshot %d from %s could not be stored: %s", manifest.index, self._from, error)
             self.abandon()
         else:
             self._load(manifest)
@@ -426,7 +430,7 @@ class SnapshotReceiver:
                 self._snapshots.forget_above(manifest.index - 1)
                 raise FatalError(
                     f"snapshot {manifest.index} cannot be loaded, and this node has freed its old keys. "
-                    "Start the node again: it then loads them from its disk"
+                    "Restart the node, which will reload those keys from disk"
                 )
             self._env.in_thread(
                 lambda: self._snapshots.forget_above(manifest.index - 1), lambda error: self.abandon()
@@ -437,10 +441,7 @@ class SnapshotReceiver:
     def _in_slices(
         self, manifest: Manifest, steps: Iterator[float], done: Callable[[], None], failed: Callable[[], None]
     ) -> None:
-        """Run the steps in slices, between other work.
-
-        Then call `done`, or `failed` if the snapshot is damaged.
-        """
+        """Run `steps` in short slices on the event loop. Then call `done`, or `failed` if they raise."""
         self.steps += 1
         until = self._env.monotonic_ms() + LOAD_SLICE_MS
         try:
@@ -448,13 +449,13 @@ class SnapshotReceiver:
                 if self._env.monotonic_ms() >= until:
                     self._env.run_later(0.0, lambda: self._in_slices(manifest, steps, done, failed))
                     return
-        except FatalError as damage:  # the sender's data is damaged, not this node's disk
-            log.error("snapshot %d of %s: %s", manifest.index, self._from, damage)
+        except FatalError as damage:  # the corruption is in the sender's data, not on this node's disk
+            log.error("snapshot %d from %s was rejected: %s", manifest.index, self._from, damage)
             failed()
         except MemoryError as error:
             raise FatalError(
-                f"snapshot {manifest.index} does not fit into memory beside this node's state. Start the "
-                "node again: it then loads only this snapshot"
+                f"snapshot {manifest.index} does not fit into memory together with this node's old data. "
+                "Restart the node, which will then load only the new snapshot"
             ) from error
         else:
             done()

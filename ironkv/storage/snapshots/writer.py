@@ -1,11 +1,18 @@
-"""Snapshot writer: encodes the state in slices on the event loop, and writes it in a separate thread.
+"""Snapshot writer: encodes the state in slices on the event loop, and writes it in the disk thread.
 
-    begin → imaging (slices) → written → durable (the journal has all of it too) → read again → current
-    → old ones pruned
+A snapshot goes through these stages:
 
-A snapshot writes the groups that have changed. If the newest one is damaged, it is *whole*: it writes all.
+    1. `begin` captures the state at the last applied entry.
+    2. Each `step` encodes some slots, and the disk thread stores their images.
+    3. The writer waits until the journal also has that entry on disk.
+    4. The disk thread reads all images back, and verifies their checksums.
+    5. The manifest is written, which makes this snapshot the current one.
+    6. Older snapshots are pruned.
 
-No method waits: the owner calls `step` for each slice, as long as the writer is `active`.
+A snapshot normally writes only the slot groups that have changed. If the previous snapshot is corrupt, the
+new one is *whole*: it writes all slot groups.
+
+No method blocks. The owner calls `step` repeatedly while the writer is `active`.
 """
 
 from __future__ import annotations
@@ -26,16 +33,16 @@ from ironkv.storage.snapshots.store import CHECK_BYTES, EXTRAS, Manifest, Snapsh
 log = logging.getLogger(__name__)
 
 WRITING_SHARE: Final = 0.8
-"""Usual share of a snapshot's duration that writing takes. The rest is for reading it again."""
+"""Typical fraction of a snapshot's duration that is spent writing. The rest is spent verifying it."""
 
 
 class WriterEnv(EncoderEnv, Protocol):
-    """Everything that the writer needs from outside."""
+    """The clocks, the disk thread and the journal's progress, which the node provides and tests replace."""
 
     def wall_ms(self) -> float: ...
 
     def durable_index(self) -> int:
-        """Return the highest journal entry on disk."""
+        """Return the index of the last entry that the journal has fsynced."""
 
 
 @dataclass(slots=True)
@@ -51,11 +58,14 @@ class _Job:
     """Whether the snapshot shares no image with earlier ones."""
     finishing: bool = False
     check_steps: int = 0
-    """Number of steps in which the written snapshot was read again so far."""
+    """Number of verification steps that are complete."""
 
 
 class SnapshotWriter:
-    """Takes one snapshot at a time. It calls `finished(manifest)` on the loop, with None after a failure."""
+    """The writer of snapshots, one at a time.
+
+    It calls `finished(manifest)` on the event loop after each snapshot, or `finished(None)` after a failure.
+    """
 
     def __init__(
         self,
@@ -71,18 +81,18 @@ class SnapshotWriter:
         self._job: _Job | None = None
         self.keep = 1
         self.has_room: Callable[[int], bool] = lambda size: True
-        """Function that tells whether the machine can spare some bytes for a copy."""
+        """Function that returns whether the given number of bytes is free for a copy."""
         self.pinned: frozenset[int] = frozenset()
         """Indexes of the snapshots that are kept because they are being sent."""
         self.error: str | None = None
         """Error of the newest attempt, if it failed."""
         self.has_met_damage = False
-        """Whether that attempt failed because it relied on a damaged snapshot. The next one will not."""
+        """Whether that attempt failed on a corrupt image of an earlier snapshot. The retry will be whole."""
         self.longest_slice_ms = 0.0
         self.work_ms = 0.0
-        """Processor time in ms of the last complete snapshot."""
+        """CPU time in ms of the last complete snapshot."""
         self.steps = 0
-        """Number of slices and of steps of verification so far. It stands still if a snapshot is stuck."""
+        """Count of encoding slices and verification steps. It stops increasing if a snapshot is stuck."""
 
     @property
     def active(self) -> bool:
@@ -108,7 +118,7 @@ class SnapshotWriter:
         size = max(self._snapshots.space.newest_bytes, 1)
         if job.finishing:
             return WRITING_SHARE + (1 - WRITING_SHARE) * min(job.check_steps * CHECK_BYTES / size, 1.0)
-        # The groups alone would mislead if one hash tag has most of the data.
+        # The count of slot groups alone would mislead if one hash tag has most of the data.
         return WRITING_SHARE * min(self.progress, job.encoder.bytes_written / size)
 
     def begin(self, term: int) -> bool:
@@ -140,12 +150,12 @@ class SnapshotWriter:
             self._job = None
 
     def give_up(self) -> None:
-        """Let the snapshot fail for lack of memory, unless it has encoded everything."""
+        """Make the running snapshot fail because memory is short, unless everything is already encoded."""
         if self._job is not None:
             self._job.encoder.give_up()
 
     def step(self, slice_ms: float) -> None:
-        """Do one slice of the snapshot in progress, if there is one."""
+        """Continue the running snapshot, if there is one, for about `slice_ms`."""
         job = self._job
         if job is None:
             return
@@ -159,13 +169,14 @@ class SnapshotWriter:
             self._try_to_finish(job)
 
     def verify_newest(self, done: Done) -> None:
-        """Read the newest snapshot again, and pass any damage to `done`."""
+        """Verify the checksums of the newest snapshot. `done` gets the error if it is corrupt, else None."""
         self._run_steps(self._env, self._snapshots.check_newest(), done)
 
     def retain(self, keep: int, pinned: frozenset[int]) -> None:
-        """Set which snapshots are kept, and remove those that this releases.
+        """Keep the `keep` newest snapshots and the `pinned` ones, and prune the others now.
 
-        That cannot wait for the next snapshot: a node that refuses writes has no reason to take one.
+        Pruning cannot wait for the next snapshot. A node that refuses writes because its disk is full may
+        never take another one.
         """
         releases = keep < self.keep or not self.pinned.issubset(pinned)
         self.keep = keep
@@ -180,7 +191,7 @@ class SnapshotWriter:
     # -- on the event loop
 
     def _run_steps(self, runner: EncoderEnv | CaptureEncoder, steps: Iterator[None], done: Done) -> None:
-        """Run each step as a task of the disk thread, so that other tasks need not wait for all of them."""
+        """Run each step as a separate task of the disk thread, so that other tasks can run in between."""
         has_ended = False
 
         def step() -> None:
@@ -200,7 +211,7 @@ class SnapshotWriter:
         runner.in_thread(step, stepped)
 
     def _try_to_finish(self, job: _Job) -> None:
-        """Make a written snapshot current once the journal has all its entries on disk."""
+        """Start verifying a written snapshot, once the journal has all the included entries on disk."""
         if job.finishing or self._env.durable_index() < job.index:
             return
         job.finishing = True
@@ -248,7 +259,7 @@ class SnapshotWriter:
     # -- in the thread
 
     def _finish(self, job: _Job, manifest: Manifest) -> Iterator[None]:
-        """Check all images of the snapshot in steps, and then make it current (S5). Raises FatalError."""
+        """Verify all images in steps, and then write the manifest (S5 in `store`). Raises FatalError."""
         snapshots = self._snapshots
         expected = dict.fromkeys([*job.encoder.digests.by_group, EXTRAS], job.index)
         changed = job.encoder.digests.by_group
@@ -259,7 +270,7 @@ class SnapshotWriter:
             job.check_steps += 1
             yield
             if job is not self._job:
-                return  # it was abandoned, so the next job may have removed its images
+                return  # this snapshot was aborted, so the next one may have removed its images
         digests = {group: digest for group, digest in changed.items() if digest}
         digest = slot_codec.digest_of_state(digests, job.encoder.capture.extras, manifest.stamp_ms)
         snapshots.finish(replace(manifest, digest=digest))

@@ -81,4 +81,4 @@ def test_allocator_that_reports_nothing_is_noticed(
     monkeypatch.setattr(allocator, "process_memory", memory)
     monkeypatch.setattr("ctypes.CDLL", lambda name: None)  # leave the allocator of the tests as it is
     allocator.configure_allocator()
-    assert ("no keys are evicted" in caplog.text) == bool(blind)
+    assert ("eviction is disabled" in caplog.text) == bool(blind)

@@ -82,7 +82,7 @@ def test_full_follower_stops_only_writes_that_add_data(
     process.free = -MB
     with caplog.at_level(logging.WARNING):
         cluster.advance(5_000)
-    assert caplog.text.count("has nearly reached the limit of its memory") == 1
+    assert caplog.text.count("has nearly reached the limit of its container") == 1
     assert is_refusal(ask(client, "SET k w"))
     assert ask(client, "GET k") == b"v"
     assert ask(client, "DEL k") == 1
