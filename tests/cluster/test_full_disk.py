@@ -128,7 +128,7 @@ def test_snapshot_without_room_stops_new_data_and_leaves_the_reserve(disk: Path,
         client.call("SET", "original", os.urandom(100_000))
         client.pipeline([("COPY", "original", copy) for copy in copies])
         for _ in range(4):
-            with pytest.raises(ErrorReply, match="no room"):
+            with pytest.raises(ErrorReply, match="not enough free disk space"):
                 client.call("SAVE")
         wait_for(lambda: not takes_writes(node), "it refuses new data")
         assert shutil.disk_usage(disk).free >= RESERVE_MB << 20

@@ -337,7 +337,7 @@ def test_follower_without_memory_for_two_states_restarts_with_the_new_one(
         raise MemoryError
 
     monkeypatch.setattr(slot_codec.SlotLoader, "add", full)
-    with pytest.raises(FatalError, match="Start the node again"):
+    with pytest.raises(FatalError, match="Restart the node"):
         pair.turn()
     monkeypatch.undo()
     pair.follower = pair.follower.recovered()
