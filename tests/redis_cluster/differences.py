@@ -124,16 +124,16 @@ CHANGE_THE_NODE: Final = frozenset({"SLOWLOG|RESET", "MEMORY|PURGE", "MEMORY|MAL
 
 FOLLOWERS_READ: Final = "A follower serves reads without READONLY"
 DIFFERENCES: Final[dict[str, Callable[[Replies], bool]]] = {
-    "A script that tries to write at a follower": _redirects_a_writing_script,
+    "A script that tries to write on a follower": _redirects_a_writing_script,
     "A script whose flags forbid the call": _reports_another_error_of_a_script,
     "Users, functions and encoding limits cannot be changed": _refuses_a_shared_change_in_a_transaction,
     "Functions are the same on all nodes": _shares_functions,
-    "SCRIPT LOAD and FLUSH inside a transaction": _refuses_to_change_the_script_cache,
+    "SCRIPT LOAD and SCRIPT FLUSH inside a transaction": _refuses_to_change_the_script_cache,
     "Scripts may not call": _keeps_scripts_from_changing_the_node,
-    "Other databases are refused": _refuses_another_database_differently,
+    "SELECT, COPY and SWAPDB refuse other databases": _refuses_another_database_differently,
     "SORT accepts a GET pattern": _accepts_a_constant_pattern,
     "A malformed request": _finds_no_keys_in_a_malformed_request,
-    "Options of Valkey": _has_an_option_of_valkey,
+    "Valkey's options": _has_an_option_of_valkey,
     "The differences of a single server": _also_without_shards,
 }
 

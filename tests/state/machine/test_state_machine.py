@@ -74,7 +74,7 @@ def test_deferred_replies_see_exactly_the_writes_before_them() -> None:
 
 def test_deferred_reply_in_the_log_is_refused() -> None:
     machine = new_machine()
-    with pytest.raises(FatalError, match="a NoneType where a command belongs"):
+    with pytest.raises(FatalError, match="a NoneType instead of a command"):
         machine.apply(Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [None])))  # type: ignore[list-item]
 
 
