@@ -373,13 +373,15 @@ def test_all_contradictions_are_reported_at_once(write: Write) -> None:
         (
             '[node]\nid = "a"',
             NODES.replace("10.0.0.2", "10.0.0.1"),
-            "cluster.nodes.1.port = 1001 (node.toml): must be a port that a does not use there",
+            "cluster.nodes.1.port = 1001 (node.toml): must be a port that a does not use on that host",
         ),
         (
             '[node]\nid = "a"',
             NODES.replace("cluster_port = 1002", "cluster_port = 1001"),
-            "cluster.nodes.0.cluster_port = 1001 (node.toml): must be a port that a does not use there\n"
-            "cluster.nodes.1.cluster_port = 1001 (node.toml): must be a port that b does not use there",
+            "cluster.nodes.0.cluster_port = 1001 (node.toml): "
+            "must be a port that a does not use on that host\n"
+            "cluster.nodes.1.cluster_port = 1001 (node.toml): "
+            "must be a port that b does not use on that host",
         ),
         (
             '[node]\nid = "a"',

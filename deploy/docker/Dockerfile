@@ -20,9 +20,9 @@ VOLUME /data
 # Ports: clients, other nodes, HTTP.
 EXPOSE 6379 6380 8379
 STOPSIGNAL SIGTERM
-# A node checks its files before it opens a port. The start period ends with the first success.
+# A node checks the data files before it opens a port, which can take long. The first success ends the start period.
 HEALTHCHECK --interval=10s --timeout=3s --start-period=24h --retries=3 \
     CMD ["python3", "-c", "import os, urllib.request as r; r.urlopen('http://127.0.0.1:%s/livez' % os.environ.get('IRONKV_HTTP_PORT', 8379), timeout=2)"]
 ENTRYPOINT ["ironkv-server"]
-# Arguments of `docker run` replace this one: a node with its own settings keeps protected mode.
+# This file turns protected mode off. Arguments of `docker run` replace it, so a node with other settings stays protected.
 CMD ["--config", "/etc/ironkv/single.toml"]

@@ -7,10 +7,10 @@
 # console asks for the token. `--profile monitoring` adds Prometheus on 9090 and Grafana on 3000 (user admin), with the
 # dashboard of deploy/grafana and the alerts of deploy/prometheus.
 #
-# Applications connect to the proxy on 6378, where a failover costs them no error.
+# Applications connect to the proxy on 6378, which hides failovers from them.
 #
-# The nodes upload every write to the volume `archive`. That undoes mistakes, but does not survive this machine. For a
-# bucket, add IRONKV_ARCHIVE_URL=s3://BUCKET/PREFIX and the AWS_ variables below to .env (docs/guides/archive.md).
+# The nodes upload every write to the volume `archive`. This lets you undo a mistake, but not the loss of this machine.
+# To upload to a bucket, add IRONKV_ARCHIVE_URL=s3://BUCKET/PREFIX and the AWS_ variables below to .env (docs/guides/archive.md).
 #   docker compose -f deploy/docker/compose.yaml run --rm ctl archive list file:///archive
 name: ironkv
 
@@ -36,7 +36,7 @@ x-bucket: &bucket # without a value, a variable is passed on only if it is set
 x-environment: &environment
   <<: *bucket
   IRONKV_ARCHIVE_URL: ${IRONKV_ARCHIVE_URL:-file:///archive}
-  TMPDIR: /data # the uploader keeps a snapshot there for a moment, and /tmp is memory
+  TMPDIR: /data # the uploader keeps a snapshot there for a moment, and /tmp is a tmpfs
   IRONKV_SERVER_REQUIREPASS: ${IRONKV_PASSWORD:?choose a password for clients}
   IRONKV_CLUSTER_SECRET: ${IRONKV_CLUSTER_SECRET:?choose a secret for the nodes, 16 characters or more}
   IRONKV_HTTP_TOKEN: ${IRONKV_HTTP_TOKEN:?choose a token for metrics and console}

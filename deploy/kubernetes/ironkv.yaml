@@ -332,12 +332,12 @@ spec:
         app.kubernetes.io/instance: ironkv
         app.kubernetes.io/version: "0.6.0"
       annotations:
-        # Without the list of nodes: new nodes need no restart of the others.
+        # The checksum omits the list of nodes, so that adding a node does not restart the others.
         checksum/config: ea437ccfa65a476c88cb882fab25c7002af102835c8388c377253e2740ab9453
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # A stopping node hands leadership over and sends pending replies: two seconds, and a reserve for a slow disk.
+      # A node needs about two seconds to hand the leadership over and send pending replies. The rest allows for a slow disk.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -376,9 +376,9 @@ spec:
             - {name: redis, containerPort: 6379}
             - {name: cluster, containerPort: 6380}
             - {name: http, containerPort: 8379}
-          # The service must learn that this pod ends before the node refuses new connections.
+          # The service must learn that this pod is terminating before the node refuses new connections.
           lifecycle: {preStop: {exec: {command: [sleep, "3"]}}}
-          # A node checks its files before it opens a port. A restart would only begin that again, so it gets a day.
+          # A node checks the data files before it opens a port. A restart would only repeat that check, so allow a day.
           startupProbe:
             httpGet: {path: /livez, port: http, scheme: HTTP}
             periodSeconds: 2

@@ -18,7 +18,7 @@ from ironkv.resp.quoting import decode_text
 from ironkv.system.redaction import without_secrets
 
 _COMMON_FLAGS: Final = (
-    ("--port", "PORT", "client port (default: 6379); 0 for a free port, or for none beside --unixsocket"),
+    ("--port", "PORT", "client port (default: 6379); 0 means a free port, or no port with --unixsocket"),
     (
         "--bind",
         "ADDRESS",
@@ -33,9 +33,9 @@ _COMMON_FLAGS: Final = (
     ("--pidfile", "FILE", "keep the process id in a file"),
     ("--node-id", "ID", "this node's id in cluster.nodes (default: node1)"),
     ("--cluster-port", "PORT", "port for the other nodes (default: 6380)"),
-    ("--join", "HOST:PORT", "join the running cluster that this node belongs to"),
-    ("--recover-snapshot", "INDEX", "load the snapshot at this index, not the newest"),
-    ("--config", "FILE", "the settings file, at any place among the flags"),
+    ("--join", "HOST:PORT", "join the running cluster that has a node at this client address"),
+    ("--recover-snapshot", "INDEX", "load the older snapshot with this log index instead of the newest"),
+    ("--config", "FILE", "the settings file; unlike FILE, this may come after other flags"),
 )
 _SECRET_FLAGS: Final = ("requirepass", "masterauth", "primaryauth", "secret", "token", "-pass")
 """Endings of the flags whose value is a secret."""
@@ -65,8 +65,9 @@ def describe(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--cluster",
         action="store_true",
-        help="run in a cluster; without a file, as one of the local nodes node1, node2 and node3. In the "
-        "directory of `ironkv cluster start`, the node gets its file and the secret from there",
+        help="run as a node of a cluster. Without a settings file, the cluster consists of node1, node2 and "
+        "node3 on this machine. In a directory made by `ironkv cluster start`, the node uses the settings "
+        "and the secret of that cluster",
     )
 
 
@@ -124,7 +125,7 @@ def parse_arguments(argv: Sequence[str]) -> tuple[str, list[Directive]]:
         # The further flag may be --requirepass, and the node would start without a password.
         if flag.name not in _MAY_HOLD_FLAGS and any(map(_has_further_flag, flag.words)):
             source = without_secrets(flag.source)
-            raise ConfigError(f"{source}: its value holds another flag, which needs an argument of its own")
+            raise ConfigError(f"{source}: the value contains another flag; pass each flag separately")
         if flag.name == "include":
             redis_conf.include(flag, found)
         elif flag.name != "config":

@@ -58,7 +58,7 @@ NO_EFFECT: Final = {
         daemonize supervised always-show-logo set-proc-title proc-title-template syslog-enabled
         syslog-facility syslog-ident crash-log-enabled crash-memcheck-enabled hide-user-data-from-log
         ignore-warnings log-format log-timestamp-format oom-score-adj oom-score-adj-values""",
-    "Encoding limits belong to the whole cluster; `CONFIG SET` changes them once and for good": """
+    "Encoding limits belong to the whole cluster; `CONFIG SET` changes them permanently": """
         hash-max-listpack-entries hash-max-listpack-value hll-sparse-max-bytes list-compress-depth
         list-max-listpack-size list-max-ziplist-entries list-max-ziplist-value set-max-intset-entries
         set-max-listpack-entries set-max-listpack-value stream-node-max-bytes stream-node-max-entries
@@ -111,7 +111,7 @@ NO_EFFECT: Final = {
 _CIPHERS: Final = "the node offers the default ciphers of Python's ssl module"
 _RESERVE: Final = "create the filter with BF.RESERVE or BF.INSERT"
 UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
-    "replicaof": (("", "no one"), "nodes join a cluster with --join, and `ironkv migrate` follows a Redis"),
+    "replicaof": (("", "no one"), "nodes join a cluster with --join, and `ironkv migrate` copies a Redis"),
     "rename-command": ((), "restrict commands with ACL SETUSER, such as `ACL SETUSER default -flushall`"),
     "loadmodule": ((), "IronKV loads no modules, and MODULE LIST names those that are built in"),
     "sentinel": ((), "every node answers SENTINEL commands itself, so no Sentinel process is needed"),
@@ -120,7 +120,7 @@ UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "acl-pubsub-default": (("resetchannels",), "give each user its channels with ACL SETUSER"),
     "locale-collate": (("", "c", "posix"), "strings are compared byte by byte"),
     "bind-source-addr": (("",), "the system chooses the source address of a connection"),
-    "socket-mark-id": (("0",), "sockets carry no mark"),
+    "socket-mark-id": (("0",), "IronKV does not set SO_MARK on sockets"),
     "unixsocketgroup": (("",), "the socket has the group of the node, or of a directory with the setgid bit"),
     "import-mode": (("no",), "use `ironkv migrate` or `ironkv import`"),
     "preload-file": (("",), "load the file with `ironkv import`"),
@@ -133,13 +133,13 @@ UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "tls-dh-params-file": (("",), _CIPHERS),
     "tls-expected-peer-name": (("",), "nodes check certificates against cluster.nodes"),
     "tls-auth-clients-user": (("off",), "clients log in with AUTH"),
-    "search-cursor-max-idle": (("300000",), "a cursor ends after 300,000 ms, or earlier with MAXIDLE"),
+    "search-cursor-max-idle": (("300000",), "an idle cursor expires after 300,000 ms, or its MAXIDLE"),
     "search-default-scorer": (("bm25std",), "the default is BM25STD, and a query may name its own SCORER"),
     "search-ext-load": (("",), "search has no extensions"),
-    "search-min-prefix": (("2",), "a prefix always needs 2 bytes"),
-    "search-min-stem-len": (("4",), "words are always stemmed from 4 bytes on"),
+    "search-min-prefix": (("2",), "a prefix query always needs at least 2 bytes"),
+    "search-min-stem-len": (("4",), "words of 4 bytes or more are always stemmed"),
     "search-monitor-expiration": (("yes",), "a query never finds an expired key or field"),
-    "search-multi-text-slop": (("100",), "a phrase stays within one value of an array"),
+    "search-multi-text-slop": (("100",), "a phrase never matches across the values of an array"),
     "bf-error-rate": (("0.01",), f"for another error rate than 0.01, {_RESERVE}"),
     "bf-expansion-factor": (("2",), f"for another expansion than 2, {_RESERVE}"),
     "bf-initial-size": (("100",), f"for another capacity than 100, {_RESERVE}"),
@@ -372,7 +372,7 @@ def _check_nothing_swallowed(ignored: Directive) -> None:
     for word in ignored.words[1:]:
         name = word.lstrip("-").lower().partition("=")[0].partition(" ")[0]
         if name in ("requirepass", "user") or (name in PARAMETERS and name not in _IGNORED):
-            raise InvalidParameter(f"{name} is a directive of its own, and not one of its values")
+            raise InvalidParameter(f"{name} is a separate directive, and needs its own line or flag")
         if not ignored.file and word.endswith((".conf", ".toml")):
             raise InvalidParameter("the settings file comes before all flags")
 

@@ -94,6 +94,6 @@ def working_directory(directives: list[Directive]) -> str:
 
 
 def line_of(name: str, *words: str) -> bytes:
-    """Return the line of a directive, without its end."""
+    """Return the line of a directive, without the newline."""
     written = (w if _PLAIN_WORD.fullmatch(w) else quoted(w.encode("utf-8", "surrogateescape")) for w in words)
     return " ".join((name, *written)).encode()

@@ -128,7 +128,7 @@ class ServerSection(Struct):
         str,
         Meta(
             pattern=r"^[AKEg$lshzxetdamnoc]*$",
-            description="empty or consist of the letters AKEg$lshzxetdamnoc",
+            description="empty or a combination of the letters AKEg$lshzxetdamnoc",
         ),
     ] = ""
     enable_debug_command: Literal["no", "local", "yes"] = "no"
@@ -479,7 +479,7 @@ def _conflicts(settings: Settings) -> Iterator[tuple[Path, str]]:
         minimum = f"at least {2 * raft.heartbeat_ms}, twice raft.heartbeat_ms ({raft.heartbeat_ms})"
         yield ("raft", "election_timeout_ms"), minimum
     if settings.server.aclfile and settings.server.users:
-        yield ("server", "aclfile"), "empty if there are `user` lines (server.users): keep one of the two"
+        yield ("server", "aclfile"), "empty if there are `user` lines (server.users): use only one of the two"
     ids = [member.id for member in cluster.nodes]
     for place, member in enumerate(cluster.nodes):
         if member.id in ids[:place]:
@@ -489,7 +489,10 @@ def _conflicts(settings: Settings) -> Iterator[tuple[Path, str]]:
         for name in ("port", "cluster_port"):
             address = (member.host, getattr(member, name))
             if address in ports:
-                yield ("cluster", "nodes", place, name), f"a port that {ports[address]} does not use there"
+                yield (
+                    ("cluster", "nodes", place, name),
+                    f"a port that {ports[address]} does not use on that host",
+                )
                 break
             ports[address] = member.id
     own = {settings.server.port: "server.port"}
@@ -500,7 +503,7 @@ def _conflicts(settings: Settings) -> Iterator[tuple[Path, str]]:
     if cluster.sharded and not (cluster.enabled and settings.redirects):
         yield (
             ("cluster", "sharded"),
-            'false without cluster.enabled and server.on_follower_write = "redirect"',
+            'false unless cluster.enabled is true and server.on_follower_write is "redirect"',
         )
     if cluster.enabled:
         yield from _misfits(settings)
@@ -521,7 +524,7 @@ def _misfits(settings: Settings) -> Iterator[tuple[Path, str]]:
         yield ("node", "id"), f"an id from cluster.nodes: {either(list(members))}"
         return
     if cluster.standby and not cluster.join:
-        yield ("cluster", "standby"), "false without cluster.join: a standby joins a running cluster"
+        yield ("cluster", "standby"), "false unless cluster.join names a node of the running cluster"
     if settings.server.port != me.port:
         yield ("server", "port"), f"{me.port}, the port of {me.id} in cluster.nodes"
     if cluster.port != me.cluster_port:

@@ -119,7 +119,7 @@ def _file(name: str) -> tuple[list[Directive], Layer]:
         shown = without_secrets(name)
         raise ConfigError(f"{shown if shown.isprintable() else ascii(shown)}: {error.strerror}") from error
     if len(data) > FILE_MAX or b"\0" in data:
-        raise ConfigError(f"{name}: not a redis.conf or a TOML file; `ironkv import` loads files with data")
+        raise ConfigError(f"{name}: not a redis.conf or a TOML file; to load data, use `ironkv import`")
     if redis_conf.is_redis_conf(name, data):
         return redis_conf.read(name, data), Layer(nest(REDIS_DEFAULTS), {}, "default of Redis")
     try:

@@ -172,7 +172,7 @@ def test_secrets_can_be_supplied() -> None:
             REQUIRED | {"auth": {}},
             r"cannot keep random passwords: create a Secret and set auth\.existingSecret",
         ),
-        (REQUIRED | {"restore": {"from": "s3://b/p"}}, r"restore\.from fills a single node"),
+        (REQUIRED | {"restore": {"from": "s3://b/p"}}, r"restore\.from restores into a single node"),
         (REQUIRED | {"replicas": 1}, r"replicas \(1\) is less than founders \(3\)"),
     ],
 )

@@ -15,7 +15,7 @@ HEAD = """\
 # Settings
 
 All settings with their defaults, by section of the settings file. [Configure](../guides/configure.md)
-explains the other sources: for example, `IRONKV_SERVER_PORT` in the environment sets `server.port`.
+shows how to give a setting as a flag or in the environment, where `IRONKV_SERVER_PORT` sets `server.port`.
 The same text is available as [a TOML file](../../config/default.toml).
 
 Sizes are bytes, or text such as `"512mb"`. As in redis.conf, `mb` is a multiple of 1024, and `m` of 1000.

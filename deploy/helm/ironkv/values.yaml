@@ -11,11 +11,12 @@ image:
 # Number of nodes. 3 nodes survive the loss of one, 5 the loss of two. If you raise it, the new nodes join the cluster.
 # Before you lower it, remove the last nodes with `ironkv members remove` (docs/guides/kubernetes.md).
 replicas: 3
-# The same number as `replicas`, to confirm that the other nodes are no longer members. An upgrade needs this to lower
-# `replicas`.
+# When you lower `replicas`, set this to the new number to confirm that you have removed the other nodes from the
+# cluster. Otherwise the chart refuses the upgrade.
 shrinkTo: 0
 
-# Number of nodes that begin a new cluster; all later ones join it. Never change it for an existing release. For a
+# Number of nodes that form the cluster at the first installation. Nodes that you add later join them. Never change it
+# for an existing release. For a
 # single node, set this and `replicas` to 1. You may raise `replicas` once that node serves.
 founders: 3
 
@@ -25,7 +26,7 @@ shards: 1
 
 # Name of the cluster. A data directory belongs to one cluster.
 clusterName: ironkv
-# Default: the release's name, followed by the chart's name unless it contains that already.
+# Default: the release's name, followed by the chart's name unless the release's name already contains it.
 fullnameOverride: ""
 
 # What a follower does with a write (server.on_follower_write). With `forward`, clients need not look for the leader, and
@@ -49,7 +50,7 @@ auth:
   password: ""
   clusterSecret: ""
   httpToken: ""
-  # End a rotation: remove the old values, once all clients have the new ones (docs/guides/kubernetes.md).
+  # Set this to complete a rotation. It removes the old values, once all clients have the new ones (docs/guides/kubernetes.md).
   dropPrevious: false
 
 tls:
@@ -83,7 +84,7 @@ resources:
   requests: {cpu: "1", memory: 1Gi}
   limits: {memory: 4Gi}
 
-# "required" never puts two nodes on one machine, because they may be a majority. "preferred" is for a laptop.
+# "required" never puts two nodes on one machine, because losing both could stop the cluster. "preferred" is for a laptop.
 antiAffinity: required
 topologyKey: kubernetes.io/hostname
 nodeSelector: {}
@@ -97,7 +98,7 @@ service:
   annotations: {}
 
 proxy:
-  # A Deployment of `ironkv proxy` behind the service <fullname>-proxy. Its clients stay connected while any node dies. A
+  # A Deployment of `ironkv proxy` behind the service <fullname>-proxy. The clients stay connected when a node fails. A
   # sidecar in the application's pod is better still (docs/guides/proxy.md). With TLS, the certificate must also be valid
   # for <fullname>-proxy.<namespace>.svc.
   enabled: false
@@ -105,7 +106,7 @@ proxy:
   # More options, such as --failover-timeout=30.
   extraArgs: []
   resources:
-    # The limit leaves room for 512 MB of buffers (--maxmemory-clients).
+    # The limit allows for 512 MB of client buffers (--maxmemory-clients).
     requests: {cpu: 250m, memory: 128Mi}
     limits: {memory: 1Gi}
   nodeSelector: {}
@@ -118,7 +119,7 @@ networkPolicy:
   enabled: true
 
 backup:
-  # A CronJob that writes backups of the leader to a volume of its own.
+  # A CronJob that writes backups of the leader to a separate volume.
   enabled: false
   schedule: "17 3 * * *"
   # Days after which backups are deleted. The newest backup always stays.
@@ -138,11 +139,11 @@ archive:
   existingSecret: ""
   # More variables, such as {AWS_REGION: eu-west-1} or AWS_ENDPOINT_URL.
   env: {}
-  # An existing ServiceAccount, if your cloud grants access to the bucket by that.
+  # An existing ServiceAccount, if your cloud grants access to the bucket through ServiceAccounts.
   serviceAccountName: ""
-  # Public keys of age (age1...). With any, the archive is encrypted.
+  # Public keys of age (age1...). If there is at least one, the archive is encrypted.
   recipients: []
-  # Days for which every point can be restored; 0: for ever.
+  # Number of days for which you can restore any point in time. 0 keeps everything for ever.
   keepDays: 7
   snapshotEverySeconds: 86400
   resources:
@@ -151,7 +152,7 @@ archive:
     # A CronJob that runs `ironkv archive verify`.
     enabled: false
     schedule: "43 4 * * *"
-    # Begin at the snapshot before the newest, instead of replaying all kept days.
+    # Verify only the writes since the second newest snapshot, instead of replaying all days that the archive keeps.
     latest: false
     # For an encrypted archive: a Secret whose key `identity` has the private key. Only this job gets it.
     identitySecret: ""
@@ -159,15 +160,16 @@ archive:
     resources: {}
 
 restore:
-  # Begin a new cluster with the data of a backup: the name of a file in the volume `claim`, or the URL of an archive,
-  # whose credentials are those of `archive`. It needs founders=1, replicas=1 and another clusterName than the backup has.
-  # Shards keep their clusterName instead (docs/guides/kubernetes.md).
+  # Start a new cluster with the data of a backup. Give the name of a file in the volume `claim`, or the URL of an archive,
+  # for which the credentials under `archive` are used. A restore needs founders=1, replicas=1 and a clusterName that
+  # differs from the backup's. A sharded cluster must keep the clusterName instead (docs/guides/kubernetes.md).
   from: ""
   # Default: <fullname>-backup, the volume of the backups above.
   claim: ""
   # For an archive: the last entry or time to restore. Default: the newest.
   at: ""
-  # For an archive whose histories went on side by side: the id of the one to restore, as a string.
+  # If several clusters have written to the archive, for example the original and a restored one: the id of the history
+  # to restore, as a string. `ironkv archive list` shows the ids.
   history: ""
   # For an encrypted source: a Secret whose key `identity` has the private key.
   identitySecret: ""

@@ -23,7 +23,7 @@ tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end -}}
 
-{{/* What their containers have in common. It ends within the list `env`. */}}
+{{/* What their containers have in common. The last key is the list `env`, which the caller continues. */}}
 {{- define "ironkv.archiveContainer" -}}
 image: {{ include "ironkv.image" . }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}

@@ -21,7 +21,7 @@
 {{- $restore := .Values.restore -}}
 {{- /* Among several nodes, one that lost its volume would come back with the old data, and with a vote. */ -}}
 {{- if ne (int .Values.replicas) 1 -}}
-{{- fail "restore.from fills a single node: set founders=1 and replicas=1. Once it serves, raise replicas and set restore.from=\"\"" -}}
+{{- fail "restore.from restores into a single node: set founders=1 and replicas=1. Once that node is ready, raise replicas and set restore.from=\"\"" -}}
 {{- end -}}
 name: restore
 {{ include "ironkv.archiveContainer" . }}

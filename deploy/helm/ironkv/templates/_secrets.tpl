@@ -17,7 +17,7 @@ which the nodes accept as well. The result is kept in .Values, so that all templ
       {{- $value := $given | default "" | toString | b64enc | default $old -}}
       {{- /* A list is empty only without access to Kubernetes, as in `helm template`. Each run would then change the values. */ -}}
       {{- if not (or $value (lookup "v1" "Secret" $.Release.Namespace "")) -}}
-        {{- fail "`helm template` cannot keep random passwords: create a Secret and set auth.existingSecret (values.yaml names its keys). For a trial, use --dry-run=server" -}}
+        {{- fail "`helm template` cannot keep random passwords: create a Secret and set auth.existingSecret (values.yaml names its keys). To only check the chart, use --dry-run=server" -}}
       {{- end -}}
       {{- if and $old (ne $value $old) -}}
         {{- if $auth.dropPrevious -}}
@@ -51,7 +51,7 @@ which the nodes accept as well. The result is kept in .Values, so that all templ
 {{- end -}}
 
 {{/*
-Short fingerprints of the cluster secrets that the pods will accept, the current one first. It fails if such a pod could
+Short fingerprints of the cluster secrets that the pods will accept, the current one first. Rendering fails if such a pod could
 not connect to the running ones, which can happen with auth.existingSecret.
 */}}
 {{- define "ironkv.clusterSecrets" -}}

@@ -95,7 +95,7 @@ until status=$(ask status --json); do echo "waiting until all nodes are healthy"
 case $status in *'"slots": 0,'*) until ask shards rebalance --yes; do sleep 5; done ;; esac
 {{- end -}}
 
-{{/* Script that fails unless these shards, given as a list of names, are known to be out of the map. */}}
+{{/* Script that fails unless these shards, given as a list of names, have been removed from the cluster. */}}
 {{- define "ironkv.checkShards" -}}
 status=$(ask status --json) || { echo "$status"; echo "no shard is deleted while the cluster has problems"; exit 1; }
 for name in {{ join " " . }}; do

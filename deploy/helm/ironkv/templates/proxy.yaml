@@ -33,7 +33,7 @@ spec:
       {{- end }}
       affinity:
         podAntiAffinity:
-          # Away from the nodes, so that the loss of a node's machine does not also take a proxy, and from each other.
+          # Keep the proxies away from the nodes and from each other, so that one failed machine takes down only one of them.
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:

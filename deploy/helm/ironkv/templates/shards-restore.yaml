@@ -7,7 +7,7 @@ pods meanwhile. The upgrade that clears restore.from starts them.
 {{- $restore := .Values.restore | default dict -}}
 {{- if and (gt $shards 1) $restore.from }}
 {{- if ne (int .Values.founders) 1 }}
-{{- fail "restore.from fills a single node of each shard: set founders=1" }}
+{{- fail "restore.from restores into a single node of each shard: set founders=1" }}
 {{- end }}
 {{- $names := prepend (include "ironkv.furtherShards" . | fromJsonArray) (include "ironkv.fullname" .) }}
 {{- $cluster := (include "ironkv.sections" . | fromJson).cluster.name }}

@@ -38,7 +38,7 @@ def test_an_option_is_obeyed_or_has_no_effect_or_is_refused(client: Client) -> N
         "WORKERS 4": "OK",
         "ON_TIMEOUT FAIL": "OK",
         "MINPREFIX 2": "OK",
-        "MINPREFIX 1": "not supported; a prefix always needs 2 bytes",
+        "MINPREFIX 1": "not supported; a prefix query always needs at least 2 bytes",
         "DEFAULT_DIALECT 5": "must be between 1 and 4",
         "MAXSEARCHRESULTS many": "couldn't be parsed into an integer",
         "ERROR_RATE 0.01": "Invalid option",
