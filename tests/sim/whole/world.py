@@ -130,7 +130,7 @@ class World:
             stopwatch_s=self.stopwatch.read_s,
             cpu_s=self.stopwatch.read_s,
             other_cpu_s=lambda: self.monotonic_ms() / 1000.0,
-            process_cpu_s=lambda: self.monotonic_ms() / 1000.0,
+            process_cpu_s=lambda: 0.0,
             sleep=self.stopwatch.advance,
             thread_times=lambda: {1: clock.ThreadTime(0.0, 0.0)} if self.reports_threads else {},
         )
