@@ -3440,7 +3440,7 @@ PLANTS: Final = (
         "elif False:",
         (SHARDS,),
     ),
-    # -- the way back from shards, and the check before growing
+    # -- the way back from shards, and the preflight check
     Plant(
         "disabling: a late step of sharding stops every node",
         "modules/shards/machine/effects.py",

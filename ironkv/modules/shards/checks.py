@@ -195,7 +195,8 @@ def _memory(cluster: AllShards) -> Iterator[Finding]:
             yield warning(
                 "memory",
                 f"{most} uses {size(much)}, and {least} only {size(little)}. Look for large keys or a "
-                "frequent hash tag (redis-cli --memkeys), or move some slots with `ironkv shards move`",
+                "hash tag that many keys share (redis-cli --memkeys), or move some slots with "
+                "`ironkv shards move`",
             )
 
 

@@ -4,7 +4,7 @@ The result depends only on the request, and never on the map. So a request that 
 different shards is refused even while one shard has them all, and no later move breaks an application.
 
 The proxy routes by `classify`, and a shard checks the scripts of its clients by `refusal_in_script`. The
-check before growing asks the same two functions (`modules.shards.node.growth_check`). So a request that it
+preflight check asks the same two functions (`modules.shards.node.growth_check`). So a request that it
 has passed is not refused later. Any new reason to refuse a request with shards must be added here.
 """
 

@@ -299,7 +299,7 @@ class Command(Traits):
         self.secrets_from = secrets_from
         """Index of the first argument that no log or MONITOR may show, 0 if there is none."""
         self.shard_refusal = shard_refusal
-        """What its handler refuses on a shard. The proxy and the check before growing ask this, too."""
+        """What its handler refuses on a shard. The proxy and the preflight check ask this, too."""
         self.subcommands: dict[bytes, Command] = {}
         self.lower_name = name.lower()
         """Name as in error messages and COMMAND INFO: `get`, `client|list`."""

@@ -68,7 +68,10 @@ class CheckReport:
                 f"applications ({GUIDE}), and reset the counters with `ironkv shards check --reset`"
             )
         if self.absent:
-            yield f"the counts of {', '.join(self.absent)} are missing: start each node, and let it load"
+            yield (
+                f"the counts of {', '.join(self.absent)} are missing: start each node, "
+                "and wait until it has loaded its data"
+            )
         if self.not_counting and self.has_keys:  # an empty cluster is taken for a new one
             yield (
                 f"the requests at {', '.join(self.not_counting)} are not checked. Restart each node with "

@@ -276,7 +276,8 @@ def _check_requests(options: argparse.Namespace, first: ClusterClient) -> None:
     is_accepted = options.force or (options.unchecked and not report.refused)
     if any(report.objections()) and not is_accepted:
         raise Refused(
-            f"shards may break the clients of {first.name}, so nothing was changed. --force overrides this"
+            f"the preflight check has failed: shards may break the clients of {first.name}, "
+            "so nothing was changed. --force overrides this"
         )
 
 

@@ -159,7 +159,7 @@ class Context(Struct):
     is_routed: bool = False
     """Whether a proxy chooses the shard by the declared keys. Only set if shards exist or are planned."""
     looks_for_misfit: bool = False
-    """Whether the check before growing wants `misfit`."""
+    """Whether the preflight check for sharding wants `misfit`."""
     misfit: tuple[CommandError, list[bytes]] | None = None
     """The first error that shards would cause, with a declared key and the keys of the command."""
     meter: WriteMeter | None = None

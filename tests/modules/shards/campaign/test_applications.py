@@ -1,4 +1,4 @@
-"""The check before growing, on real applications behind a real proxy, which then grow and shrink."""
+"""The preflight check, on real applications behind a real proxy, which then grow and shrink."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The check before growing: what it counts, who sees it, and that no failure of a node silences it."""
+"""The preflight check: what it counts, who sees it, and that no failure of a node silences it."""
 
 from __future__ import annotations
 
