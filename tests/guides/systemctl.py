@@ -15,6 +15,7 @@ import socket
 import subprocess
 import sys
 from collections import defaultdict
+from contextlib import suppress
 from pathlib import Path
 
 
@@ -44,6 +45,10 @@ def start(name: str) -> None:
     for directory in " ".join(unit["StateDirectory"]).split():
         Path("/var/lib", directory).mkdir(parents=True, exist_ok=True)
         shutil.chown(Path("/var/lib", directory), user, user)
+    # On a real machine, a service does not compete with other tests for the CPU. Here it would, and the
+    # doctor would rightly warn of a blocked event loop.
+    with suppress(PermissionError):
+        os.nice(-15)
     notifications = Path(f"/run/{name}.notify")
     notifications.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, open(f"/run/{name}.log", "ab") as log:
