@@ -126,9 +126,8 @@ def _diagnosis(name: str, event: LatencyEvent) -> str:
     spikes = [ms for _, ms in event.samples]
     count = "1 spike" if len(spikes) == 1 else f"{len(spikes)} spikes"
     mean = sum(spikes) / len(spikes)
-    return (
-        f"{name}: {count}, {mean:.0f} ms on average, {event.worst_ms} ms at worst.\n  It is {EVENTS[name]}."
-    )
+    summary = f"{name}: {count}, {mean:.0f} ms on average, {event.worst_ms} ms at worst."
+    return f"{summary}\n  This event is {EVENTS[name]}."
 
 
 def _distribution(command: Command) -> Reply:

@@ -269,7 +269,7 @@ class RdbTransfer:
             self._begin_pass()
             return
         if self._length and not self._options.accepts_mark:
-            raise IronKVError("the file does not have the length that was announced")
+            raise IronKVError("the size of the RDB file differs from the announced size")
         log.info("client %s has received %d keys as an RDB file", self._client.address, self._writer.keys)
         self._end()
         self._client.close()

@@ -117,7 +117,8 @@ class OpenDiscovery(Feature):
         """Run (P)SUBSCRIBE or (P)UNSUBSCRIBE for events. This is an `Executor`."""
         subscriptions = self._subscribers.get(client) or EventSubscriptions(self._subscribers.pop)
         if command.subscribes and subscriptions.count + len(args) - 1 > SUBSCRIPTIONS_MAX:
-            client.refuse(command, args, CommandError("ERR too many subscriptions without a login"))
+            error = CommandError("ERR too many subscriptions for a client that has not logged in")
+            client.refuse(command, args, error)
             return True
         word = args[0].lower()
         names = subscriptions.patterns if word.startswith(b"p") else subscriptions.channels

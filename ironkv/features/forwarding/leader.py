@@ -427,12 +427,12 @@ class RemoteConnections(Feature):
     ) -> None:
         """Begin the request group of a RUN, whose fields are the arguments from `serial` on, or refuse it."""
         if type(requests) is not list or (flags & TRANSACTION and requests and type(requests[0]) is not list):
-            raise ValueError("a run must hold a list of requests")
+            raise ValueError("a forwarded request group must be a list of requests")
         chunks = _chunks_of([requests] if flags & TRANSACTION else requests)
         if proto not in (2, 3) or (client_info and type(client_info[0]) is not bytes):  # a receipt holds both
-            raise ValueError("a run must name a protocol and a user")
+            raise ValueError("a forwarded request group must name a protocol and a user")
         if not chunks:
-            raise ValueError("a run must hold a request")
+            raise ValueError("a forwarded request group must not be empty")
         # A node that does not lead refuses the request group. If the node forwarded the group instead, two
         # nodes that each believe the other to lead could pass the group back and forth. The message names a
         # user without a password, so only a member may send it.
@@ -510,5 +510,5 @@ def _on_user_replaced(client: Client) -> None:
 def _ticket(session: bytes, lane: int, number: int) -> Ticket:
     """Return the ticket in a message. Raises TypeError for fields that must not enter the log."""
     if (type(session), type(lane), type(number)) != (bytes, int, int):
-        raise TypeError("a ticket consists of a byte string and two integers")
+        raise TypeError("a ticket must consist of a byte string and two integers")
     return Ticket(session, lane, number)

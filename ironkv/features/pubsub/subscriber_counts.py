@@ -116,7 +116,7 @@ class SubscriberCounts:
         for prefix, name, subscriber, count in changes:
             kind = SubscriptionKind(prefix)
             if type(name) is not bytes or type(count) is not int:
-                raise TypeError("a subscription has a name and a count")
+                raise TypeError("a subscription must have a name and a count")
             _add(owner.held, (prefix, name, subscriber), count)
             subscribers = self.subscribers[kind].setdefault(name, {})
             if type(subscriber) is bytes:

@@ -242,7 +242,7 @@ class Runner:
         self, call: ScriptCall, draft: Draft, database: int, done: Callable[[ScriptResult], None]
     ) -> None:
         """Run a request in a thread, then call `done` on the event loop."""
-        assert self.running is None, "one run at a time"
+        assert self.running is None, "another script is already running"
         clients = self._server.clients
         scheduler = self._group.scheduler
         self.limit_lua()

@@ -101,7 +101,8 @@ def test_subscriber_gets_failovers_and_nothing_else(cluster: Cluster) -> None:
 
 def test_subscriptions_without_a_login_are_limited(cluster: Cluster) -> None:
     lines = [f"SUBSCRIBE +{'a' * (1 + n // 2)}{'b' * (n % 2)}" for n in range(SUBSCRIPTIONS_MAX + 1)]
-    assert cluster.leader().client().ask(*lines)[-1] == "-ERR too many subscriptions without a login"
+    refusal = cluster.leader().client().ask(*lines)[-1]
+    assert refusal == "-ERR too many subscriptions for a client that has not logged in"
 
 
 def test_clients_of_the_proxy_must_log_in(cluster: Cluster) -> None:

@@ -8,12 +8,12 @@ from typing import Final
 SAMPLES: Final = 160
 """Samples kept of each event (latency.h)."""
 EVENTS: Final = {
-    "aof-fsync-always": "a journal write with its flush. Every write command waits for it: check the disk",
-    "command": "a command whose run time grows with its arguments or data. SLOWLOG names it",
-    "commit": "the time until a majority had a batch of writes. Check the other nodes' disks and the network",
-    "event-loop": "a delay of the node's event loop: a long command, a snapshot, or a lack of CPU time",
-    "expire-cycle": "the removal of expired keys, for example of very many at once",
-    "fast-command": "a command that does little work: the machine lacks CPU time, or the value is very large",
+    "aof-fsync-always": "a write of the log with its fsync. Every write command waits for it: check the disk",
+    "command": "a command whose run time grows with its arguments or data. SLOWLOG shows which one",
+    "commit": "the wait until a majority has stored a write. Check the other nodes' disks and the network",
+    "event-loop": "a delay of the node's event loop: a slow command, a snapshot, or an overloaded CPU",
+    "expire-cycle": "the deletion of expired keys, for example when very many expire at the same time",
+    "fast-command": "a command that is normally fast: the CPU is overloaded, or the value is very large",
 }
 """Monitored events, with the cause and the advice for LATENCY DOCTOR."""
 
