@@ -22,6 +22,7 @@ KNOWN = {
     "state.tables.encoding_limits.active": "reset",
     "state.types.recent.clearers": "filled at import",
     "state.types.stream_blocks._word_sizes": "reset",
+    "system.tls._sessions": "has only the open connections",
 }
 """The variables of modules that may change, and why no test sees what an earlier test has done to them."""
 _NEW_PROCESS_MEMORY = dict(vars(type(process_memory)()))

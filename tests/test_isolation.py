@@ -72,7 +72,7 @@ def test_nodes_keep_no_reference_to_a_function_of_the_clock() -> None:
 def may_change(target: str, value: ast.expr) -> bool:
     """Return whether a variable looks like state: an empty container, or an object with a lowercase name."""
     text = ast.unparse(value)
-    if re.fullmatch(r"\[\]|\{\}|(set|list|dict|deque|Counter|count)\(\)|defaultdict\(\w+\)", text):
+    if re.fullmatch(r"\[\]|\{\}|(set|list|dict|deque|Counter|count|WeakSet)\(\)|defaultdict\(\w+\)", text):
         return True
     return target.islower() and re.fullmatch(r"_?[A-Z]\w*(\(.*\))?", text) is not None
 

@@ -17,7 +17,8 @@ import socket
 import ssl
 from collections.abc import Callable
 from ipaddress import ip_address
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Self
+from weakref import WeakSet
 
 from ironkv.errors import IronKVError
 from ironkv.system.failures import HANDSHAKES, FailureLog, reason_of
@@ -37,6 +38,8 @@ AT_ONCE: Final = 16
 """Maximum connections accepted in one iteration of the event loop."""
 NO_FILE_S: Final = 1.0
 """Seconds without accepting connections after the process has run out of file descriptors."""
+READ_BUFFER_BYTES: Final = 256 << 10
+"""Bytes that the event loop allocates for each TLS connection, however little that connection receives."""
 _NO_FILE: Final = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 _INVALID_PURPOSE: Final = 26
 """OpenSSL's X509_V_ERR_INVALID_PURPOSE."""
@@ -83,6 +86,22 @@ class Files(NamedTuple):
 
 Maker = Callable[[Files], ssl.SSLContext]
 
+_sessions: Final[WeakSet[ssl.SSLObject]] = WeakSet()
+
+
+class _CountedSession(ssl.SSLObject):
+    """TLS session of a connection in an event loop. It lives as long as the connection's read buffer."""
+
+    def __new__(cls) -> Self:
+        session = super().__new__(cls)
+        _sessions.add(session)
+        return session
+
+
+def read_buffer_bytes() -> int:
+    """Return the bytes that are allocated for the read buffers of all connections with our contexts."""
+    return len(_sessions) * READ_BUFFER_BYTES
+
 
 def server_context(files: Files) -> ssl.SSLContext:
     """Create the context of a listening port. Raises TlsError."""
@@ -110,6 +129,7 @@ def client_context(files: Files) -> ssl.SSLContext:
 
 
 def _load(context: ssl.SSLContext, files: Files, own: OwnCertificate) -> None:
+    context.sslobject_class = _CountedSession
     context.minimum_version = VERSIONS[files.minimum]
     for setting, path in ((own.setting, own.path), (own.key_setting, own.key_path)):
         if not path:

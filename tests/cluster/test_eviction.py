@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
 import pytest
+import trustme
 
 from ironkv.admin.client.connection import Client, info
-from ironkv.testing import TIMEOUT, Cluster, wait_for
+from ironkv.testing import TIMEOUT, Cluster, Server, free_ports, wait_for
+from tests.cluster.test_renewal import section
+from tests.system.test_certificates import MountedSecret
 
 MB = 1 << 20
 ROOM = 48 * MB
@@ -37,6 +44,24 @@ def test_log_caches_do_not_count_against_the_keys_of_a_small_cache() -> None:
             assert client.call("SET", number, "v" * 10_000) == "OK"
         wait_for(lambda: excess(client) <= 0, "enough is evicted")
         assert 700 <= int(client.call("DBSIZE")) <= 1_100  # type: ignore[call-overload]
+
+
+@pytest.mark.system
+def test_read_buffers_of_tls_clients_do_not_count_as_data(tmp_path: Path) -> None:
+    """The buffers of 300 clients are 75 MB. The node evicted all keys for them, and then refused writes."""
+    secret = MountedSecret(tmp_path / "tls")
+    secret.renew(trustme.CA())
+    (port,) = free_ports(1)
+    settings: Any = {"server": {"port": port}, "tls": {**section(secret), "port": port, "auth_clients": "no"}}
+    with Server(parent=tmp_path, settings=settings) as node, node.connect() as client, ExitStack() as others:
+        limit = int(facts(client)["used_memory"]) + 30 * MB
+        client.call("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "allkeys-lru")
+        for _ in range(300):
+            others.enter_context(node.connect()).call("PING")
+        for number in range(600):
+            assert client.call("SET", number, "v" * 100_000) == "OK"
+        wait_for(lambda: excess(client) <= 0, "enough is evicted")
+        assert 120 <= int(client.call("DBSIZE")) <= 300  # type: ignore[call-overload]
 
 
 @pytest.mark.nightly  # tests/features/memory/test_eviction.py has the same in virtual time

@@ -52,7 +52,7 @@ class Doctor:
             time.sleep(1)
 
     def _ask(self) -> Problems:
-        findings = json.loads(self._deployment.tool("doctor", "--json", user="monitor", statuses=(0, 1, 2)))
+        findings = json.loads(self._deployment.tool("doctor", "--json", statuses=(0, 1, 2)))
         problems = [each for each in findings if each["level"] in ("warning", "error")]
         self._recorder.event(DETAIL, "the doctor", problems=problems)
         return [each for each in problems if each["subject"] not in TRUE_OF_THE_RUN]

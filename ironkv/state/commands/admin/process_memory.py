@@ -10,6 +10,10 @@ between two measurements the unused part counts as constant, and a measurement w
 share of the time. Where an allocator does not report (musl, macOS, jemalloc, mimalloc), the resident size
 counts.
 
+Each TLS connection has a read buffer of 256 kB, and usually touches only its first page. These buffers do not
+count. With a thousand clients, the allocators would otherwise report more than is resident, and deleting keys
+would no longer lower the result.
+
 LMDB maps its files, and every page that was read stays resident until the system reclaims it. These pages are
 the system's cache, and never count.
 """
@@ -27,7 +31,7 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, Final
 
-from ironkv.system import clock, heap
+from ironkv.system import clock, heap, tls
 
 _STATM: Final = "/proc/self/statm"
 """Pages: address space, resident, resident and backed by files, and more."""
@@ -132,7 +136,8 @@ class _ProcessMemory:
         now = clock.stopwatch_s()
         if self._allocators is not None and now - self._measured_s >= self._took_s / share:
             began = clock.cpu_s()  # a busy machine stretches the measurement, but does not make it cost more
-            self.unused = max(0, own - self._allocators.allocated())
+            allocated = self._allocators.allocated() - tls.read_buffer_bytes()
+            self.unused = max(0, own - allocated)
             self._took_s = clock.cpu_s() - began
             self._measured_s = clock.stopwatch_s()
             self.measurements += 1
