@@ -86,6 +86,9 @@ class PubSub(Feature, Observer):
         self.throttle = PublisherThrottle(server.clients)
         self._last_logged: Position = (LOG, 0, 0)
         """Position of the last message that was delivered from the log."""
+        self._led_terms: set[int] = set()
+        """Terms in which this process has been the leader, as far as their entries may still be applied."""
+        self.group.events.role_changed.subscribe(self._note_term)
         self._channels: Audience = {}
         self._patterns: Audience = {}
         self._shards: Audience = {}
@@ -341,14 +344,19 @@ class PubSub(Feature, Observer):
         else:
             self._last_logged = (LOG, index, 0)
         self.deliver(sharded, channel, message, self._last_logged)
-        if self.published.callbacks and not sharded:
-            # Only the leader that has logged the message reports it, or other shards could get it twice.
-            driver = self.group.driver
-            if self.group.leading and driver.applied_term == driver.core.term:
-                self.published(channel, message)
-                author = self.group.proposals.in_flight.author
-                publisher = author if isinstance(author, Client) else None
-                self.throttle.charge(publisher, len(channel) + len(message))
+        # Only the node that has logged the message reports it, or other shards could get it twice. That node
+        # does so even if it has lost the leadership before the commit, or other shards would never get it.
+        if self.published.callbacks and not sharded and self.group.driver.applied_term in self._led_terms:
+            self.published(channel, message)
+            author = self.group.proposals.in_flight.author
+            publisher = author if isinstance(author, Client) else None
+            self.throttle.charge(publisher, len(channel) + len(message))
+
+    def _note_term(self) -> None:
+        driver = self.group.driver
+        if self.group.leading:
+            self._led_terms = {term for term in self._led_terms if term >= driver.applied_term}
+            self._led_terms.add(driver.core.term)
 
     def deliver(
         self,

@@ -155,6 +155,24 @@ def test_subscriber_stays_although_another_shard_has_published_before_its_node_s
     assert (subscriber.transport.closed, subscriber.take()) == (False, [[b"message", b"news", b"late"]])
 
 
+def test_logged_message_reaches_other_shards_once_although_the_leader_changes(
+    shards: Shards, first: Shard, second: Shard
+) -> None:
+    subscriber = first.client()
+    subscriber.ask("SUBSCRIBE news")
+    former = second.leader()
+    as_proxy = former.client()
+    [session] = as_proxy.ask("IRONKV SESSION-OPEN")
+    second.cut |= {(follower.id, former.id) for follower in second.followers()}  # it sees no commit
+    as_proxy.ask(f"IRONKV SESSION-RUN {session.decode()} {former.core.term} 0 1 1", "PUBLISH news m")
+    second.isolate(former.id)
+    shards.advance(3_000)
+    assert second.leader() is not former
+    second.heal(lose=True)
+    shards.advance(1_000)
+    assert (subscriber.transport.closed, subscriber.take()) == (False, [[b"message", b"news", b"m"]])
+
+
 def test_publisher_waits_for_the_links_to_other_shards(shards: Shards, first: Shard, second: Shard) -> None:
     publisher = second.client()
     shards.is_backlogged = True
