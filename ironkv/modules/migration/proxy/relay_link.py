@@ -233,5 +233,6 @@ class RelayLink(LinkOwner):
     def on_lost(self, error: Exception | None) -> None:
         if self.is_ready:
             self._socket.close()
-        else:
-            reject(self._socket, master_down(f"cannot reach the source: {error or 'connection closed'}"))
+        else:  # the client has not logged in yet, so only the log names the source
+            refusal = master_down(f"cannot reach the source: {error or 'connection closed'}")
+            reject(self._socket, replies.without_addresses(refusal, [self.address.host]))

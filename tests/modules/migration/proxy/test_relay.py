@@ -13,7 +13,7 @@ from ironkv.modules.migration.client.sentinels import SentinelView
 from ironkv.modules.migration.proxy.route import Destination, Route
 from ironkv.modules.migration.state.switch import RelayState
 from ironkv.proxy.client_socket import INPUT_MAX
-from ironkv.proxy.link import HOLD_MAX
+from ironkv.proxy.link import HOLD_MAX, NodeAddress, NodeLink
 from ironkv.system import clock
 from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow, has_switched
 from tests.node.virtual import Cluster, VirtualNode
@@ -202,6 +202,18 @@ def test_protected_mode_needs_a_password_at_the_source(proxy: VirtualRelay, sour
     assert not source.executed
     source.has_password = True
     assert proxy.client("10.9.9.9").ask("GET k") == AT_SOURCE
+
+
+def test_an_unreachable_source_is_named_in_the_log_but_not_to_the_client(
+    proxy: VirtualRelay, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def fail_lookup(address: NodeAddress, link: NodeLink) -> None:
+        proxy.post(lambda: link.connection_lost(OSError(f"cannot resolve {address.host}: no answer")))
+
+    monkeypatch.setattr(proxy, "connect", fail_lookup)
+    error = "-MASTERDOWN the proxy cannot reach the source: cannot resolve <hidden>: no answer"
+    assert proxy.client().ask("AUTH guess") == [error]
+    assert "cannot connect to redis:1: cannot resolve redis: no answer" in caplog.text
 
 
 # -- the lease
