@@ -14,8 +14,8 @@ A node that fails to take over, or soon loses leadership again, must wait twice 
 flapping node would interrupt the cluster again and again. Every node counts these failures for itself.
 
 An operator's choice comes first. After a transfer to a named node, that node leads until the next election,
-even if it is sick. After a transfer without a name, the former leader makes no offer until it restarts or
-leads again.
+even if it is sick. After a transfer without a name, the former leader is *drained* until it restarts or leads
+again. It then takes over only from a sick leader, and only if no other follower can.
 """
 
 from __future__ import annotations
@@ -47,6 +47,8 @@ FORGOTTEN_MS: Final = 3_600_000.0
 
 Otherwise one night with many elections would delay the handover of a sick leader even months later.
 """
+DRAINED_PRIORITY: Final = -1
+"""Priority in the offers of a drained node. It is below every value of `raft.priority`."""
 
 
 @dataclass(slots=True)
@@ -181,11 +183,13 @@ class Priority:
         group = self._group
         is_fit = self._could_lead()
         priority = group.settings.raft.priority if is_fit else 0
+        if self._is_drained:
+            priority = DRAINED_PRIORITY
         group.channel.send(leader, [messages.OFFER, priority, group.machine.applied, is_fit])
 
     def _could_lead(self) -> bool:
         group = self._group
-        if self._is_drained or self._is_stopping or not group.is_serving or self._is_warming_up():
+        if self._is_stopping or not group.is_serving or self._is_warming_up():
             return False
         return group.stall_meter.is_steady and group.persistence.disk.has_headroom
 

@@ -152,6 +152,25 @@ def test_leader_that_was_named_with_nopin_hands_over(cluster: Cluster) -> None:
     assert stall(cluster, ["node2"], SOON_MS) != "node2"
 
 
+@pytest.mark.parametrize("transfers", [1, 2])
+def test_drained_follower_takes_over_from_a_sick_leader_if_no_other_can(
+    cluster: Cluster, free: dict[str, int], transfers: int
+) -> None:
+    drained = set()
+    for _ in range(transfers):
+        drained.add(cluster.leader().id)
+        cluster.cut |= {(name, cluster.leader().id) for name in drained}  # so that they are not chosen
+        cluster.leader().client().ask("INCR n")
+        assert cluster.leader().client().ask("RAFT TRANSFER") == [b"OK"]
+        cluster.heal()
+        assert cluster.advance(500).leader().id not in drained
+    sick = fill_disk(cluster, free)
+    client = sick.client().send("INCR n")
+    cluster.advance(4_000)
+    assert client.take() == [transfers + 1]
+    assert (cluster.leader().id in drained) == (transfers == 2)
+
+
 def test_transfer_does_not_expire_while_its_leader_stands_still(cluster: Cluster) -> None:
     leader = cluster.leader()
     cluster.isolate("node2")
