@@ -66,7 +66,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "state.lua": {"errors", "message_pack", "resp.doubles", "resp.replies"},
     "state.commands": {
         *STATE, "config.parameters", "errors", "histogram", "interruption", "message_pack", "resp",
-        "state.lua", "state.rdb", "system.clock", "system.heap",
+        "state.lua", "state.rdb", "system.clock", "system.heap", "system.tls",
     },
     "state.machine": {
         *STATE, "errors", "message_pack", "raft.configuration", "raft.messages", "resp", "state.commands",
