@@ -126,7 +126,7 @@ def test_damage_that_a_running_node_finds(cluster: Cluster) -> None:
     with node.connect(60) as client:
         client.call(section.command("SAVE"))
     wait_for(lambda: section.command("the damage") in node.log_tail(), "the node repairs the damage")
-    assert "damage:" in diagnosis(node)
+    assert "corruption:" in diagnosis(node)
     node.kill()
     cluster.start()
     assert_has_all_data(cluster)

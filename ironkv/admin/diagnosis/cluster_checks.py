@@ -202,7 +202,7 @@ def _leader(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[F
     elif leader is None:
         why = "Check that a majority of the nodes is up, and that these nodes can reach each other"
         if any(node.waits_for_operator for node in nodes):
-            why = "The addresses of nodes have changed, and the nodes wait for an operator to confirm that"
+            why = "Some nodes have new addresses, and are waiting for an operator to confirm the change"
         elif any(node.loading for node in nodes):
             why = "Nodes are still loading"
         elif rejected := [node.id for node in up if certificate_rejection(node)]:

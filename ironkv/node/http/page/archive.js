@@ -7,7 +7,7 @@ function described({ uploaded, lag_s: lag, gap_s: gap, loss_s: loss, problem }) 
   if (problem) return `uploads are failing: ${problem}`;
   if (!uploaded) return "waiting for the first snapshot";
   const behind = lag ? `${lag < 1 ? "under 1 s" : duration(lag)} behind` : "up to date";
-  const events = [gap && `; some writes before ${moment(gap)} are missing`, loss && `; objects were deleted before ${moment(loss)}`];
+  const events = [gap && `; a period before ${moment(gap)} cannot be restored`, loss && `; objects were deleted before ${moment(loss)}`];
   return `${behind}, uploaded through log entry ${count(uploaded)}${events.filter(Boolean).join("")}`;
 }
 
