@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from ironkv.admin.diagnosis import cpu_checks
 from ironkv.features.health import exchange, last_backup, proxies, recent
 from ironkv.features.health.exchange import GatheredFacts
 from ironkv.node.http.findings import HealthVerdict, verdict_of
@@ -158,6 +159,29 @@ def test_cpu_of_proxies_is_reported_beside_version_0_6(make_cluster: Maker) -> N
     assert verdict(cluster, leader).for_metrics()["proxy_cpu_percent"] == {"busy:1": 93}
     (text,) = texts(cluster, leader, "cpu")
     assert text.startswith("the proxy busy:1 has used 88 % of a CPU core")
+
+
+def test_reports_that_differ_only_in_the_cpu_can_be_judged(make_cluster: Maker) -> None:
+    """A stranger can send them, and would otherwise make /metrics and /health fail."""
+    cluster = make_cluster(1).boot()
+    node = cluster.elect()
+    for number, more in enumerate(("", ",cpu=1,cpu_sustained=1")):
+        node.client().call(b"IRONKV", b"LEADER", b"", (REPORT.format(number, "a:1", 0) + more).encode())
+    assert [each.name for each in verdict(cluster, node).proxies] == ["a:1", "a:1"]
+
+
+def test_only_the_busiest_proxies_become_labels_of_metrics(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cpu_checks, "PROXIES_SHOWN", 2)
+    cluster = make_cluster(1).boot()
+    node = cluster.elect()
+    for percent in (80, 99, 75, 90):
+        report = REPORT.format(percent, f"p{percent}", 0) + f",cpu={percent},cpu_sustained={percent}"
+        node.client().call(b"IRONKV", b"LEADER", b"", report.encode())
+    metrics = verdict(cluster, node).for_metrics()
+    assert metrics["proxy_cpu_percent"] == {"p90": 90, "p99": 99}
+    assert {each["node"] for each in metrics["findings"] if each["subject"] == "cpu"} == {"p90", "p99"}
 
 
 def take_backup(node: VirtualNode) -> None:

@@ -5,15 +5,20 @@ Nodes and proxies of version 0.6.0 do not report their CPU use, and are left out
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from ironkv.admin.diagnosis.findings import CPU, Finding, fine, warning
 from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus
-from ironkv.admin.diagnosis.proxy_checks import proxies_of
+from ironkv.admin.diagnosis.proxy_checks import ProxyStatus, proxies_of
 
 BUSY_PERCENT: Final = 70
 """Sustained share of one core above which little headroom is left for a burst, a snapshot or a failover."""
+PROXIES_SHOWN: Final = 20
+"""Most proxies whose CPU use the findings and the metrics name.
+
+Each name becomes a time series in Prometheus, and anybody who reaches a client port can report a proxy.
+"""
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -36,7 +41,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 def judge_proxies(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Warn about each busy proxy. If none is busy, show the current use of all of them."""
-    proxies = [proxy for proxy in proxies_of(nodes) if proxy.cpu_percent is not None]
+    proxies = busiest(proxies_of(nodes))
     busy = [proxy for proxy in proxies if proxy.cpu_sustained_percent > BUSY_PERCENT]
     for proxy in busy:
         yield warning(
@@ -48,6 +53,13 @@ def judge_proxies(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     shares = [f"proxy {proxy.name} {proxy.cpu_percent} %" for proxy in proxies]
     if shares and not busy:
         yield fine(CPU, f"{', '.join(shares)} of one core")
+
+
+def busiest(proxies: Iterable[ProxyStatus]) -> list[ProxyStatus]:
+    """Return the `PROXIES_SHOWN` busiest of the proxies that report their CPU use, sorted by name."""
+    reporting = [proxy for proxy in proxies if proxy.cpu_percent is not None]
+    reporting.sort(key=lambda proxy: (proxy.cpu_sustained_percent, proxy.cpu_percent), reverse=True)
+    return sorted(reporting[:PROXIES_SHOWN], key=lambda proxy: proxy.name)
 
 
 def _has_used(percent: int) -> str:

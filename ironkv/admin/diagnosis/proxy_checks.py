@@ -96,7 +96,8 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
         later = (each for each in newest.values() if each.silent_s < proxy.silent_s)
         return proxy.state == "silent" and any(each.name == proxy.name for each in later)
 
-    return sorted(each for id_, each in newest.items() if id_ not in stopped and not has_successor(each))
+    listed = (each for id_, each in newest.items() if id_ not in stopped and not has_successor(each))
+    return sorted(listed, key=lambda each: (each.name, each.ip, each.uptime_s))
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:

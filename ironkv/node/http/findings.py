@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ironkv.admin.client.shard_status import ShardingStatus
+from ironkv.admin.diagnosis.cpu_checks import busiest
 from ironkv.admin.diagnosis.findings import Finding, Level, worst, worst_first
 from ironkv.admin.diagnosis.health_checks import AllShards
 from ironkv.admin.diagnosis.judgment import ClusterFacts, judge, judge_alone
@@ -51,9 +52,7 @@ class HealthVerdict(NamedTuple):
                 {"level": level, "subject": subject, "shard": shard, "node": node, "count": count}
                 for (level, subject, shard, node), count in counts.items()
             ],
-            "proxy_cpu_percent": {
-                each.name: each.cpu_percent for each in self.proxies if each.cpu_percent is not None
-            },
+            "proxy_cpu_percent": {each.name: each.cpu_percent for each in busiest(self.proxies)},
         }
 
     def errors(self) -> dict[str, str]:

@@ -90,7 +90,7 @@ def _health(stats: Stats) -> Iterator[Metric]:
     yield labelled(
         GaugeMetricFamily,
         "proxy_cpu_ratio",
-        "Share of one CPU core that a proxy has used in the last 5 s, as the proxy reports it to the nodes.",
+        "Share of one CPU core that a proxy has used in the last 5 s. Only the 20 busiest are listed.",
         "proxy",
         {name: percent / 100 for name, percent in stats["proxy_cpu_percent"].items()},
     )
