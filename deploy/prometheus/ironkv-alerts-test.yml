@@ -80,6 +80,31 @@ tests:
               summary: The last backup was taken more than 26 hours ago
               description: Check the timer or the CronJob that runs `ironkv backup`, and read the log of its last run.
 
+  - name: the backup of a sharded cluster is as old as that of its oldest shard, but new and removed shards do not count
+    interval: 5m
+    input_series:
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="failing", instance="a"}', values: "1x288 86400x52"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="failing", instance="b"}', values: "1x340"}
+      - {series: 'ironkv_shard_in_map{job="failing", instance="a", shard="s1"}', values: "1x340"}
+      - {series: 'ironkv_shard_in_map{job="failing", instance="b", shard="s2"}', values: "1x340"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="daily", instance="a"}', values: "1x288 86400x52"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="daily", instance="cut off"}', values: "1x340"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="daily", instance="loading"}', values: "1x340"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="daily", instance="removed"}', values: "1x340"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="daily", instance="new"}', values: "0x340"}
+      - {series: 'ironkv_shard_in_map{job="daily", instance="a", shard="s1"}', values: "1x340"}
+      - {series: 'ironkv_shard_in_map{job="daily", instance="cut off", shard="s1"}', values: "1x340"}
+      - {series: 'ironkv_shard_in_map{job="daily", instance="removed", shard="s2"}', values: "0x340"}
+      - {series: 'ironkv_shard_in_map{job="daily", instance="new", shard="s3"}', values: "1x340"}
+    alert_rule_test:
+      - eval_time: 27h
+        alertname: IronKVBackupOverdue
+        exp_alerts:
+          - exp_labels: {severity: warning, job: failing}
+            exp_annotations:
+              summary: The last backup was taken more than 26 hours ago
+              description: Check the timer or the CronJob that runs `ironkv backup`, and read the log of its last run.
+
   - name: the last node goes away
     interval: 10s
     input_series:

@@ -33,9 +33,16 @@ groups:
             For a proxy, start more proxies and spread the clients over them.
       # 26 hours suit a daily backup. The rule is silent if no backup was ever taken. It is also silent for a cluster with
       # an archive, whose irregular snapshots count as backups, and whose failures fire IronKVClusterError.
+      # With shards, the oldest shard counts: a backup that fails on one shard has usually read all the other shards.
       - alert: IronKVBackupOverdue
         expr: >-
-          time() - max by (job) (ironkv_last_backup_timestamp_seconds > 0) > 26 * 3600
+          time() - min by (job) (
+            max by (job, shard) (
+              (ironkv_last_backup_timestamp_seconds > 0) * on (job, instance) group_left (shard) (ironkv_shard_in_map == 1)
+              or
+              (ironkv_last_backup_timestamp_seconds > 0) unless on (job) ironkv_shard_in_map
+            )
+          ) > 26 * 3600
           unless on (job) ironkv_archive_lag_seconds
         for: 10m
         labels: {severity: warning}
