@@ -58,7 +58,7 @@ SCENES: Final = (
     "A: BGSAVE; BGSAVE; BGSAVE SCHEDULE; BGSAVE x | B: MULTI; BGSAVE SCHEDULE; EXEC; BGREWRITEAOF | "
     "A: LASTSAVE",
     "A: IRONKV BACKUP | | | A: IRONKV RECORDS <snapshot> ''; IRONKV RECORDS 1 '' & B: BGSAVE; IRONKV BACKUP "
-    "| | A: IRONKV RECORDS <snapshot> zzz |",
+    "| | A: IRONKV RECORDS <snapshot> zzz; IRONKV RECORDS <snapshot> <end> |",
     f"A: {_ARCHIVED} 1 1; INFO persistence | | C: {_ARCHIVED} 1 99999; INFO persistence | "
     "C: IRONKV FORGET-ARCHIVE s3://other; IRONKV ARCHIVED 'a b' 1 1; IRONKV ENTRIES -1",
     f"A: {_ARCHIVED}; {_ARCHIVED} FAILED 'a b'; INFO persistence | | B: {_ARCHIVED} LOST x; {_ARCHIVED} 1 | "

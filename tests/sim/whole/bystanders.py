@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.features.health.exchange import GatheredFacts
 from ironkv.node.http.findings import verdict_of
+from ironkv.storage.snapshots.store import KEY
 from tests.sim.checks import must
 from tests.sim.whole.callers import Caller, Wire, encode
 
@@ -201,6 +202,8 @@ class Actor(Caller):
             return [b"%d" % self._chance.choice([*self.computer.process.server.clients.by_id, 1])]
         if word == "<snapshot>":
             return [b"%d" % self.computer.process.persistence.status().newest_index]
+        if word == "<end>":  # a key after all records of a snapshot: the reply to it completes a backup
+            return [b"\xff" * KEY.size]
         if word == "<setting>":
             return [each.encode() for each in shlex.split(self._chance.choice(SETTINGS))]
         if word == "<large>":

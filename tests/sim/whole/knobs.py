@@ -223,6 +223,12 @@ CONSTANTS: Final[Table] = {
     "storage.snapshots.hasher.WORK_PER_INTERVAL_MS": (30.0,),
     "storage.snapshots.policy.PAUSE_FACTOR": (0, 50),
     "system.pacing.LIGHT_LOAD": (-10.0,),
+    "system.cpu_meter.SAMPLE_EVERY_S": (0.05,),
+    "system.cpu_meter.CURRENT_S": (0.2,),
+    "system.cpu_meter.SUSTAINED_S": (0.5,),
+    "admin.diagnosis.cpu_checks.BUSY_PERCENT": (-1,),  # simulated processes use no CPU time
+    "features.health.last_backup.TELL_EVERY_S": (0.2,),
+    "features.health.last_backup.CLOCK_SLACK_S": (0,),
     "replication.comparison.MISSED_MAX": (1,),
     "storage.snapshots.store.PRUNE_KEYS": (2, 10),
     "storage.disk_space.GROWTH_MIN": (2_000,),
