@@ -16,8 +16,7 @@ replicas: 3
 shrinkTo: 0
 
 # Number of nodes that form the cluster at the first installation. Nodes that you add later join them. Never change it
-# for an existing release. For a
-# single node, set this and `replicas` to 1. You may raise `replicas` once that node serves.
+# for an existing release. For a single node, set this and `replicas` to 1. You may raise `replicas` once that node is ready.
 founders: 3
 
 # Number of shards, each with `replicas` nodes. More than one needs onFollowerWrite=redirect. If you raise
