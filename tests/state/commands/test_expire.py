@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from sys import getsizeof
+
 import pytest
 
 from ironkv.state import expiry
@@ -163,3 +165,17 @@ def test_a_new_expiry_time_stores_no_second_copy_of_the_name(
     db = local.db
     tables = [*db.values, *db.deadlines, *db.expiry_index.parts.values()]
     assert len({id(key) for table in filter(None, tables) for key in table}) == 5
+
+
+@pytest.mark.parametrize("refresh", ["EXPIRE {} 200", "SET {} v EX 200"])
+def test_removing_and_setting_ttls_again_does_not_enlarge_the_tables(local: Local, refresh: str) -> None:
+    keys = [f"{{{size}}}session:{number}" for size in (4, 8, 21, 30) for number in range(size)]
+    for key in keys:
+        local.reply(f"SET {key} v EX 100".encode().split())
+    tables = [*filter(None, local.keyspace.database(0).deadlines)]
+    before = sum(map(getsizeof, tables))
+    for key in keys * 2:
+        local.reply(f"SET {key} v".encode().split())
+        local.reply(refresh.format(key).encode().split())
+    assert sum(map(getsizeof, tables)) == before
+    assert {local.reply([b"TTL", key.encode()]) for key in keys} == {200}
