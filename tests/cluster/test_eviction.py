@@ -47,8 +47,9 @@ def test_log_caches_do_not_count_against_the_keys_of_a_small_cache() -> None:
 
 
 @pytest.mark.system
-def test_read_buffers_of_tls_clients_do_not_count_as_data(tmp_path: Path) -> None:
-    """The buffers of 300 clients are 75 MB. The node evicted all keys for them, and then refused writes."""
+@pytest.mark.parametrize(("clients", "reply_bytes"), [(300, 1), (40, 1_000_000)], ids=["idle", "large reply"])
+def test_buffers_of_tls_clients_do_not_count_as_data(tmp_path: Path, clients: int, reply_bytes: int) -> None:
+    """The buffers take 75 MB or 50 MB. The node evicted all keys for them, and then refused writes."""
     secret = MountedSecret(tmp_path / "tls")
     secret.renew(trustme.CA())
     (port,) = free_ports(1)
@@ -56,8 +57,9 @@ def test_read_buffers_of_tls_clients_do_not_count_as_data(tmp_path: Path) -> Non
     with Server(parent=tmp_path, settings=settings) as node, node.connect() as client, ExitStack() as others:
         limit = int(facts(client)["used_memory"]) + 30 * MB
         client.call("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "allkeys-lru")
-        for _ in range(300):
-            others.enter_context(node.connect()).call("PING")
+        client.call("SET", "page", "v" * reply_bytes)
+        for _ in range(clients):
+            others.enter_context(node.connect()).call("GET", "page")
         for number in range(600):
             assert client.call("SET", number, "v" * 100_000) == "OK"
         wait_for(lambda: excess(client) <= 0, "enough is evicted")

@@ -37,11 +37,12 @@ def drop_log_caches(group: Group) -> bool:
 
 
 def client_bytes(clients: Clients) -> int:
-    """Return the bytes of the clients' requests that have not run yet, and of their unsent replies."""
+    """Return the bytes of the clients' requests that have not run yet, unsent replies and spare buffers."""
     return sum(
         sum(client.buffer_sizes())
         - sum(map(len, client.out))
         + _copied_bytes(client.out)
+        + client.spare_buffer_bytes()
         + client.queue_bytes
         + sum(state.memory for state in client.states)
         for client in clients.all
