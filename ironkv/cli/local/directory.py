@@ -167,7 +167,11 @@ class ClusterDirectory:
             if all(each not in reserved and port_is_free(HOST, each) for each in ports):
                 break
         else:
-            raise Refused("no ports are free for a further shard", exit_status.UNAVAILABLE)
+            raise Refused(
+                "no ports are free for a further shard: stop other programs that listen on the ports above "
+                "those of this cluster",
+                exit_status.UNAVAILABLE,
+            )
         reserved += [*ports, *(each for pair in own for each in pair)]
         inherited = _inherited(cluster.nodes[0].settings.config)
         if not self.sharded_mark.exists():

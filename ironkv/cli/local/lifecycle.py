@@ -65,7 +65,7 @@ def _launch(directory: ClusterDirectory, cluster: NodeSet, nodes: Sequence[Node]
     _check_ports(nodes)
     for name in PER_NODE:
         if os.environ.pop(name, None) is not None:
-            print(f"· ignoring {name}: each node needs a different value")
+            print(f"· ignoring the environment variable {name}: each node needs a different value")
     share_secret(cluster, make=True)
     directory.share_mode(cluster)
     token = directory.share_token(cluster)
@@ -129,7 +129,7 @@ def _wait_until_ready(shard: NodeSet) -> str:
         if warming or loading != before:
             deadline = now + START_TIMEOUT
         if now >= deadline:
-            why = wrong_password(shard.nodes, facts) or "not all nodes follow one leader"
+            why = wrong_password(shard.nodes, facts) or ("the nodes have not agreed on one leader in time")
             raise Refused(f"{why}, so no further node is restarted")
         work = loading or warming
         if work and work != shown and now - reported > REPORT_INTERVAL:

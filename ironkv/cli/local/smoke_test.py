@@ -188,7 +188,7 @@ def run(cluster: NodeSet, shard: str = "") -> dict[str, str]:
         print(f"✗ {error}: run `ironkv cluster status`")
         return {check.__name__: str(error) for check in CHECKS}
     if prefix is None:
-        print("· this shard has no slots to test")
+        print("· this shard has no slots to test, so its checks are skipped")
         return {}
     problems = {}
     with _prepared(cluster, leader, prefix) as subject:

@@ -376,7 +376,10 @@ def print_table(rows: Sequence[Row], proxy_row: ProxyRow | None = None) -> None:
     elif loading:
         print(f"✗ there is no leader yet: {loading}")
     elif elsewhere := leader_elsewhere({row.node.id: row.facts for row in rows}):
-        print(f"! {elsewhere} leads, but has no settings file in this directory")
+        print(
+            f"! {elsewhere} leads, but has no settings file in this directory, so `ironkv cluster` cannot "
+            "start or stop that node"
+        )
     else:
         print("✗ there is no leader")
 

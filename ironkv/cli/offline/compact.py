@@ -124,10 +124,10 @@ def run(options: argparse.Namespace) -> int:
         line(f"{path}: no entry is known to be committed here, so there is nothing to compact")
     elif options.dry_run:
         line(f"{path}: {size(before)}, of which {size(free)} is unused")
-        line(f"would replace the log up to entry {compacted:,} with a snapshot, and keep {rest}")
+        line(f"would replace the log up to entry {compacted:,} with a snapshot, and keep {rest} in the log")
     else:
         line(f"{path}: {size(before)} before, {size(after)} after")
-        line(f"compacted up to entry {compacted:,}, kept {rest}; data digest {digest}")
+        line(f"compacted up to entry {compacted:,}, kept {rest} in the log; data digest {digest}")
         if after > before:
             line(
                 f"the directory has grown by {size(after - before)}, because the new snapshot is larger "
@@ -137,8 +137,8 @@ def run(options: argparse.Namespace) -> int:
         line(f"the write-ahead log takes {size(wal)} of this total, and compaction does not shrink it")
     if backlog and not options.json:
         line(
-            f"an archive still needs {backlog:,} of the kept entries: run compact again after they are "
-            "uploaded"
+            f"an archive still needs {backlog:,} of the kept entries for its continuous backup: run compact "
+            "again after they are uploaded"
         )
     if into is not None and not options.json:
         line(f"would move the node to {into}" if options.dry_run else _next_step(path, into))

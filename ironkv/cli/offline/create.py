@@ -116,7 +116,10 @@ def scratch_in(nodes: dict[str, Path]) -> Iterator[Path]:
     try:
         held = locked(scratch, make=False)
     except BlockingIOError:
-        raise FileExistsError(f"{home} is being written by another process") from None
+        raise FileExistsError(
+            f"{home} is being written by another process: wait until that process has finished, or choose "
+            "another directory"
+        ) from None
     try:
         shutil.rmtree(scratch / "files", ignore_errors=True)
         (scratch / "files").mkdir()
@@ -312,8 +315,8 @@ def verify_parts(path: Path, index: int, digest: bytes, report: Report, backlog:
             )
         if journal.first_index != index + 1 - backlog:
             raise FatalError(
-                f"{path}: verification failed, because the new journal begins at the wrong entry, "
-                f"{journal.first_index}. Nothing was changed"
+                f"{path}: verification failed, because the new journal (the Raft log on disk) begins at the "
+                f"wrong entry, {journal.first_index}. Nothing was changed"
             )
         for _ in journal.replay():
             pass

@@ -216,7 +216,10 @@ class OfflineNode:
                 "entries that the other nodes have"
             )
         if (self.path / REFETCH_FILE).exists():
-            warn(f"the data in {self.path} may be wrong: it did not match the data of the other nodes")
+            warn(
+                f"the data in {self.path} may be wrong: it did not match the data of the other nodes. Use "
+                "the directory of another node if you can"
+            )
 
     def must_be_owner(self) -> None:
         """Raise Refused if the tool runs as root, but the directory belongs to another user.
@@ -354,7 +357,8 @@ def _identity(file: Path) -> dict[str, Any]:
         raise FatalError(f"{file} is not an identity file of an IronKV node")
     if found.get("format") != FORMAT:
         raise FatalError(
-            f"{file} has format {found.get('format')!r}, but this version of IronKV reads format {FORMAT}"
+            f"{file} has format {found.get('format')!r}, but this version of IronKV reads format {FORMAT}: "
+            "use the version that wrote this directory"
         )
     return found
 

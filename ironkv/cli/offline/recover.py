@@ -115,7 +115,10 @@ def run(options: argparse.Namespace) -> int:
         with output.progress(options.quiet) as report:
             machine = node.state(node.last, report)
         if not node.last:
-            raise Refused(f"{options.directory} holds no entries that can be used")
+            raise Refused(
+                f"{options.directory} holds no entries that can be used, so no cluster was created. Use the "
+                "directory of another node, or restore a backup"
+            )
         losses = {}
         if isinstance(node, SalvagedNode):
             node.must_have_tables()
@@ -180,7 +183,10 @@ def _print(options: argparse.Namespace, facts: dict[str, object]) -> None:
         if value != []:
             line(f"{name:>19}  {', '.join(value) if isinstance(value, list) else value}")
     if facts["other nodes"]:
-        line("Entries that only the other nodes hold are lost. Unconfirmed entries become committed.")
+        line(
+            "Entries that only the other nodes hold are lost. Unconfirmed entries become committed. So "
+            "writes in this node's log take effect even if they were never acknowledged."
+        )
 
 
 def _agreed(cluster: str) -> bool:

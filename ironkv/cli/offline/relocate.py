@@ -109,7 +109,10 @@ def _must_belong_to(node: OfflineNode, settings: Settings) -> None:
     """Raise Refused unless the directory has the node id and the cluster name of the settings."""
     for key, value in (("node", settings.node.id), ("cluster", settings.cluster.name)):
         if (found := node.identity.get(key)) != value:
-            raise Refused(f"{node.path} belongs to {key} {found!r}, but the settings are for {key} {value!r}")
+            raise Refused(
+                f"{node.path} belongs to {key} {found!r}, but the settings are for {key} {value!r}. Give "
+                "the settings file of this node, or correct --dir"
+            )
 
 
 def _newest_members(node: OfflineNode) -> Configuration:

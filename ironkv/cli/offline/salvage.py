@@ -103,7 +103,10 @@ class SalvagedNode(OfflineNode):
         if self._journal_failure:
             return self._journal_failure
         if self.is_recovering:
-            return "the node lost its journal earlier, and has not caught up with the cluster since then"
+            return (
+                "the node lost its journal (the Raft log on disk) earlier, and has not caught up with the "
+                "cluster since then"
+            )
         with suppress(DamagedEntry):  # harmless: the snapshot already includes the damaged entry
             return super()._find_loss()
         return self.journal.loss
@@ -152,9 +155,9 @@ class SalvagedNode(OfflineNode):
                 f"{each}. " for each in (self._snapshots_failure, self._journal_failure) if each
             )
             raise FatalError(
-                f"{reasons}{self.path} has no usable snapshot, and the journal does not reach back to entry "
-                "1, so the data cannot be rebuilt. Restore a backup. `ironkv dump --accept-loss --log` "
-                "shows the writes that are still readable"
+                f"{reasons}{self.path} has no usable snapshot, and the journal (the Raft log on disk) does "
+                "not reach back to entry 1, so the data cannot be rebuilt. Restore a backup. `ironkv dump "
+                "--accept-loss --log` shows the writes that are still readable"
             )
         index = min(self.committed if index is None else index, self.last)
         newest = self._snapshot_before(index)

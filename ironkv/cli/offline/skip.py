@@ -161,7 +161,10 @@ def _show(options: argparse.Namespace) -> int:
     """
     with OfflineNode(options.directory) as node:
         if not node.journal.first_index <= options.index <= node.journal.last_index:
-            raise Refused(f"the journal of {options.directory} does not hold entry {options.index}")
+            raise Refused(
+                f"the journal of {options.directory} does not hold entry {options.index}: check --index. "
+                "`ironkv dump` shows which entries this node's Raft log has"
+            )
         (entry,) = node.entries(options.index, options.index)
     if entry.kind is not EntryKind.BATCH:
         raise Refused(f"entry {entry.index} holds no commands")
@@ -377,7 +380,7 @@ def _repaired(node: OfflineNode, skip: Skip, options: argparse.Namespace) -> Ent
         _print(
             options,
             f"the log in {name} ends at entry {last}: the node will receive the repaired entry from the "
-            "leader",
+            "leader, so there is nothing to skip in this directory",
             skipped=False,
         )
         return None
@@ -399,7 +402,10 @@ def _repaired(node: OfflineNode, skip: Skip, options: argparse.Namespace) -> Ent
     try:
         return skip.applied(entry)
     except (IndexError, FatalError):
-        raise Refused(f"entry {index} has no item {skip.item} that this version can read") from None
+        raise Refused(
+            f"entry {index} has no item {skip.item} that this version can read, so nothing was skipped: "
+            "check --item"
+        ) from None
 
 
 def _print(options: argparse.Namespace, text: str, **facts: object) -> None:

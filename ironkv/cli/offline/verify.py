@@ -93,7 +93,7 @@ def _print(found: Sequence[Findings], differences: Sequence[str], behind: Sequen
         entries = counted(each.checked_entries, "entry", "entries")
         of = f"  node {each.node}, cluster {each.cluster}, {entries}, "
         snapshots = counted(each.checked_snapshots, "snapshot")
-        upto = f"{snapshots}, committed up to {each.committed:,} of {each.last:,}"
+        upto = f"{snapshots}, committed up to entry {each.committed:,} of {each.last:,}"
         out.print(Text.assemble(f"{each.directory}: ", verdict, of + upto), soft_wrap=True)
         if each.digest:
             out.print(f"  data digest at entry {each.committed:,}: {each.digest}")
@@ -175,7 +175,7 @@ def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
         end = f"the newest snapshot ends at {newest.index}" if newest else "there is no snapshot"
         found.problems.append(
             f"{node.path / 'journal'} begins at entry {journal.first_index}, but {end}: the entries in "
-            "between are missing"
+            "between are missing, so the data cannot be rebuilt from this directory"
         )
     term = journal.term(journal.first_index - 1)
     count = max(journal.last_index + 1 - journal.first_index, 1)
@@ -187,7 +187,8 @@ def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
             found.checked_entries += 1
             if entry.term < term:
                 found.problems.append(
-                    f"entry {entry.index} has term {entry.term}, but the entry before it has term {term}"
+                    f"entry {entry.index} has term {entry.term}, but the entry before it has term {term}. "
+                    "Terms never decrease, so the Raft log is corrupt"
                 )
             if (skipped := skipped_checksum(entry)) is not None:
                 found.notes.append(f"entry {entry.index} was skipped by ironkv skip (checksum {skipped})")
@@ -202,7 +203,9 @@ def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
             "recovering: the node started with an empty directory, and does not vote until it has caught up"
         )
     if journal.last_index > node.committed:
-        found.notes.append(f"entries after {node.committed} may not have been committed")
+        found.notes.append(
+            f"entries after {node.committed} may not have been committed, which is normal after a crash"
+        )
     if node.loss is not None:
         found.problems.append(node.loss)
     elif newest is not None and journal.last_index < newest.index:
@@ -278,6 +281,7 @@ def _first_difference(first: Findings, second: Findings) -> str | None:
     for index in sorted(first.digests.keys() & second.digests.keys()):
         if first.digests[index] != second.digests[index]:
             return (
-                f"their data at entry {index} differs, although all entries that both journals hold are equal"
+                f"their data at entry {index} differs, although all entries that both journals hold are "
+                "equal. One of the two nodes has wrong data: compare them with a third node"
             )
     return None

@@ -55,7 +55,11 @@ def judge(directory: Path) -> Iterator[Finding]:
         yield fine(
             "this disk",
             f"the cache mode is {cache}"
-            + (", so each fsync must empty the cache" if cache == "write back" else ""),
+            + (
+                ", so each fsync must empty the cache of the disk. No action is needed"
+                if cache == "write back"
+                else ""
+            ),
         )
 
 

@@ -111,7 +111,10 @@ def add(options: argparse.Namespace) -> int:
     for each in members:  # the cluster would send one node's messages to another
         shared = {each["port"], each["cluster_port"]} & {options.node_port, options.cluster_port}
         if shared and each["online"] and each["host"] == options.node_host and each["id"] != options.id:
-            raise Refused(f"{each['host']}:{min(shared)} is the address of {each['id']}, which is running")
+            raise Refused(
+                f"{each['host']}:{min(shared)} is the address of {each['id']}, which is running: give the "
+                "new node another address"
+            )
     words = [options.id, options.node_host, options.node_port, options.cluster_port]
     _change(access_from(options), "RAFT", "ADD", *words, *["STANDBY"] * options.standby)
     what = (
@@ -157,7 +160,10 @@ def transfer(options: argparse.Namespace) -> int:
     try:
         now = wait_for(led, "another leader", TIMEOUT_S, 0.05)
     except NeverHappened:
-        raise Refused(f"the transfer failed: {before} is still the leader") from None
+        raise Refused(
+            f"the transfer failed: {before} is still the leader. Check with `ironkv status` that the target "
+            "node is up and has caught up, and try again"
+        ) from None
     output.result(options, f"{now} is the leader now", leader=now)
     return 0 if options.id in (None, now) else 1
 

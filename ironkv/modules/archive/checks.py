@@ -68,7 +68,10 @@ def _progress(name: str, seen: Sequence[_ArchiveView]) -> Finding:
     lag_s = worst.number("lag_seconds")
     uploaded = int(worst.mark["uploaded_index"])
     if lag_s > LAG_S:
-        text = f"{name} is missing the writes of the last {duration(lag_s)}, according to {worst.node.id}"
+        text = (
+            f"{name} is missing the writes of the last {duration(lag_s)}, according to the node "
+            f"{worst.node.id}"
+        )
         return trouble("archive", f"{text}. {_remedy(name, seen)}")
     if not uploaded:
         return fine("archive", f"{name} is waiting for the first snapshot to be uploaded")

@@ -39,7 +39,11 @@ def _unasked(cluster: AllShards) -> Iterator[Finding]:
         if shard.up and not cluster.nodes.get(shard.name):
             for member in shard.members:
                 if not member.online:
-                    finding = trouble("nodes", f"{member.id} is down, according to the leader of its shard")
+                    finding = trouble(
+                        "nodes",
+                        f"{member.id} is down, according to the leader of its shard. Check that the node is "
+                        "running, and read its log",
+                    )
                     yield finding._replace(node=member.id, shard=shard.name)
 
 
@@ -194,9 +198,9 @@ def _memory(cluster: AllShards) -> Iterator[Finding]:
         if much > max(UNEVEN_MEMORY * little, little + UNEVEN_BYTES):
             yield warning(
                 "memory",
-                f"{most} uses {size(much)}, and {least} only {size(little)}. Look for large keys or a "
-                "hash tag that many keys share (redis-cli --memkeys), or move some slots with "
-                "`ironkv shards move`",
+                f"{most} uses {size(much)} of memory, and {least} only {size(little)}. Look for large keys "
+                "or a hash tag that many keys share (redis-cli --memkeys), or move some slots with `ironkv "
+                "shards move`",
             )
 
 

@@ -42,7 +42,7 @@ def current_status(leader: ClusterClient) -> ShardingStatus | None:
 def leader_of(shard: ShardInfo, access: Access, patience_s: float = PATIENCE_S) -> ClusterClient:
     """Return the leader of a shard, with the login of `access`. It connects at its first call."""
     if not shard.members:
-        raise NoLeader(f"the nodes of {shard.name} are not known yet")
+        raise NoLeader(f"the nodes of {shard.name} are not known yet: try again when that shard has a leader")
     members = [access.for_node(each.host, each.port, each.id) for each in shard.members]
     return ClusterClient(access, members, shard.name, patience_s)
 

@@ -87,7 +87,7 @@ def test_restore_takes_the_history_that_was_in_use(tmp_path: Path) -> None:
         assert ironkv("archive", "verify", url, "-q").status == 0  # it does not know of the rejoin yet
         second.kill()
         assert ironkv("archive", url, "-p", first.port, "--once").status
-        assert "there is only an earlier one" in ironkv("archive", "verify", url, "-q").out
+        assert "older than that restore" in ironkv("archive", "verify", url, "-q").out
         assert "--accept-loss" in restore(url, nodes, {name: tmp_path / name for name in nodes}).err
         assert restored("with loss", "--accept-loss") == b"original"
         second.start()

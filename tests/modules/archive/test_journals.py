@@ -50,7 +50,7 @@ class Crashed:
 
 def test_writes_after_the_commit_hint_are_restored(tmp_path: Path) -> None:
     crashed = Crashed(tmp_path)
-    assert ironkv("verify", tmp_path / "node").out.count("committed up to 6 of 10") == 1
+    assert ironkv("verify", tmp_path / "node").out.count("committed up to entry 6 of 10") == 1
     for words, index in (((), 10), (("--at", 9), 9), (("--at", STAMP_MS + 8), 8)):
         ran = crashed.restore(*words)
         assert ran.json["index"] == index

@@ -188,7 +188,9 @@ def test_highest_epoch_wins_and_an_old_view_never_returns(cluster: Cluster) -> N
     assert link_of(cluster).state.address == "b:1"
     seen = status(cluster.leader())
     assert seen["migration_sentinels_agreeing"] == "0"
-    assert seen["migration_sentinel_trouble"] == "s1:1 names a:1 as the primary of epoch 5"
+    assert (
+        seen["migration_sentinel_trouble"] == "s1:1 names a:1 as the primary (Sentinel's config-epoch is 5)"
+    )
     answer(cluster, B6, B6, SentinelView("a", 1, 7))
     assert link_of(cluster).state.address == "a:1"
 

@@ -81,9 +81,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     forgetting = add_command(
         actions, "forget", "Make the nodes stop tracking an archive, and clear its errors", forget
     )
-    deleting = add_command(actions, "delete", "Delete one history of an archive", delete)
+    deleting = add_command(actions, "delete", "Delete one cluster's data (a history) from an archive", delete)
     accepting = add_command(
-        actions, "accept", "Confirm that a history is from the original cluster, not from a copy", accept
+        actions, "accept", "Confirm that archived data is from the original cluster, not a copy", accept
     )
     for each in (running, listing, verifying, forgetting, deleting, accepting):
         each.add_argument("archive", type=backups.url, metavar="URL", help="location of the archive")

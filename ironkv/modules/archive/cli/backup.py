@@ -359,13 +359,16 @@ def flaw_of(files: Sequence[BackupFile]) -> str:
     if not states:
         return ""
     if not any(each.sharding.is_first for each in states):
-        return "the backup file of the first shard is missing"
+        return (
+            "the backup file of the first shard is missing, and a restore needs that file for the users "
+            "and functions"
+        )
     if len({each.sharding.map.id for each in states}) > 1:
         return "the files are from different clusters"
     unsure = restore_points.choose(
         {each.sharding.name: restore_points.LogExcerpt(each.sharding, each) for each in states}
     ).unsure
-    return f"no file has the current keys of the slots {format_slots(unsure)}" if unsure else ""
+    return (f"no backup file has the current keys of the slots {format_slots(unsure)}") if unsure else ""
 
 
 # -- output

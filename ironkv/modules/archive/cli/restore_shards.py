@@ -269,10 +269,14 @@ def _first_pass(logs: list[ShardLog], report: Report) -> dict[str, SurveyedShard
         sharding = excerpt.point.sharding
         for other in found.values():
             if other.excerpt.point.sharding.map.id != sharding.map.id:
-                raise Refused(f"{other.log.where} and {log.where} are shards of different clusters")
+                raise Refused(
+                    f"{other.log.where} and {log.where} are shards of different clusters, and cannot be "
+                    "restored together: move one of them away"
+                )
         if sharding.name in found:
             raise Refused(
-                f"{found[sharding.name].log.where} and {log.where} both contain the shard {sharding.name}"
+                f"{found[sharding.name].log.where} and {log.where} both contain the shard {sharding.name}: "
+                "move one of them away"
             )
         found[sharding.name] = SurveyedShard(
             log, excerpt, SharedState.of(machine.keyspace), machine.keyspace.stamp_ms
@@ -304,7 +308,7 @@ def _replaced(found: Mapping[str, SurveyedShard], at_ms: int) -> list[str]:
             newest = max(later, key=lambda each: each.place)
             texts.append(
                 f"{state.name} was restored at {shown_time(newest.began_ms)} and began the history "
-                f"{newest.name}, but there is only an earlier one to restore from: "
+                f"{newest.name}, but the only data to restore from is older than that restore: "
                 f"{found[state.name].log.where}"
             )
     return texts
@@ -371,7 +375,10 @@ def _new_map(
         slots[copy.shard] |= copy.slots
     needed = [name for name in slots if slots[name] or name == first]
     if unknown := into.keys() - found.keys():
-        raise WrongUsage(f"there is no shard {min(unknown)} at this point in time, only {', '.join(found)}")
+        raise WrongUsage(
+            f"there is no shard {min(unknown)} at this point in time, only {', '.join(found)}: correct the "
+            "shard's name in --into"
+        )
     if lacking := [name for name in needed if name not in into]:
         raise WrongUsage(f"--into SHARD/ID=DIR must also name the nodes of {', '.join(lacking)}")
     if lacking := [f"{first}/{node}" for node in into[first] if f"{first}/{node}" not in addresses]:

@@ -119,7 +119,7 @@ def with_journal(
     if node.identity.get("cluster") != header.cluster:
         raise Refused(
             f"{node.path} belongs to cluster {node.identity.get('cluster')!r}, but the backup is from "
-            f"cluster {header.cluster!r}"
+            f"cluster {header.cluster!r}: give --journal the data directory of a node of that cluster"
         )
     if journal.first_index > manifest.index + 1:
         raise Refused(
@@ -134,7 +134,8 @@ def with_journal(
         )
     if journal.term(manifest.index) != manifest.term:
         raise Refused(
-            f"the journal in {node.path} does not continue the backup: they differ at entry {manifest.index}"
+            f"the journal in {node.path} does not continue the backup: they differ at entry "
+            f"{manifest.index}. Use another node's directory, or omit --journal"
         )
     _check_same_log(header, node)
     node.must_be_complete()
@@ -181,7 +182,7 @@ def _check_same_log(header: Header, node: OfflineNode) -> None:
     if not any(each.cluster_id == backup_id and each.entry >= manifest.index for each in origins):
         raise Refused(
             f"{node.path} belongs to another cluster of the same name, so its journal does not continue the "
-            "backup"
+            "backup: give --journal a data directory of the cluster that was backed up"
         )
 
 

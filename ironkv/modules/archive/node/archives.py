@@ -93,7 +93,12 @@ class Archives(Feature):
 
         def confirmed(is_current: bool) -> None:
             if not (cluster_id := self._lineage.cluster_id):
-                future.resolve(CommandError("TRYAGAIN the cluster has no id yet"))
+                future.resolve(
+                    CommandError(
+                        "TRYAGAIN the cluster has no id yet, because it has only just started: retry in a "
+                        "moment"
+                    )
+                )
                 return
             entries = self.marks.packed_entries(first)
             bounds = self.marks.first_index, group.machine.applied

@@ -135,7 +135,10 @@ class Reader:
             ancestry = msgspec.json.decode(plain.get("ancestry", b"{}"), type=Ancestry)
             return Header(manifest, plain["cluster"], plain["version"], plain["made_ms"], ancestry)
         except (TypeError, LookupError, msgspec.MsgspecError) as error:
-            raise FatalError(f"{self.name} does not begin with a backup header") from error
+            raise FatalError(
+                f"{self.name} does not begin with a backup header, so it cannot be restored: use another "
+                "backup"
+            ) from error
 
     def records(self) -> Iterator[list[Record]]:
         """Yield all records in batches.
@@ -151,10 +154,14 @@ class Reader:
             yield list(zip(content[::2], content[1::2], strict=True))
         if content.get("records") != count or content.get("sha256") != self._sum.digest():
             raise FatalError(
-                f"{self.name} is incomplete: the record count or the hash at its end does not match"
+                f"{self.name} is incomplete: the record count or the hash at its end does not match. Copy "
+                "the file again, or use another backup"
             )
         if self._file.read(1):
-            raise FatalError(f"{self.name} has extra data after the end of the backup")
+            raise FatalError(
+                f"{self.name} has extra data after the end of the backup, so the file may be corrupt: copy "
+                "it again, or use another backup"
+            )
 
 
 def is_current(client: Client) -> bool:
@@ -167,7 +174,9 @@ def is_current(client: Client) -> bool:
     match client.call("IRONKV", "ENTRIES", 0):  # no log has an entry 0, so none is sent
         case [bytes(), int(is_confirmed), *_]:
             return bool(is_confirmed)
-    raise InvalidReply("not a reply to IRONKV ENTRIES")
+    raise InvalidReply(
+        "the server's answer is not a reply to IRONKV ENTRIES: check that the server is an IronKV node"
+    )
 
 
 def take_snapshot(node: Access, client: Client, report: Report) -> Reply:
@@ -182,7 +191,10 @@ def fetch(
 ) -> tuple[Manifest, Sharding | None]:
     """Write the snapshot of `take_snapshot` as a backup. Raises ErrorReply, InvalidReply, OSError."""
     if not isinstance(begun, list) or len(begun) != 4:
-        raise InvalidReply(f"not a reply to IRONKV BACKUP: {begun!r:.80}")
+        raise InvalidReply(
+            "the server may not be an IronKV node, because its answer is not a reply to IRONKV BACKUP: "
+            f"{begun!r:.80}"
+        )
     packed, cluster, version, packed_ancestry = begun
     manifest = Manifest.unpacked(packed)
     ancestry = msgspec.json.decode(packed_ancestry, type=Ancestry)
@@ -228,7 +240,10 @@ def load(reader: Reader, keyspace: Keyspace, report: Report) -> None:
     for done in loading(path, manifest, held, keyspace, {}):
         report("verifying", min(0.99, done / (GROUPS * max(len(keyspace.used()), 1))))
     if (keys := sum(map(len, keyspace.used()))) != manifest.keys:
-        raise FatalError(f"{reader.name} contains {keys} keys, but its header says {manifest.keys}")
+        raise FatalError(
+            f"{reader.name} contains {keys} keys, but its header says {manifest.keys}, so the backup is "
+            "corrupt: use another backup"
+        )
 
 
 def _whole(path: Path, group: SlotGroup, records: list[Record]) -> list[Record]:

@@ -279,7 +279,10 @@ class Catalog:
                 found += [f"{snapshot.part(number)} is missing" for number in snapshot.missing]
         begin = self.ranges[0].begin.entry if self.ranges else UNLIMITED
         if self.segments and self.segments[0].end.entry <= begin:
-            found.append(f"the snapshot before {self.segments[0].name} is missing")
+            found.append(
+                f"the snapshot before {self.segments[0].name} is missing, so the writes in that object "
+                "cannot be restored"
+            )
         elif self._known and not self.ranges:
             found.append("all snapshots are missing")
         return found + [loss for each in self.ranges if (loss := self._loss_after(each))]
@@ -308,14 +311,17 @@ class Catalog:
         if not self.ranges:
             if problems := self.problems():
                 raise FatalError(f"nothing can be restored: {problems[0]}")
-            raise OutOfReach("the archive has no snapshot yet")
+            raise OutOfReach("the archive has no snapshot yet, so nothing can be restored")
 
         def is_reached(point: Point) -> bool:
             return point.entry <= index and point.time_ms <= time_ms
 
         one = next((each for each in reversed(self.ranges) if is_reached(each.begin)), None)
         if one is None:
-            raise OutOfReach(f"--at is before the archive, which begins with {self.ranges[0].begin}")
+            raise OutOfReach(
+                f"--at is before the archive, which begins with {self.ranges[0].begin}: choose a later "
+                "entry or time"
+            )
         if index > one.end.entry and time_ms > one.end.time_ms:
             if loss := self._loss_after(one):
                 raise FatalError(
@@ -324,7 +330,10 @@ class Catalog:
                 )
             if one is not self.ranges[-1]:
                 later = self.ranges[self.ranges.index(one) + 1]
-                raise OutOfReach(f"--at is inside a gap of the archive, between {one.end} and {later.begin}")
+                raise OutOfReach(
+                    f"--at is inside a gap of the archive, between {one.end} and {later.begin}. The writes "
+                    "in this gap were never uploaded: choose an entry or time outside of the gap"
+                )
             if min(index, time_ms) < UNLIMITED:  # writes may have followed that were never uploaded
                 raise OutOfReach(
                     f"--at is after the archive, which ends with {one.end}: omit --at to restore the newest "

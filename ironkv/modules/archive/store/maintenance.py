@@ -161,7 +161,11 @@ class ArchiveMaintenance:
         described = archive.description
         is_ours = described is not None and described.cluster_id == archive.cluster_id
         if not is_ours or catalog.end is None or catalog.end.entry < proven.entry:
-            log.error("%s has lost objects, or another cluster writes to it", archive.bucket.url)
+            log.error(
+                "%s has lost objects, or another cluster writes to it: `ironkv archive verify` shows what "
+                "can still be restored",
+                archive.bucket.url,
+            )
             self.in_doubt.set()
             return []
         if is_mixed:  # joining or deleting would destroy one of the sides
@@ -316,7 +320,9 @@ class ArchiveMaintenance:
             for number in sorted(snapshot.sizes):
                 archive.part_frame(snapshot, number)
         except FatalError as fault:
-            log.error("%s. Keeping the older objects, because this snapshot cannot replace them", fault)
+            log.error(
+                "%s. Keeping the older objects, because this damaged snapshot cannot replace them", fault
+            )
             self._damaged.add(snapshot)
             return False
         self._whole = snapshot

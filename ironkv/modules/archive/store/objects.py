@@ -170,7 +170,7 @@ class Archive:
         if description is not None and description.format != FORMAT:
             raise FatalError(
                 f"{self.bucket.url} has archive format {description.format}, but this version of IronKV "
-                f"reads only format {FORMAT}"
+                f"reads only format {FORMAT}: use the version that wrote the archive"
             )
         self.description = description
         self.cluster_id = self.cluster_id or (description.cluster_id if description else "")
@@ -209,7 +209,10 @@ class Archive:
         if found is None:
             found = self._claim(data)
         if found is not None and found.cluster_id != self.cluster_id:
-            raise Unavailable(f"cluster {found.cluster_id} has just begun to use {self.bucket.url}")
+            raise Unavailable(
+                f"cluster {found.cluster_id} has just begun to use {self.bucket.url} as its archive: give "
+                "each cluster a URL of its own"
+            )
         if found != description:
             self.bucket.put(DESCRIPTION, data)
         self.description = description
@@ -329,7 +332,8 @@ class Archive:
             if frames[-1].cluster_id != self.cluster_id:
                 raise FatalError(
                     f"{where} was written by cluster {frames[-1].cluster_id}, but the archive belongs to "
-                    f"cluster {self.cluster_id}"
+                    f"cluster {self.cluster_id}, so this object cannot be restored: give each cluster a URL "
+                    "of its own"
                 )
             at += _HEAD.size + length
         return frames
@@ -341,13 +345,16 @@ class Archive:
         for frame in frames:
             if isinstance(frame.place, str) or frame.place[0] > reached + 1:
                 raise FatalError(
-                    f"{self.bucket.where(segment.name)} does not match its name: it contains {_shown(frame)}"
+                    f"{self.bucket.where(segment.name)} does not match its name: it contains "
+                    f"{_shown(frame)}. This object of the archive was renamed or overwritten, and cannot be "
+                    "restored"
                 )
             reached = max(reached, frame.place[1])
         if reached != segment.end.entry:
             raise FatalError(
                 f"{self.bucket.where(segment.name)} does not match its name: it ends with "
-                f"{_shown(frames[-1])}"
+                f"{_shown(frames[-1])}. This object of the archive was truncated or overwritten, and cannot "
+                "be restored"
             )
         return frames
 
@@ -356,7 +363,8 @@ class Archive:
         frames = self._frames(name, snapshot.sizes[number])
         if [frame.place for frame in frames] != [name]:
             raise FatalError(
-                f"{self.bucket.where(name)} does not match its name: it contains {_shown(frames[-1])}"
+                f"{self.bucket.where(name)} does not match its name: it contains {_shown(frames[-1])}. This "
+                "object of the archive was renamed or overwritten, so its snapshot cannot be restored"
             )
         return frames[0]
 
@@ -436,7 +444,8 @@ def _continues_start(frame: Frame, after: int, starts: Sequence[Point]) -> bool:
 
 def _diverged(where: str, after: int) -> FatalError:
     return FatalError(
-        f"{where} does not continue entry {after}: it was written by a diverged copy of the cluster"
+        f"{where} does not continue entry {after}: it was written by a diverged copy of the cluster, such "
+        "as one that was started from a copy of the nodes' disks"
     )
 
 

@@ -77,7 +77,9 @@ def _standing_at(folder: Folder, snapshot: Snapshot) -> _Standing:
     reader = folder.archive.backup(snapshot)
     sharding = backup_file.read_sharding(reader)
     if sharding is None:
-        raise FatalError(f"{reader.name} is not the snapshot of a shard")
+        raise FatalError(
+            f"{reader.name} is not the snapshot of a shard, although it is in a shard's folder of the archive"
+        )
     if (history := sharding.history_of(sharding.token)) is not None:
         return _Standing(history.place, history.began_ms, True, sharding.map.id, folder)
     # The original log of a shard has no record, and version 0.3 has made none for a rejoin either. But each

@@ -262,7 +262,10 @@ class Source:
             match self._connected().call("IRONKV", "ARCHIVED", archive):
                 case [int(uploaded), bytes(packed)]:
                     return uploaded, msgspec.json.decode(packed, type=Ancestry).origins
-            raise InvalidReply("not a reply to IRONKV ARCHIVED")
+            raise InvalidReply(
+                "the server's answer is not a reply to IRONKV ARCHIVED: check that the server is an "
+                "IronKV node"
+            )
         except (OSError, ErrorReply, InvalidReply, msgspec.MsgspecError) as error:
             raise self._failed(error) from None
 
@@ -286,7 +289,10 @@ class Source:
             match self._connected().call("IRONKV", "ARCHIVED", archive, "SKIPS"):
                 case bytes(names):
                     return skips_in(names)
-            raise InvalidReply("not a reply to IRONKV ARCHIVED")
+            raise InvalidReply(
+                "the server's answer is not a reply to IRONKV ARCHIVED: check that the server is an "
+                "IronKV node"
+            )
         except (OSError, ErrorReply, InvalidReply) as error:
             raise self._failed(error) from None
 
@@ -309,12 +315,20 @@ class Source:
                     self.is_shard = False
                 with suppress(ValueError, Mismatch):
                     return EntriesReply(bool(is_current), first_index, applied, unpack_entries(packed))
-        raise self._failed(InvalidReply("not a reply to IRONKV ENTRIES"))
+        raise self._failed(
+            InvalidReply(
+                "the server's answer is not a reply to IRONKV ENTRIES: check that the server is an IronKV "
+                "node"
+            )
+        )
 
     def _leave_foreign_node(self, cluster_id: str) -> ForeignNode:
         """Forget the members that the current node has named, and return the error for that node."""
         node = self.nodes[0]
-        text = f"{self.address} now belongs to cluster {cluster_id}, not to cluster {self.cluster_id}"
+        text = (
+            f"{self.address} now belongs to cluster {cluster_id}, not to cluster {self.cluster_id}, so "
+            "the uploader does not archive that node's data"
+        )
         self.close()
         self._arrange(node, self._own_nodes)
         self._foreign.add((node.host, node.port))

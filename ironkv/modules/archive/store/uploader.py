@@ -428,7 +428,7 @@ class Uploader:
                     if not self._may_finish():
                         raise
                     write_part()
-        log.info("%s can be restored from %s on", self.archive.bucket.url, point)
+        log.info("the archive %s can be restored from %s on", self.archive.bucket.url, point)
         self._move_to(point)
         self.maintenance.proof = Proof(self.archive, point)
         self._report(point.entry)

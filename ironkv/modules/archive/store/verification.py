@@ -89,5 +89,6 @@ def _replay(
     if header.version != __version__:  # another version may encode the same state differently
         return False
     raise FatalError(
-        f"replaying the log after {snapshot.name} gives other data than the cluster had in {following.name}"
+        f"replaying the log after {snapshot.name} gives other data than the cluster had in the next "
+        f"snapshot, {following.name}"
     )

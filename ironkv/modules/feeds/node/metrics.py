@@ -18,7 +18,8 @@ def metrics(stats: Stats) -> Iterator[Metric]:
     )
     missed = CounterMetricFamily(
         "ironkv_changefeed_missed_records_total",
-        "Records that were trimmed before every consumer group had read them. It is equal on all nodes.",
+        "Records that were trimmed before every consumer group had read them. All nodes report the same "
+        "value.",
         labels=labels,
     )
     for each in stats["change_feeds"]:

@@ -180,7 +180,10 @@ def _parts(path: Path) -> list[Path]:
         return [path]
     manifests = list(path.glob("*.manifest"))
     if len(manifests) != 1:
-        raise Corrupt(f"{path} must contain one manifest (*.manifest), not {len(manifests)}")
+        raise Corrupt(
+            f"{path} must contain one manifest (*.manifest), not {len(manifests)}: name the appendonlydir "
+            "of one Redis server"
+        )
     try:
         return [path / name for name in append_only.parts(manifests[0].read_text())]
     except UnicodeDecodeError as error:

@@ -76,7 +76,10 @@ def _view_of(server: Access, side: str) -> ClientView:
         try:
             return read(*arguments)
         except (ErrorReply, InvalidReply) as error:
-            view.gaps.append(f"not compared: {subject}, because {side} does not show this ({error})")
+            view.gaps.append(
+                f"not compared between the source and the cluster: {subject}, because {side} does not show "
+                f"this ({error})"
+            )
             return None
 
     with replace(server, user="", password=None).connect() as stranger:

@@ -123,7 +123,11 @@ def run(options: argparse.Namespace) -> int:
                 file=sys.stderr,
             )
         if FEEDS.of(machine.keyspace).by_stream:
-            print("warning: the file has the streams of change feeds, but not their rules", file=sys.stderr)
+            print(
+                "warning: the file has the streams of change feeds, but not their rules (CHANGEFEED "
+                "CREATE), so a server that loads the file adds no more changes to these streams",
+                file=sys.stderr,
+            )
         catalog = INDEXES.of(machine.keyspace)
         _warn_of_indexes(catalog)
         with destination.open() as stream:

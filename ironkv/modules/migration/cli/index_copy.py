@@ -66,7 +66,10 @@ def check_target(cluster: ClusterClient, catalog: IndexCatalog) -> None:
 
 
 def no_indexes_on_shards(names: Iterable[bytes]) -> Refused:
-    return Refused(f"a cluster with shards cannot have search indexes, and the source has {listed(names)}")
+    return Refused(
+        f"a cluster with shards cannot have search indexes, and the source has {listed(names)}: drop these "
+        "indexes at the source, or use a cluster without shards"
+    )
 
 
 def create(cluster: ClusterClient, catalog: IndexCatalog, *, replace: bool) -> list[bytes]:
@@ -108,7 +111,10 @@ def mirror(source: Client, cluster: ClusterClient) -> list[bytes]:
         if name not in catalog.definitions:
             _drop(cluster, name)
     if different := create(cluster, catalog, replace=True):
-        raise Refused(f"the cluster has aliases with the names of the source's indexes: {listed(different)}")
+        raise Refused(
+            f"the cluster has aliases with the names of the source's indexes: {listed(different)}. Remove "
+            "these aliases with FT.ALIASDEL, and try again"
+        )
     return [*catalog.definitions]
 
 

@@ -241,7 +241,7 @@ def _assign(found: list[TargetShard], primaries: list[SourceNode]) -> None:
                 f"{each.name} has keys, but a migration needs empty shards. FLUSHALL deletes the keys"
             )
     words = [(each.name, format_ranges(node.slots)) for each, node in zip(found, primaries, strict=True)]
-    output.line("giving the shards the slots of the source's primaries")
+    output.line("assigning each shard the hash slots of one primary of the source")
     found[0].leader.call("SHARDS", "MOVE", *(word for pair in words for word in pair))
 
 
@@ -446,10 +446,16 @@ def finish(
             return
         statuses = [each.status() for each in found]
         if not is_sharded and (state := statuses[0]["migration_state"]) != "following":
-            raise Refused(f"cannot finish: the state of the migration is {state!r}, and must be 'following'")
+            raise Refused(
+                f"cannot finish: the state of the migration is {state!r}, and must be 'following' (all keys "
+                "are copied, and new writes are being replicated)"
+            )
         sources = [source_of(status) for status in statuses if status["migration_state"] != "none"]
         if not sources:
-            raise Refused("nothing to finish: no shard replicates from a source")
+            raise Refused(
+                "nothing to finish: no shard replicates from a source. `ironkv migrate SOURCE` starts a "
+                "migration"
+            )
         seeds = [source.server for source in sources]
         relays.refuse_for_redis_cluster(found[0].leader, seeds[0])
         if not force and (warning := relays.mismatch(found[0].leader)):
@@ -571,8 +577,13 @@ class _FollowingShard:
             # other writes in the two streams. Only PSYNC tells, and the cluster then takes the new id.
             raise _failed_over(self.target, self._primary)
         if status["migration_state"] == "following" and not self.target.name:
-            raise Refused("the cluster replicates from another server than this source")
-        raise Refused(f"{self.target.subject} does not have all keys of {self._primary.address} yet")
+            raise Refused(
+                "the cluster replicates from another server than this source, so the writes were not switched"
+            )
+        raise Refused(
+            f"{self.target.subject} does not have all keys of {self._primary.address} yet: wait until the "
+            "keys are copied, and repeat --finish"
+        )
 
 
 def _switch(
@@ -645,7 +656,10 @@ def without_switch(
         except MigrationLocked:
             raise
         except switch_log.ERRORS as error:
-            doubt = f"cannot find out from the cluster whether the switch has happened ({error})"
+            doubt = (
+                "cannot find out from the cluster whether the writes were already switched over to it "
+                f"({error})"
+            )
             if not force:
                 raise Refused(
                     f"{doubt}. Name an IronKV node with --host and --port. If the cluster is lost, stop the "
@@ -671,7 +685,10 @@ def abort(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource]
         owner = secrets.token_hex(8)
         stack.enter_context(locked_nodes(found[0].leader, owner))
         if _has_switched(found):
-            raise Refused("there is no migration to abort: the switch has happened")
+            raise Refused(
+                "there is no migration to abort: the switch has happened, and this cluster accepts the "
+                "writes now"
+            )
         sources = _lock_reachable(_sources(found), source_of, owner, stack)
         fenced = any(has_fence for _, has_fence in sources)
         following = [each for each in found if each.status()["migration_state"] != "none"]

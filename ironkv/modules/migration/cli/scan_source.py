@@ -310,7 +310,10 @@ def _libraries_of(source: Client) -> bytes | None:
         return dumped
     memory = info(source.call("INFO", "memory"))
     if memory.get("number_of_libraries", "0") != "0":  # Redis 6 has no such field
-        raise OSError(f"the source has function libraries, and refuses FUNCTION DUMP ({dumped})")
+        raise OSError(
+            f"the source has function libraries, and refuses FUNCTION DUMP ({dumped}), so the libraries "
+            "cannot be copied: allow that command at the source"
+        )
     return None
 
 

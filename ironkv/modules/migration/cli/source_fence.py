@@ -197,7 +197,7 @@ def confirm(fences: Sequence[SourceFence]) -> None:
         try:
             if fence.has_held():
                 continue
-            why = "the source's INFO shows a write or a save"
+            why = "the source's INFO shows a write or a save during the switch"
         except (OSError, ErrorReply, InvalidReply) as error:
             if fence.may_refuse:  # no client can lift this fence, and a failover does not either
                 continue

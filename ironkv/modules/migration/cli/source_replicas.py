@@ -134,7 +134,10 @@ def unfence(replicas: Sequence[Access]) -> None:
         except _ERRORS:
             failed.append(format_address(replica.host, replica.port))
     for address in failed:  # afterwards, because printing fails once the terminal is gone
-        output.line(f"{address} may refuse writes after a failover: see --release-source")
+        output.line(
+            f"the source's replica {address} could not be released, and may refuse writes after a failover: "
+            "see --release-source"
+        )
 
 
 def explain(replicas: Sequence[Access], warnings: Sequence[str]) -> None:

@@ -101,7 +101,10 @@ def commit(
 def _standings_after_failure(attempts: Sequence[Attempt]) -> set[Standing]:
     """Settle the attempts, and return the standings of their shards; none if any shard does not tell."""
     with contextlib.suppress(OSError):  # the terminal may be gone
-        output.line("asking the cluster whether the switch has happened")
+        output.line(
+            "asking the cluster whether the switch has happened, that is, whether the cluster already "
+            "accepts writes"
+        )
     try:
         for attempt in attempts:
             attempt.leader.close()  # the reply to COMMIT may still arrive there
@@ -130,7 +133,9 @@ def revoke(attempts: Sequence[Attempt], *, force: bool) -> None:
     for attempt in attempts:
         attempt.leader.call(*_END, "RELEASE", attempt.number)
     if Standing.SWITCHED in standings:
-        output.line("deleted the cluster's record of the switch")
+        output.line(
+            "deleted the cluster's record of the switch from Redis, so a new migration can be started"
+        )
         output.line(
             "proxies: those with --relay-to now refuse all clients. Point the clients at the source again"
         )

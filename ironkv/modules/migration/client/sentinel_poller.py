@@ -105,5 +105,8 @@ class SentinelPoller:
                 return answer
             if answer is not None and answer.address != address:
                 where = format_address(sentinel.host, sentinel.port)
-                return f"{where} names {answer.address} as the primary of epoch {answer.epoch}"
+                return (
+                    f"{where} names {answer.address} as the primary (Sentinel's config-epoch is "
+                    f"{answer.epoch})"
+                )
         return ""

@@ -542,7 +542,10 @@ class RedisImporter(Feature, ReplyReceiver):
         item = Effects([[SOURCE, int(received.kind), guard, *values]])
         if item.size > ITEM_MAX:
             self._after(
-                link, f"a value or transaction of {item.size} bytes is too large for one log entry", True
+                link,
+                f"a value or transaction of {item.size} bytes is too large for one log entry, so it "
+                "cannot be copied from the source",
+                True,
             )
             return False
         # `_memory_of` has already found enough free memory. Admission must not check again, because `cost`

@@ -14,7 +14,11 @@ def metrics(stats: Stats) -> Iterator[Metric]:
     phase = migration["phase"] if migration else None
     phases = {name: name == phase for name in ("connecting", "transfer", "following", "stopped")}
     yield labelled(
-        GaugeMetricFamily, "migration_phase", "1 for the current phase of a migration.", "phase", phases
+        GaugeMetricFamily,
+        "migration_phase",
+        "1 for the phase that the migration from Redis is in, and 0 for the other phases.",
+        "phase",
+        phases,
     )
     if migration:
         lost = migration["source_lost"]

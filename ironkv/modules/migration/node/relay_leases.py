@@ -106,9 +106,15 @@ class RelayLeases(Feature):
         """
         driver = self.group.driver
         if not self.group.leading or driver.applied_term != driver.core.term:
-            raise CommandError("TRYAGAIN only the leader can allow a proxy to relay")
+            raise CommandError(
+                "TRYAGAIN only the leader can allow a proxy to relay requests to the Redis server that is "
+                "being migrated"
+            )
         if self.keyspace.feature_level < feature_level.RECORDED_SWITCH:
-            raise CommandError("TRYAGAIN the relay needs feature level 5: upgrade all members")
+            raise CommandError(
+                "TRYAGAIN the relay needs feature level 5: upgrade all members of the cluster to use "
+                "`ironkv proxy --relay-to`"
+            )
         state, reason = self._state_for(decode_text(args[2]).split())
         now = clock.boot_s()
         self._proxies[client.id] = now, state

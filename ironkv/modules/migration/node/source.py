@@ -180,13 +180,19 @@ class Wire:
 
 def _number(text: bytes) -> int:
     if not text.isdigit() or len(text) > 18:
-        raise Unusable(f"the source sent {text[:40]!r} instead of a length")
+        raise Unusable(
+            f"the source sent {text[:40]!r} instead of a length, which violates the replication protocol of "
+            "Redis"
+        )
     return int(text)
 
 
 def _replid(text: bytes) -> bytes:
     if len(text) != 40 or not text.isalnum():
-        raise Unusable(f"the source sent {text[:60]!r} instead of a replication id")
+        raise Unusable(
+            f"the source sent {text[:60]!r} instead of a replication id, which violates the replication "
+            "protocol of Redis"
+        )
     return text
 
 

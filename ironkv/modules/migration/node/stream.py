@@ -98,7 +98,8 @@ class ReplicationStream:
         # bytes.
         if self._parser.idle and end != self._received and self._parser.error is None:
             raise Unusable(
-                f"after offset {self.offset} of the replication stream: a command in an unknown encoding"
+                f"after offset {self.offset} of the replication stream: the source sent a command in an "
+                "unknown encoding"
             )
         writes = self._writes
         normalized = source_commands.normalized

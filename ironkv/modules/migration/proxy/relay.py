@@ -43,8 +43,9 @@ class Relay(Frontend, LinkOwner):
         trusts_clock = not clock.may_stop()
         if not trusts_clock:
             log.warning(
-                "each relayed request needs an extra round trip to the leader, because a hypervisor can "
-                "pause this machine's clock (%s)",
+                "a hypervisor can pause this machine's clock (clock source: %s). So each request that the "
+                "proxy relays to Redis needs an extra round trip to the leader. This only adds latency, "
+                "and no action is needed",
                 clock.source(),
             )
         self._route = Route(trusts_clock=trusts_clock)
@@ -224,7 +225,8 @@ class Relay(Frontend, LinkOwner):
         if route.state is RelayState.OTHER:
             return (
                 logging.WARNING,
-                f"relaying to {route.primary}, but the cluster is migrating from another source",
+                f"relaying to {route.primary}, but the cluster is migrating from another source: give "
+                "--relay-to the same addresses as `ironkv migrate`",
             )
         return logging.INFO, f"relaying to {route.primary}"
 
@@ -237,7 +239,8 @@ class Relay(Frontend, LinkOwner):
     def gauges(self) -> Iterator[tuple[str, str, float]]:
         yield (
             "relay_destination",
-            "Who serves the clients: 0 not known yet, 1 the source, 2 the cluster, 3 nobody.",
+            "Where a proxy with --relay-to sends requests: 0 not known yet, 1 Redis, 2 the cluster, 3 "
+            "nowhere.",
             self._route.destination.value,
         )
         yield (

@@ -23,7 +23,11 @@ def metrics(stats: Stats) -> Iterator[Metric]:
     ):
         yield gauge(f"search_{name}", what, search[field])
     yield gauge("search_waiting_queries", "Queries that wait for an index.", search["waiting_queries"])
-    yield gauge("search_writes_throttled", "1 while writes wait for indexing.", search["writers_slowed"])
+    yield gauge(
+        "search_writes_throttled",
+        "1 while writes are delayed so that the search indexes can catch up.",
+        search["writers_slowed"],
+    )
     yield counter("search_indexing_seconds_total", "Time spent on background indexing.", search["indexing_s"])
     yield counter(
         "search_timed_out_queries_total",

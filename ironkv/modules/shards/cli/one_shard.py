@@ -123,7 +123,10 @@ def rejoined(old: Sharding, current: ShardMap) -> Sharding:
     """
     new = Sharding(old.name, old.token, current, shared_index=old.shared_index)
     if current.id != old.map.id or new.own is None:
-        raise Refused(f"this {old.name} is not a shard of the running cluster")
+        raise Refused(
+            f"this {old.name} is not a shard of the running cluster, so it cannot rejoin: check the address "
+            "of the cluster, and the data that you named"
+        )
     if moves := [str(move.id) for move in current.moves if old.name in (move.source, move.target)]:
         raise Refused(
             f"slot moves from or to {old.name} are in progress: cancel them first with "

@@ -129,7 +129,10 @@ def check_new(first: ClusterClient, new: ClusterClient) -> None:
         if own.version > shards.last_map_version(first):
             raise Refused(LOST.format(name=first.name))
     elif own is not None and (status is None or not shards.belong_together(first, new)):
-        raise Refused(f"{new.name} is a shard of another cluster")
+        raise Refused(
+            f"{new.name} is a shard of another cluster, and cannot be added to this one: name a node of an "
+            "empty cluster"
+        )
     steps = [] if own is not None else [*shard_requirements.steps_to_shard(new, theirs)]
     if new.name == first.name or (status is not None and status.named(new.name)):
         steps.append(f"Start a cluster with another cluster.name: a shard is already named {new.name}.")

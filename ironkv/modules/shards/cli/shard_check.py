@@ -69,8 +69,8 @@ class CheckReport:
             )
         if self.absent:
             yield (
-                f"the counts of {', '.join(self.absent)} are missing: start each node, "
-                "and wait until it has loaded its data"
+                f"the counts of {', '.join(self.absent)} are missing, so the requests there are not "
+                "checked: start each node, and wait until it has loaded its data"
             )
         if self.not_counting and self.has_keys:  # an empty cluster is taken for a new one
             yield (

@@ -18,7 +18,11 @@ def facts(keyspace: Keyspace) -> dict[str, dict[str, object]]:
     if (sharding := SHARDING.of(keyspace)) is None:
         return {}
     db = keyspace.database(0)
-    slots = "none: it is not in the map" if sharding.own is None else format_ranges(sharding.own.slots)
+    slots = (
+        ("none: this shard is not in the slot map")
+        if sharding.own is None
+        else format_ranges(sharding.own.slots)
+    )
     history = sharding.history_of(sharding.token)
     section = {
         "name": sharding.name,

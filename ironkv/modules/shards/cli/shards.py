@@ -239,8 +239,9 @@ def _advice(status: ShardingStatus, rows: Sequence[dict[str, Any]]) -> Iterator[
             idle = min(shard.members, key=lambda each: leaders[each.host])
             if leaders[shard.leader.host] > leaders[idle.host] + 1:
                 yield (
-                    f"{shard.leader.host} runs {leaders[shard.leader.host]} leaders: set raft.priority = 1 "
-                    f"on {idle.id} of {shard.name}, so that {idle.host} leads that shard"
+                    f"{shard.leader.host} runs {leaders[shard.leader.host]} leaders of shards, which is an "
+                    f"uneven load: set raft.priority = 1 on {idle.id} of {shard.name}, so that {idle.host} "
+                    "leads that shard"
                 )
                 leaders.update({shard.leader.host: -1, idle.host: 1})
 
@@ -398,8 +399,8 @@ def remove(options: argparse.Namespace) -> int:
         name = _known(options.shard, change.owners)
         if name == first.name:
             raise Refused(
-                f"{name} is the first shard, which holds the map and cannot be removed. "
-                "`ironkv shards move` can take its slots away"
+                f"{name} is the first shard, which holds the slot map and cannot be removed. `ironkv shards "
+                "move` can take its slots away"
             )
         change.plan(shard_plan.emptied(change.owners, name))
         say(options, f"{name} is removed once it has no slots.")

@@ -450,7 +450,10 @@ class Export(Observer):
         if level > transfer.target_level:
             self._fail(transfer, needs_level(level, transfer.target_level))
         elif size_of_part(part) > PART_MAX:
-            self._fail(transfer, "the name of a key is too long to move")
+            self._fail(
+                transfer,
+                "the name of a key is too long to move: delete or rename that key, or cancel the move",
+            )
         else:
             transfer.part = part
             transfer.taken_at_ms = self._group.scheduler.monotonic_ms()
@@ -537,7 +540,7 @@ def _clock_obstacle(skew_ms: int, source_ahead_ms: float, target_ahead_ms: float
     `skew_ms` is positive if the target's clock is ahead. A shard whose cluster time is ahead of its machines
     lets that time run slowly. The other two arguments are the times that the shards still have to lose.
     """
-    text = f"the clocks of source and target differ by {abs(skew_ms) // 1000} s"
+    text = f"the clocks of the source and target shards differ by {abs(skew_ms) // 1000} s"
     if skew_ms > 0:
         later = "target"
         later_ms = target_ahead_ms

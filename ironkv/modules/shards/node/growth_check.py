@@ -223,7 +223,11 @@ class GrowthCheck(Feature, Observer):
         except FileNotFoundError:
             return
         except (OSError, msgspec.MsgspecError) as error:
-            log.warning("cannot read %s, restarting the preflight check for sharding: %s", self._file, error)
+            log.warning(
+                "cannot read %s, so the request counts for `ironkv shards check` start again from zero: %s",
+                self._file,
+                error,
+            )
             return
         self._counts = RequestCounts(saved.round)
         self._counts.merge(saved.rows)

@@ -145,13 +145,14 @@ def reason_to_stop(sharding: Sharding, evidence: Evidence) -> str:
             return f"{sharding.name} was replaced with --rejoin, and this node still has the old data"
         case ShownMap() if sharding.is_first and sharding.has_had(evidence.version, evidence.digest) is False:
             return (
-                f"{evidence.shard} has a map (version {evidence.version}) that the log of {sharding.name} "
-                "never had, so the volumes of the first shard were rolled back to an older state"
+                f"{evidence.shard} has a slot map (version {evidence.version}) that the log of "
+                f"{sharding.name} never had, so the volumes of the first shard were rolled back to an older "
+                "state"
             )
         case ShardMap() if slots := sharding.unexplained_slots(evidence):
             first_slot = slots & -slots  # the lowest bit; a list of all slots could be too long for an error
             return (
-                f"the map gives slot {format_slots(first_slot)} to another owner, but {sharding.name} "
+                f"the slot map gives slot {format_slots(first_slot)} to another owner, but {sharding.name} "
                 "has no record of that move, so the volumes of a shard were rolled back to an older state"
             )
     return ""

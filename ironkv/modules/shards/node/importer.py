@@ -223,7 +223,11 @@ class Importer:
             return
         is_full = self._lacks_room or self._admission.memory.current.headroom_for_import(is_frozen=False) <= 0
         if is_full and has_keys(self._group.keyspace, move.slots):
-            log.warning("slot move %d: discarding the imported keys, because this shard is too full", move.id)
+            log.warning(
+                "slot move %d: discarding the imported keys, because this shard is too full. The keys are "
+                "still on the source shard: give this shard more memory, or run `ironkv shards cancel`",
+                move.id,
+            )
             # Discarding needs no step of its own. Opening a later attempt turns the keys of this one into
             # leftovers, which the sweep deletes.
             opening = Part(move.id, attempt_after(imported.attempt), 0, [])

@@ -161,7 +161,8 @@ class PartAck(Struct, tag=14, array_like=True):
 def needs_level(needed: int, level: int) -> str:
     """Return the obstacle for a part that needs a higher feature level than the target has."""
     return (
-        f"a value needs feature level {needed}, and the target has {level}: upgrade all nodes of the target"
+        f"a value needs feature level {needed}, and the target has {level}: upgrade all nodes of the target "
+        "shard, whose version of IronKV is too old to store that value"
     )
 
 

@@ -19,7 +19,7 @@ def metrics(stats: Stats) -> Iterator[Metric]:
         ("in_map", "in_map", "0 if the node's shard was removed, or is not added yet."),
         ("map_version", "version", "Version of the node's slot map."),
         ("slots", "slots", "Slots that the node's shard owns."),
-        ("slots_moving", "slots_moving", "Slots that move to or from the node's shard now."),
+        ("slots_moving", "slots_moving", "Hash slots that are being moved to or from the node's shard."),
         (
             "slots_frozen_seconds",
             "held_seconds",

@@ -195,7 +195,10 @@ class _ToShard(PeerLink):
 
     def _check_name(self, name: str) -> None:
         if name != self.wanted:
-            raise wire.WireError(f"{name!r} answered at the address of {self.wanted!r}")
+            raise wire.WireError(
+                f"{name!r} answered at the address of {self.wanted!r}, so the connection is closed: check "
+                "the addresses of both nodes"
+            )
 
     def _hosts(self, shards: OtherShards | None) -> Iterable[tuple[str, str]]:
         return [(self.wanted, self._address[0])]

@@ -72,7 +72,7 @@ def test_first_shard_that_was_set_back_stops_until_it_has_its_volumes_again(
     newest = copy_of(first, "newest")
     set_back(first, old)
     shards.advance(1_500)
-    assert all("shard2 has a map" in each for each in reasons(first))
+    assert all("shard2 has a slot map" in each for each in reasons(first))
     for command in (
         "GET a",
         "SET b 1",

@@ -189,7 +189,7 @@ def test_key_whose_name_is_too_long_stops_its_move_and_stays(
     begin(shards, second, lambda envelope, to: True)
     progress = parts_of(first).export.progress()
     assert progress is not None
-    assert progress.obstacle == "the name of a key is too long to move"
+    assert progress.obstacle.startswith("the name of a key is too long to move")
     assert first.ask(f"GET {key}", "SHARDS CANCEL") == [b"1", 1]
     shards.wait_for_moves()
     assert first.ask(f"GET {key}") == [b"1"]
