@@ -72,7 +72,8 @@ def join(settings: Settings) -> Configuration:
             name = mapped(client.call("RAFT", "STATUS"))["cluster"]
             if name != settings.cluster.name:
                 raise FatalError(
-                    f"that node belongs to cluster {name!r}, this one to {settings.cluster.name!r}"
+                    f"that node belongs to cluster {name!r}, this one to {settings.cluster.name!r}: check "
+                    "cluster.name and cluster.join"
                 )
             announced = me.announce_host or me.host, me.announce_port or me.port
             check_duplicate_id(me.id, {(me.host, me.port), announced}, maps(client.call("RAFT", "MEMBERS")))

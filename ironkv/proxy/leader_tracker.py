@@ -246,7 +246,9 @@ class _PolledNode(LinkOwner):
     def _objection(self, answer: _PollAnswer) -> str:
         """Return why an answer does not count, or "" if it does. The tracker learns what it can from it."""
         tracker = self._tracker
-        stranger = f"another server answers in place of {self.address.node}"
+        stranger = (
+            f"another server answers in place of {self.address.node}, which the proxy expects at this address"
+        )
         if not self.is_seed and answer.node != self.address.node:
             return stranger
         if tracker.shard_key:  # a restored shard has another cluster id, but the same fingerprint

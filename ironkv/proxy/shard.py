@@ -87,7 +87,12 @@ class ProxyShard:
         self.watch.tick(now)
         if self.silent_s >= min(READY_S, self._failover_timeout_s) and not self._has_warned:
             self._has_warned = True
-            log.warning("no leader for %.1f s (%s)", self.silent_s, self.tracker.problems())
+            log.warning(
+                "no leader for %.1f s (%s). Requests wait for a leader until --failover-timeout, and then "
+                "fail",
+                self.silent_s,
+                self.tracker.problems(),
+            )
         if self.term and self.silent_s >= self._failover_timeout_s:
             # Make the clients leave the silent leader. Their requests in flight would otherwise hang.
             self._change_term(0)

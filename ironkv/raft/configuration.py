@@ -173,12 +173,13 @@ class Configuration:
             )
             if unknown := sorted(shape.keys() - _FIELDS):
                 raise FatalError(
-                    f"the membership entry has unknown fields {unknown}: upgrade this node to a newer version"
+                    f"the stored list of cluster members has unknown fields {unknown}: upgrade this node to "
+                    "a newer version"
                 )
         except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise FatalError(f"the membership entry is not valid: {error}") from None
+            raise FatalError(f"the stored list of cluster members is not valid: {error}") from None
         if not found.voters:
-            raise FatalError("the membership entry names no voters")
+            raise FatalError("the stored list of cluster members is not valid: it names no voters")
         return found
 
 

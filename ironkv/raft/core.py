@@ -569,7 +569,9 @@ class RaftCore:
         if message.term == self._hard.term and self.leader not in (None, message.sender):
             if self._lead is not None and self._is_member(message.sender):
                 raise FatalError(
-                    f"two leaders in term {message.term}: {self._me} and {message.sender}; compare their logs"
+                    f"two leaders in term {message.term}: {self._me} and {message.sender}. Raft allows only "
+                    "one, so their data may differ, and this node exits. Keep the data directories and log "
+                    "files of both nodes, and report this as a bug"
                 )
             return
         continues = message.prev_index == self._log.last_index and message.prev_term == self._log.last_term

@@ -96,7 +96,8 @@ class Follower:
         if message.prev_index <= self._log.commit:
             raise FatalError(
                 f"the leader {message.sender} sent an entry {message.prev_index} that differs from the "
-                "committed one on this node"
+                "committed one on this node. Committed Raft log entries must never change, so this node "
+                "exits. Keep the data directories of both nodes, and report this as a bug"
             )
         log = self._log
         hard = self._hard

@@ -168,7 +168,7 @@ class Leader:
         if self._changing:
             raise ChangeLater("another change is under way")
         if not self.committed_in_term:
-            raise ChangeLater("this leader has committed nothing yet, try again")
+            raise ChangeLater("this leader was just elected and has committed nothing yet, try again")
         if len(wanted.voters) == 1 and not self._has_answered(voter := min(wanted.voters)):
             raise ChangeLater(
                 f"{voter} would be the only voter, but it does not respond or has not caught up"

@@ -92,8 +92,9 @@ class Log:
         last = stored.last_index
         if not stored.first_index - 1 <= applied <= last:
             raise FatalError(
-                f"the state is at index {applied}, but the journal holds {stored.first_index}..{last}: "
-                "they do not belong together; restore this node from a backup or from its peers"
+                f"the loaded data is at entry {applied}, but the journal (the Raft log on disk) holds the "
+                f"entries {stored.first_index}..{last}: they do not belong together; restore this node from "
+                "a backup or from its peers"
             )
         self._stored = stored
         self._base: tuple[int, int] | None = None
@@ -196,7 +197,9 @@ class Log:
         """Remove entry `index` and all later entries."""
         if index <= self.commit:
             raise FatalError(
-                f"entry {index} is committed and must not be replaced: the leader's log contradicts it"
+                f"entry {index} is committed and must not be replaced: the leader's log contradicts it. This "
+                "node exits to protect acknowledged writes. Keep its data directory and that of the leader, "
+                "and report this as a bug"
             )
         offset = index - self._tail_first
         if offset >= 0:

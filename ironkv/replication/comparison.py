@@ -219,8 +219,9 @@ class ReplicaComparison(ReplyReceiver):
         index = self._group.machine.suspect_index
         if index and not self._group.persistence.refetching.active:
             raise FatalError(
-                f"a write in entry {index} failed on this node, although it had succeeded on the leader, "
-                f"and {peer} runs another version of IronKV: upgrade all nodes to the same version"
+                f"a write in entry {index} failed on this node, although it had succeeded on the leader. The "
+                f"nodes cannot compare their data, because {peer} runs another version of IronKV: upgrade "
+                "all nodes to the same version"
             )
 
     def _accept(self, index: int, right: bytes) -> None:

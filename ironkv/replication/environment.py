@@ -181,6 +181,10 @@ class Environment:
         group.links.set_peers(book.peers, book.founders)
         if book.is_removed and not was_removed:
             if index:
-                log.warning("%s is not a cluster member: rejecting all commands", group.settings.node.id)
+                log.warning(
+                    "%s is not a cluster member: rejecting all commands. Stop this node if it was removed "
+                    "on purpose, or add it with `ironkv members add`",
+                    group.settings.node.id,
+                )
             else:
                 log.info("%s is waiting to receive the cluster's data", group.settings.node.id)

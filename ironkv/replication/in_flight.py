@@ -34,7 +34,9 @@ from ironkv.state.machine.items import Deferred, Item
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.system import clock
 
-_SUSPECT: Final = "UNKNOWN this node may differ from the other replicas: the write may have happened in part"
+_SUSPECT: Final = (
+    "UNKNOWN this node's data may differ from the other replicas: the write may have happened in part"
+)
 
 
 class InFlight:

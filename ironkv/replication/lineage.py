@@ -76,6 +76,11 @@ class Lineage:
         def written(error: BaseException | None) -> None:
             if error is not None:
                 self._saved = 0, ()
-                log.warning("the origins cannot be written to %s: %s", directory.path, error)
+                log.warning(
+                    "the record of which cluster this data came from cannot be written to %s: %s. An "
+                    "archive (continuous backup) may refuse this cluster without it. Check the disk",
+                    directory.path,
+                    error,
+                )
 
         self._group.persistence.in_thread(lambda: write_origins(directory.path, *wanted), written)

@@ -101,7 +101,12 @@ class PeerEvents(LinkEvents):
             try:
                 group.persistence.on_snapshot_part(peer, content)
             except Damaged as damage:
-                log.warning("%s sent a piece of a snapshot that fails verification: %s", peer, damage)
+                log.warning(
+                    "%s sent a piece of a snapshot that fails verification: %s. The piece is discarded. If "
+                    "this repeats, check the sender's disk",
+                    peer,
+                    damage,
+                )
 
         match content:
             case [transfer.SKIPS, bytes(lines)]:

@@ -481,7 +481,10 @@ class Persistence:
             raise (
                 error
                 if isinstance(error, FatalError)
-                else FatalError(f"the journal could not be trimmed: {error!r}")
+                else FatalError(
+                    f"old entries could not be deleted from the journal (the Raft log on disk): {error!r}. "
+                    "Check the disk before starting again"
+                )
             )
 
         self._env.scheduler.run_from_thread(fail)

@@ -27,8 +27,9 @@ def mode_of(setting: str) -> str:
     if not clock.may_stop():
         return "lease"
     log.info(
-        "each read is confirmed by a majority instead of a lease, because a hypervisor can pause this "
-        "machine's clock (%s). See raft.reads",
+        "each read is confirmed by a majority instead of a lease, which costs a round trip. This prevents "
+        "stale reads, because a hypervisor can pause this machine's clock (clock source: %s). No action is "
+        "needed. See raft.reads",
         clock.source(),
     )
     return "read_index"

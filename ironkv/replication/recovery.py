@@ -84,7 +84,11 @@ def _log_result(group: Group) -> None:
         applied,
     )
     if later := persistence.journal.last_index - applied:
-        log.info("the journal has %d more entries, which are applied once a leader has committed them", later)
+        log.info(
+            "the journal (the Raft log on disk) has %d more entries, which are applied once a leader has "
+            "committed them",
+            later,
+        )
 
 
 def _find_too_old(entries: Iterable[Entry]) -> tuple[Entry, TooOld] | None:
@@ -258,7 +262,7 @@ class Recovery:
         if self._journal.first_index > chosen.index + 1:
             raise FatalError(
                 f"snapshot {wanted} cannot be used: the journal begins at {self._journal.first_index}, so "
-                "committed entries are missing between them"
+                "committed entries are missing between them. Choose a newer snapshot"
             )
         self._snapshots.forget_above(wanted)
         return chosen
@@ -302,16 +306,16 @@ class Recovery:
         index, term = (newest.index, newest.term) if newest is not None else (0, 0)
         if journal.first_index > index + 1:
             raise FatalError(
-                f"the journal begins at entry {journal.first_index}, but the newest snapshot ends at "
-                f"{index}: the entries in between are missing. "
+                f"the journal (the Raft log on disk) begins at entry {journal.first_index}, but the newest "
+                f"snapshot ends at {index}: the entries in between are missing. "
                 + after_damage(self._directory.path, can_salvage=False)
             )
         chosen_index = self._settings.snapshot.load_index
         if newest is not None and journal.hard is None and not (recovering or chosen_index):
             raise FatalError(
-                f"the journal is missing, and it had the only copy of the writes after snapshot {index}. "
-                "Put the journal back. To continue without those writes, start once with "
-                f"--recover-snapshot {index}"
+                "the journal is missing, and as the Raft log on disk it had the only copy of the writes "
+                f"after snapshot {index}. Put the journal back. To continue without those writes, start once "
+                f"with --recover-snapshot {index}"
             )
         if newest is None and journal.loss and not others:
             raise FatalError(
@@ -332,8 +336,8 @@ class Recovery:
         forgot = bool(mismatch and others)
         if newest is not None and (forgot or journal.last_index < index or journal.term(index) != term):
             log.info(
-                "the journal ends before snapshot %d or conflicts with it: emptying the journal, and "
-                "continuing from the snapshot",
+                "the journal (the Raft log on disk) ends before snapshot %d or conflicts with it: emptying "
+                "the journal, and continuing from the snapshot",
                 index,
             )
             journal.reset(index, term, recovering=recovering or forgot)

@@ -91,10 +91,17 @@ class SkipCheck:
         try:
             record.write(self._directory)
         except OSError as error:
-            self._links.refuse(leader, f"its record of skipped entries cannot be stored: {error.strerror}")
+            self._links.refuse(
+                leader,
+                f"its list of the entries that `ironkv skip` has skipped cannot be stored: {error.strerror}",
+            )
             return False
         self.own = record
-        log.info("stored the record of skipped entries from %s", leader)
+        log.info(
+            "received from %s the list of Raft log entries that were skipped with `ironkv skip`, and stored "
+            "it",
+            leader,
+        )
         for peer in sorted({*self._links.peers, *self.of_peers}):
             self.tell(peer)
         return True

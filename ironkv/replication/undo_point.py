@@ -120,7 +120,11 @@ class UndoPoint:
 
     def _drop(self, flush: KeptFlush, reason: str, level: int = logging.WARNING) -> None:
         log.log(
-            level, "the data from before the flush at entry %d is no longer kept: %s", flush.index, reason
+            level,
+            "the data from before the flush at entry %d is no longer kept: %s. `ironkv export --at` can "
+            "no longer undo that FLUSHALL or FLUSHDB",
+            flush.index,
+            reason,
         )
         self.flush = None
         self._persistence.in_thread(partial(self._file.unlink, missing_ok=True), lambda error: None)

@@ -688,7 +688,8 @@ class Admission:
             size_max = size_max or EFFECTS_MAX
             if size > size_max:
                 return OutOfSpace(
-                    f"ERR an item of {size} bytes is too large for the log: the limit is {size_max} bytes"
+                    f"ERR a write of {size} bytes is too large for the log that replicates it: the limit is "
+                    f"{size_max} bytes. Split it into smaller writes"
                 )
             if (refusal := self._lack_of_room(cost, need)) is not None:
                 return refusal

@@ -713,7 +713,10 @@ class Client(RequestSender):
         """
         clients = self.clients
         if size > NAMES_FREE and self.memory + size > clients.bytes_max and not self.no_evict:
-            raise CommandError("OOM this client would exceed maxmemory-clients: name fewer keys or channels")
+            raise CommandError(
+                "OOM this client would exceed maxmemory-clients: name fewer keys or channels, or raise the "
+                "setting"
+            )
         clients.free_bytes -= size
 
     @property

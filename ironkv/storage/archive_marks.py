@@ -54,7 +54,8 @@ def read_marks(directory: Path) -> dict[str, Mark]:
     return load_by_name(
         directory / FILE,
         dict[str, Mark],
-        "this node keeps no log entries for an archive until the uploader reports again",
+        "this node may delete Raft log entries that are not archived yet, until the archive's uploader "
+        "reports its position again",
     )
 
 

@@ -21,7 +21,7 @@ from isal.isal_zlib import crc32
 from ironkv.errors import DamagedEntry, FatalError
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.tables.feature_level import TooOld
-from ironkv.storage.advice import KEEP_DIRECTORY
+from ironkv.storage.advice import GUIDE, KEEP_DIRECTORY
 
 ENTRY_FORMAT: Final = 1
 HARD_FORMAT: Final = 2
@@ -53,7 +53,10 @@ def key_of(index: int) -> bytes:
 def index_of(key: bytes) -> int:
     """Return the index of an entry's key. Raises FatalError if the key is not an index."""
     if len(key) != _INDEX.size:
-        raise FatalError(f"the journal has an entry under {key[:32]!r}, which is not an index: it is damaged")
+        raise FatalError(
+            f"the journal has an entry under {key[:32]!r}, which is not an index: it is damaged. "
+            f"{KEEP_DIRECTORY}"
+        )
     index: int = _INDEX.unpack(key)[0]
     return index
 
@@ -77,7 +80,10 @@ def decode_entry(index: int, record: bytes) -> Entry:
     """
     version, kind, term = _ENTRY.unpack_from(record, _CRC.size)
     if version != ENTRY_FORMAT:
-        raise FatalError(f"journal entry {index} has format {version}, this ironkv reads {ENTRY_FORMAT}")
+        raise FatalError(
+            f"journal entry {index} has format {version}, this ironkv reads {ENTRY_FORMAT}: run the version "
+            "of IronKV that wrote this data directory"
+        )
     try:
         return Entry(index, term, EntryKind(kind), record[_HEAD:])
     except ValueError:
@@ -107,7 +113,9 @@ def term_of(record: Buffer) -> int:
 
 def _whole(record: Buffer) -> None:
     if len(record) < _HEAD:
-        raise FatalError("a journal record is truncated: the journal is damaged")
+        raise FatalError(
+            f"a journal record is truncated: the journal (the Raft log on disk) is damaged. See {GUIDE}"
+        )
 
 
 def verify_entry(index: int, record: Buffer, chain: int) -> int:
@@ -145,11 +153,17 @@ def decode_hard(record: bytes) -> Hard:
     """Decode the hard state. Raises FatalError if it is damaged or has an unknown format."""
     body = record[_CRC.size :]
     if len(body) < _HARD.size or not is_intact(record):
-        raise FatalError("the journal's record of term and vote is damaged: this node must not vote any more")
+        raise FatalError(
+            "the journal's record of term and vote is damaged: this node must not vote any more, because it "
+            f"could vote twice in one election. See {GUIDE}"
+        )
     if HARD_FORMAT < body[0] < HARD_WITH_WAL:
         raise TooOld(f"the journal has format {body[0]}")
     if body[0] not in (HARD_FORMAT, HARD_WITH_WAL):
-        raise FatalError(f"the journal has format {body[0]}, this ironkv reads {HARD_FORMAT}")
+        raise FatalError(
+            f"the journal has format {body[0]}, this ironkv reads {HARD_FORMAT}: run the version of IronKV "
+            "that wrote this data directory"
+        )
     _, term, commit, flags = _HARD.unpack_from(body)
     return Hard(term, _name(body[_HARD.size :]), commit, bool(flags & _RECOVERING))
 
@@ -164,7 +178,8 @@ def _name(data: bytes) -> str | None:
         return data.decode() or None
     except UnicodeDecodeError:
         raise FatalError(
-            "the journal's record of term and vote is damaged: this node must not vote"
+            "the journal's record of term and vote is damaged: this node must not vote, because it could "
+            f"vote twice in one election. See {GUIDE}"
         ) from None
 
 
@@ -192,10 +207,16 @@ def decode_base(record: bytes) -> Base:
     """Decode the base. Raises FatalError if it is damaged or has an unknown format."""
     body = record[_CRC.size :]
     if len(body) != _BASE.size or not is_intact(record):
-        raise FatalError("the journal's record of its first entry is damaged")
+        raise FatalError(
+            "the journal's record of its first entry is damaged, so the Raft log on disk cannot be "
+            f"verified. See {GUIDE}"
+        )
     version, *base = _BASE.unpack(body)
     if version != BASE_FORMAT:
-        raise FatalError(f"the journal begins with format {version}, this ironkv reads {BASE_FORMAT}")
+        raise FatalError(
+            f"the journal begins with format {version}, this ironkv reads {BASE_FORMAT}: run the version of "
+            "IronKV that wrote this data directory"
+        )
     return Base(*base)
 
 
@@ -209,10 +230,14 @@ def decode_wal(record: bytes) -> tuple[int, int]:
     """Decode the id of a journal and the number of one of its writes. Raises FatalError."""
     body = record[_CRC.size :]
     if len(body) != _WAL.size or not is_intact(record):
-        raise FatalError("the journal's record of its write-ahead log is damaged")
+        raise FatalError(
+            "the journal's record of its write-ahead log is damaged, so the newest writes cannot be read. "
+            f"See {GUIDE}"
+        )
     version, identity, number = _WAL.unpack(body)
     if version != WAL_FORMAT:
         raise FatalError(
-            f"the journal's write-ahead log has format {version}, this ironkv reads {WAL_FORMAT}"
+            f"the journal's write-ahead log has format {version}, this ironkv reads {WAL_FORMAT}: run the "
+            "version of IronKV that wrote this data directory"
         )
     return identity, number

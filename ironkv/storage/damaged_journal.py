@@ -55,7 +55,10 @@ class DamagedJournal(Journal):
                 last += 1
             chain = codec.stored_crc(record)
         if base is None and 1 not in self._tail:
-            raise FatalError(f"journal {self.path} has no entry that can be verified")
+            raise FatalError(
+                f"journal {self.path} has no entry that can be verified, so no write can be recovered from "
+                "this Raft log"
+            )
         self._base = base or codec.Base()
         self._gone = self._base.index
         self.last_index = max([last, self.commit, *self._tail])

@@ -98,7 +98,8 @@ class DataDirectory:
                 if (self.path / part).exists():
                     raise FatalError(
                         f"data directory {self.path} holds {part} but no identity file: the directory was "
-                        "not fully created, or the file was deleted"
+                        "not fully created, or the file was deleted. Put the file `identity` back. If the "
+                        "directory never held data, delete the directory and start again"
                     ) from None
             self._identity(node_id, cluster)
             return

@@ -321,9 +321,15 @@ class DiskSpace:
         """
         used = usage.journal_used + usage.snapshots_used
         if self._quota and used >= (self._quota / AGAIN if refusing else self._quota):
-            return f"the quota of {_mib(self._quota)} is used up: {_missing(used * AGAIN - self._quota)}"
+            return (
+                f"the quota of {_mib(self._quota)} (disk.quota) is used up: "
+                f"{_missing(used * AGAIN - self._quota)}"
+            )
         if usage.journal_used >= self._map_size * MAP_SHARE:
-            return f"the journal has nearly reached its map size of {_mib(self._map_size)}"
+            return (
+                f"the journal has nearly reached its map size of {_mib(self._map_size)} (journal.map_size, "
+                "the size limit of the Raft log on disk)"
+            )
         # The journal's free pages cannot replace the whole reserve: large records need adjacent ones.
         for_deletes = max(usage.reserve - usage.journal_free, usage.reserve // 8)
         missing = max(for_deletes - usage.free, -usage.spare)

@@ -57,7 +57,7 @@ from ironkv.errors import DamagedEntry, FatalError, IronKVError
 from ironkv.message_pack import FIRST_BYTES, pack_into, unpack
 from ironkv.raft.messages import Entry, Persist
 from ironkv.storage import codec
-from ironkv.storage.advice import after_damage
+from ironkv.storage.advice import GUIDE, after_damage
 from ironkv.storage.async_write import AsyncWriter
 from ironkv.storage.disk_space import is_full, preallocated_bytes
 from ironkv.storage.flush import flush_drive
@@ -127,7 +127,10 @@ class Journal:
             self._entries = self._env.open_db(b"entries", create=False)
             self._node = self._env.open_db(b"node", create=False)
         except lmdb.Error as error:
-            raise FatalError(f"journal {path} cannot be opened: {error}") from error
+            raise FatalError(
+                f"journal {path} cannot be opened: {error}. The node cannot start without this Raft log. See "
+                f"{GUIDE}"
+            ) from error
         self._failed = False
         self._base = codec.Base()
         self._moving = threading.Lock()
@@ -186,14 +189,18 @@ class Journal:
         if wal is None:
             if needs_wal:
                 raise FatalError(
-                    f"journal {self.path} has lost its record of the write-ahead log: it is damaged"
+                    f"journal {self.path} has lost its record of the write-ahead log: it is damaged, and the "
+                    f"newest writes cannot be read. See {GUIDE}"
                 )
             return
         self._wal = WriteAheadLog(self.path / WAL_FILE, *codec.decode_wal(wal))
         try:
             found = self._wal.recover(readonly=self._readonly)
         except OSError as error:
-            raise FatalError(f"the write-ahead log of journal {self.path} cannot be read: {error}") from error
+            raise FatalError(
+                f"the write-ahead log of journal {self.path} cannot be read: {error}. Check the disk and the "
+                "file's permissions"
+            ) from error
         if found.damage is not None and (needs_wal or found.is_ahead):
             self.loss = f"{self._wal.path} {found.damage}"
         for payload in found.payloads:
@@ -265,12 +272,14 @@ class Journal:
         if first != begins.index + 1 or count != last - begins.index:
             raise FatalError(
                 f"journal {self.path} begins at entry {first} and holds {count} entries up to {last}, where "
-                f"{begins.index + 1} and {last - begins.index} are expected: entries are missing"
+                f"{begins.index + 1} and {last - begins.index} are expected: entries are missing from the "
+                f"Raft log on disk. See {GUIDE}"
             )
         if self._tail:
             if last + 1 not in self._tail:
                 raise FatalError(
-                    f"entry {last + 1} is missing between journal {self.path} and its write-ahead log"
+                    f"entry {last + 1} is missing between journal {self.path} and its write-ahead log, so "
+                    f"the Raft log on disk is damaged. See {GUIDE}"
                 )
             last = max(self._tail)
             self._chain = codec.crc_of(self._tail[last])
@@ -287,12 +296,12 @@ class Journal:
             says = "is missing" if self.hard is None else f"says {self.term_at_open}"
             raise FatalError(
                 f"journal {self.path} holds an entry of term {self._last_term}, but its record of term and "
-                f"vote {says}: the journal is damaged, and this node must not vote with it"
+                f"vote {says}: the journal is damaged, and this node must not vote with it. See {GUIDE}"
             )
         if self.commit > self.last_index:
             raise FatalError(
                 f"journal {self.path} ends at entry {self.last_index}, but entries up to {self.commit} were "
-                "committed: the end is missing"
+                f"committed: the end is missing, so this node has lost acknowledged writes. See {GUIDE}"
             )
 
     @property
@@ -529,7 +538,10 @@ class Journal:
         (J5).
         """
         if self._failed:
-            raise FatalError("the journal failed before, so it accepts no more writes")
+            raise FatalError(
+                "the journal failed before, so it accepts no more writes. Look for the earlier error about "
+                "the journal (the Raft log on disk) in the node's log file"
+            )
         started = clock.stopwatch_s()
         if not self._write_ahead or not self._append(persist):
             self._commit(persist, TRIM_ALONG + len(persist.entries))
@@ -707,7 +719,8 @@ class Journal:
         first = persist.entries[0].index
         if first > self.last_index + 1 or first < self.first_index:
             raise FatalError(
-                f"cannot append entries from {first} to the journal, which ends at {self.last_index}"
+                f"cannot append entries from {first} to the journal, which ends at {self.last_index}. The "
+                "Raft log on disk would have a gap, so the node exits. Please report this as a bug"
             )
         if first <= self.last_index:
             self._truncate(txn, first)
@@ -715,7 +728,11 @@ class Journal:
         for entry in persist.entries:
             record, chain = codec.encode_entry(entry, chain)
             if not txn.put(codec.key_of(entry.index), record, db=self._entries, append=True):
-                raise FatalError(f"journal {self.path} unexpectedly holds entries at or after {entry.index}")
+                raise FatalError(
+                    f"cannot append entry {entry.index} to the journal (the Raft log on disk), because "
+                    f"{self.path} already holds that entry or a later one. The journal may be damaged, so "
+                    f"the node exits. See {GUIDE}"
+                )
         self._chain = chain
         self.last_index = persist.entries[-1].index
 
@@ -747,7 +764,10 @@ class Journal:
     def trim(self, maximum: int = TRIM_ALONE) -> None:
         """Remove up to `maximum` trimmed entries in one transaction. Raises DiskFull or FatalError."""
         if self._failed:
-            raise FatalError("the journal failed before, so it accepts no more writes")
+            raise FatalError(
+                "the journal failed before, so it accepts no more writes. Look for the earlier error about "
+                "the journal (the Raft log on disk) in the node's log file"
+            )
         self._commit(None, maximum)
 
     def _drop_old(self, txn: lmdb.Transaction, maximum: int) -> None:
@@ -877,4 +897,9 @@ def _set_aside(wal: Path) -> None:
     if wal.exists():
         kept = wal.parent.with_name(f"{wal.parent.name}.{WAL_FILE}.{int(clock.wall_s() * 1e9)}")
         wal.rename(kept)
-        log.error("the journal %s has lost data.mdb; its write-ahead log is now %s", wal.parent, kept)
+        log.error(
+            "the journal %s has lost data.mdb, the main file of the Raft log on disk. Its write-ahead log "
+            "was moved to %s. Keep that file, because it may contain acknowledged writes",
+            wal.parent,
+            kept,
+        )

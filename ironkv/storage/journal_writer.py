@@ -113,7 +113,11 @@ class JournalWriter:
                 loop.add_reader(self._async.eventfd, self._signalled)
             return journal.start(persist, self._async)
         except OSError as error:
-            log.info("asynchronous disk writes are not available, so a thread writes the journal: %s", error)
+            log.info(
+                "asynchronous disk writes are not available, so a thread writes the journal (the Raft log "
+                "on disk): %s. Writes are just as durable",
+                error,
+            )
             self._stop_async()
             return False
 
@@ -214,7 +218,7 @@ class JournalWriter:
             else:
                 self.took.add(int(1000 * self._journal.last_write_ms))
                 if self.full:
-                    log.info("the disk has space again: the journal continues")
+                    log.info("the disk has space again: the journal continues to store writes")
                 self.full = False
                 return
 

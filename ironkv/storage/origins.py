@@ -67,7 +67,12 @@ def read_origins(directory: Path, incarnation: int) -> tuple[Origin, ...]:
     except FileNotFoundError:
         return ()
     except (OSError, msgspec.MsgspecError) as error:
-        log.warning("%s cannot be read, so an archive may refuse this cluster: %s", directory / FILE, error)
+        log.warning(
+            "%s cannot be read: %s. The file records which cluster this data came from, and an archive "
+            "(continuous backup) may refuse this cluster without it",
+            directory / FILE,
+            error,
+        )
         return ()
     return found.origins if found.incarnation == incarnation else ()
 

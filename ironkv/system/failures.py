@@ -46,7 +46,9 @@ def reason_of(error: BaseException) -> str:
         reason = getattr(error, "reason", None) or str(error)
         return f"TLS error: {reason.lower().replace('_', ' ')}"
     if isinstance(error, OSError) and error.errno == errno.EADDRNOTAVAIL:
-        return f"{os.strerror(error.errno)}: no local port is free or no local address fits"
+        return (
+            f"{os.strerror(error.errno)}: no local port is free, or this machine has no suitable IP address"
+        )
     if isinstance(error, OSError) and error.errno and error.errno in errno.errorcode:
         return os.strerror(error.errno)
     if isinstance(error, TimeoutError):

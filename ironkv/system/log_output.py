@@ -100,7 +100,7 @@ class LogOutput(logging.Handler):
         """Write a line about the lines that were lost, if there are any. Raises OSError."""
         if not self._error:
             return
-        text = f"the log works again; lines lost: {self._unreported} ({self._error})"
+        text = f"the log works again; lines lost: {self._unreported} (cause: {self._error})"
         self._write(logging.LogRecord(__name__, logging.WARNING, __file__, 0, text, None, None))
         self._unreported = 0
         self._error = ""

@@ -306,7 +306,11 @@ class _Acceptor:
             except OSError as error:
                 if error.errno not in _NO_FILE:
                     raise
-                log.error("cannot accept connections for a moment: %s", error.strerror)
+                log.error(
+                    "cannot accept connections for a moment: %s. If this repeats, raise the limit of open "
+                    "files (ulimit -n)",
+                    error.strerror,
+                )
                 self._loop.remove_reader(self._sock)
                 self._wait = self._loop.call_later(NO_FILE_S, self._listen)
                 return

@@ -50,7 +50,7 @@ def test_log_resumes_with_the_next_line(output: LogOutput, path: Path) -> None:
     assert output.status() == LogStatus(2, reason)
     away.rename(path.parent)
     write(output, "four")
-    assert path.read_text() == f"one\nthe log works again; lines lost: 2 ({reason})\nfour\n"
+    assert path.read_text() == f"one\nthe log works again; lines lost: 2 (cause: {reason})\nfour\n"
     assert output.status() == LogStatus(2, "")
 
 

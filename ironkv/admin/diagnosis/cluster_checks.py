@@ -252,8 +252,8 @@ def _elections(up: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield trouble(
             "elections",
             f"the leader has changed {len(terms)} times {RECENTLY}, and writes paused each time. "
-            f"{len(terms) - len(elections)} of these changes were handovers: find out what restarts or stalls the "
-            "nodes, or who sends RAFT TRANSFER",
+            f"{len(terms) - len(elections)} of these changes were handovers, in which a running leader "
+            "passed on its role: find out what restarts or stalls the nodes, or who sends RAFT TRANSFER",
         )
 
 
@@ -319,15 +319,16 @@ def _leases(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         if node.config.get("raft.reads") == "lease":
             yield warning(
                 "leases",
-                f"{node.id}: its clock ({source}) stops while the hypervisor pauses the machine, and the node may "
+                f"{node.id}: its clock (source: {source}) stops while the hypervisor pauses the machine, and the node may "
                 'serve stale reads afterwards. Set raft.reads = "auto", unless this machine is never suspended, '
                 "snapshotted or migrated while it runs",
             )
         elif node.config.get("raft.reads") == "auto":
             yield fine(
                 "leases",
-                f"{node.id}: as leader it confirms reads with a majority, which costs a round trip, because a "
-                f"hypervisor can pause its clock ({source})",
+                f"{node.id}: as leader it confirms reads with a majority, which costs a round trip. This "
+                "prevents stale reads, because a hypervisor can pause this machine's clock (clock source: "
+                f"{source}). No action is needed",
             )
 
 
@@ -382,12 +383,14 @@ def _doors(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             if given.get("protected-mode") == "no":
                 yield warning(
                     "access",
-                    f"{node.id} serves any client that reaches it: there is no password, and protected-mode is off",
+                    f"{node.id} serves any client that reaches it: there is no password, and protected-mode "
+                    "is off. Set requirepass",
                 )
             else:
                 yield warning(
                     "access",
-                    f"{node.id} has no password, so it rejects clients from other machines (protected-mode)",
+                    f"{node.id} has no password, so it rejects clients from other machines (protected-mode). "
+                    "To serve them, set requirepass",
                 )
         insecure = given.get("cluster.allow_insecure") == "yes" and given.get("tls-cluster") != "yes"
         if given.get("cluster.enabled") == "yes" and insecure:

@@ -64,7 +64,10 @@ def _all_clear(subject: str, reporting: Sequence[NodeStatus]) -> str:
         return f"99 % of the disk writes took {worst / 1000:.1f} ms or less, including fsync"
     if subject == "disk space":
         fullest = min(reporting, key=lambda node: node.number("host_disk_free"))
-        return f"at least {size(fullest.number('host_disk_free'))} free; the reserve is {size(_reserve(fullest))}"
+        return (
+            f"at least {size(fullest.number('host_disk_free'))} free; the reserve is "
+            f"{size(_reserve(fullest))}, which is kept free so that deletes still work on a nearly full disk"
+        )
     return {"limits": "open files and address space are sufficient", "memory": "sufficient, and not swapped out",
             "disk": "/".join(sorted({node.info.get("host_disk_filesystem", "unknown") for node in reporting})),
             "kernel": "settings are suitable", "event loop": "no node is blocked"}[subject]  # fmt: skip
@@ -132,7 +135,8 @@ def filesystem(place: str, kind: str, options: str) -> Iterator[Finding]:
     if kind in IN_MEMORY:
         yield warning(
             "disk",
-            f"{place}'s data is in memory ({kind}): a restart of the machine loses all of it, acknowledged writes included",
+            f"{place}'s data is in memory ({kind}): a restart of the machine loses all of it, acknowledged "
+            "writes included. Put the data directory on a disk",
         )
     if kind in NETWORK:
         yield trouble(
@@ -147,7 +151,8 @@ def filesystem(place: str, kind: str, options: str) -> Iterator[Finding]:
     if lies := UNFLUSHED & set(options.split(",")):
         yield trouble(
             "disk",
-            f"{place}'s file system is mounted with {', '.join(sorted(lies))}: a power cut may lose acknowledged writes",
+            f"{place}'s file system is mounted with {', '.join(sorted(lies))}: a power cut may lose "
+            "acknowledged writes. Mount it without that option",
         )
 
 

@@ -77,7 +77,9 @@ def _membership(node: NodeStatus) -> Iterator[Finding]:
         )
     elif node.is_recovering and not node.info.get("raft_leader"):
         yield trouble(
-            "state", f"{node.id} has started with an empty data directory, and has not reached a leader yet"
+            "state",
+            f"{node.id} has started with an empty data directory, and has not reached a leader yet. It "
+            "cannot copy the data until it does: check that the other nodes are up and reachable",
         )
     elif node.is_recovering:
         yield trouble(

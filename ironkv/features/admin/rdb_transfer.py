@@ -186,7 +186,11 @@ class RdbTransfer:
         self._rdb_version = self._version()
         for table in TABLES:
             if self._options.has_keys and (missing := table.missing_in_rdb(table.of(self._group.keyspace))):
-                log.warning("the RDB file for client %s does not include %s", self._client.address, missing)
+                log.warning(
+                    "the RDB file for client %s does not include %s. To copy everything, use `ironkv backup`",
+                    self._client.address,
+                    missing,
+                )
         self._begin_pass()
 
     def _begin_pass(self) -> None:

@@ -113,7 +113,12 @@ class WarmUp(Feature):
         if work and (self.group.scheduler.monotonic_ms() < self._until_ms or self._begin_period()):
             return
         if work:
-            log.warning("no progress for %d s in %s: reporting this node as ready anyway", LIMIT_S, work)
+            log.warning(
+                "the warm-up after the start has made no progress for %d s in %s: reporting this node as "
+                "ready anyway",
+                LIMIT_S,
+                work,
+            )
         self.is_active = False
         self.group.events.flush.unsubscribe(self._check)
         self.group.events.role_changed.unsubscribe(self._on_role)

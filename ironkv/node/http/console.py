@@ -187,7 +187,10 @@ class Console:
         try:
             refused = await asyncio.wait_for(asyncio.wrap_future(under_way), CHANGE_TIMEOUT_S)
         except TimeoutError:
-            raise web.HTTPGatewayTimeout(text="the outcome is not known yet: check the members\n") from None
+            raise web.HTTPGatewayTimeout(
+                text="the outcome is not known yet: check the members with RAFT MEMBERS to see whether the "
+                "change took effect\n"
+            ) from None
         if refused:
             raise web.HTTPConflict(text=f"{refused}\n")
         return json_response({"done": [change, *words]})

@@ -183,7 +183,7 @@ def _raft(stats: Stats) -> Iterator[Metric]:
     )
     yield counter(
         "raft_proposals_refused_total",
-        "Batches of writes that the Raft log did not accept.",
+        "Batches of writes that could not be appended to the Raft log, for example during a leader change.",
         raft["proposals_refused"],
     )
     yield gauge(
@@ -248,7 +248,7 @@ def _by_command(calls: Stats) -> Iterator[Metric]:
     )
     shared = CounterMetricFamily(
         "ironkv_commands_timed_in_batch_total",
-        "Fast calls that were timed together with others, so that their execution time is an average.",
+        "Calls of fast commands that were timed as a group. Each is recorded with the group's average time.",
         labels=["command"],
     )
     for name, each in calls.items():

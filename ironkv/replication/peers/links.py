@@ -420,7 +420,11 @@ class Links:
         stale_until = self._stale_incarnations.get((peer, incarnation))
         if stale_until is not None and (now < stale_until or peer in self._dialled):
             raise wire.WireError("it uses an old data directory, which a newer one has replaced")
-        log.warning("%s has connected with a new data directory", peer)
+        log.warning(
+            "%s has connected with a new data directory. That is expected if its disk was replaced or "
+            "emptied",
+            peer,
+        )
         self._stale_incarnations[peer, known] = now + STALE_INCARNATION_S
         self._incarnations[peer] = incarnation
         self._newest_accepted.pop(peer, None)

@@ -328,11 +328,13 @@ def parse(
         if kind == 13:
             (data,) = rest
             if type(data) is not bytes:
-                raise WireError("a malformed message of a shard")
+                raise WireError("it sent a malformed message between shards")
             return ShardMessage(data)
     except (ValueError, TypeError, IndexError, UnpackError) as error:
-        raise WireError(f"a malformed frame: {error}") from error
-    raise WireError(f"a frame of unknown kind {kind!r}")
+        raise WireError(f"it sent a malformed message: {error}") from error
+    raise WireError(
+        f"it sent a message of unknown kind {kind!r}: check that the versions of the nodes are compatible"
+    )
 
 
 def _hello(version: Any, cluster: Any, node: Any, *later: Any) -> Hello:
@@ -351,7 +353,7 @@ def _hello(version: Any, cluster: Any, node: Any, *later: Any) -> Hello:
 
 def _published(shard: Any, channel: Any, message: Any) -> tuple[bool, bytes, bytes]:
     if type(shard) is not bool or type(channel) is not bytes or type(message) is not bytes:
-        raise WireError("a malformed message of a publisher")
+        raise WireError("it sent a malformed Pub/Sub message")
     return shard, channel, message
 
 
@@ -407,7 +409,10 @@ class Frames:
             if size > self.frame_max:
                 if size >> 16 == TLS_HANDSHAKE:
                     raise WireError("it uses TLS, this node does not: set the same tls.cluster on all nodes")
-                raise WireError(f"a frame of {size} bytes; the limit is {self.frame_max}")
+                raise WireError(
+                    f"it announced a message of {size} bytes; the limit is {self.frame_max}. It may not be "
+                    "an IronKV node"
+                )
             end = at + HEAD.size + size
             if len(buffer) < end:
                 break
@@ -422,5 +427,5 @@ class Frames:
 def _checked(body: bytes, crc: int) -> bytes:
     """Return the body of a frame. Raises WireError if its checksum differs."""
     if crc32(body) != crc:
-        raise WireError("a frame with a wrong checksum")
+        raise WireError("it sent a message with a wrong checksum: if this repeats, check the network")
     return body

@@ -84,7 +84,12 @@ class StateHasher:
             return
         encoder.step(slice_ms)
         if encoder.error is not None:
-            log.error("the state at entry %d could not be hashed: %s", self._index, encoder.error)
+            log.error(
+                "the data at entry %d could not be hashed: %s. This node is left out of this comparison of "
+                "the replicas' data",
+                self._index,
+                encoder.error,
+            )
             self.failures += 1
             self.abandon()
         elif encoder.is_complete:

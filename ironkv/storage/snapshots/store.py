@@ -382,7 +382,9 @@ class SnapshotStore:
             keys = list(txn.cursor().iternext(values=False))
         for before, key in pairwise([b"", *keys]):
             if len(key) != KEY.size or key <= before:
-                raise Damaged(f"{self.path} has a record with an invalid or misplaced key: {key[:32]!r}")
+                raise Damaged(
+                    f"{self.path} is corrupt: it has a record with an invalid or misplaced key: {key[:32]!r}"
+                )
         for key in keys:
             yield key, KEY.unpack(key)[2]
 
@@ -501,7 +503,10 @@ class SnapshotStore:
                 for done in loading(self.path, manifest, held, keyspace, {}, skips_keys=True):
                     yield done / len(plan)
         except MemoryError as error:  # a corrupt record can claim any size
-            raise Damaged(f"{self.path}: a record does not fit into memory") from error
+            raise Damaged(
+                f"{self.path}: a record does not fit into memory. Either the snapshot is corrupt, or too "
+                "little memory is free"
+            ) from error
 
     def verify_decoded(self, manifest: Manifest) -> Iterator[float]:
         """Like `verify`, but also decode and count the keys, a few at a time. Raises FatalError."""
@@ -513,7 +518,8 @@ class SnapshotStore:
                 yield done / len(plan)
         if checker.keys != manifest.keys:
             raise Damaged(
-                f"{self.path}: snapshot {manifest.index} holds {checker.keys} keys instead of {manifest.keys}"
+                f"{self.path}: snapshot {manifest.index} holds {checker.keys} keys instead of "
+                f"{manifest.keys}, so it is corrupt"
             )
 
     def load_key(self, manifest: Manifest, keyspace: Keyspace, key: bytes) -> Iterator[float]:
@@ -607,7 +613,7 @@ class SnapshotStore:
             return  # a snapshot that was just received and verified is not loaded yet
         with self.noting_damage(), self._env.begin(db=self._manifests) as txn:
             if not all(is_intact(key, record) for key, record in txn.cursor()):
-                raise Damaged(f"{self.path}: a manifest is damaged (checksum)")
+                raise Damaged(f"{self.path}: a manifest, which describes a snapshot, is damaged (checksum)")
         for _ in self.check(newest, self.expected):
             yield
             if self.newest is not newest:
@@ -693,7 +699,10 @@ def _verified(key: bytes, record: bytes, what: str) -> bytes:
     if not is_intact(key, record):
         raise Damaged(f"{what} is damaged (checksum)")
     if version != FORMAT:
-        raise FatalError(f"{what} has format {version}, this ironkv reads {FORMAT}")
+        raise FatalError(
+            f"{what} has format {version}, this ironkv reads {FORMAT}: run the version of IronKV that wrote "
+            "this snapshot"
+        )
     return record[_HEAD.size :]
 
 
@@ -728,9 +737,11 @@ def unsealed(path: Path, sent: Any, index: int) -> Record:
         case [bytes(key), bytes(record)] if len(key) == KEY.size:
             pass
         case _:
-            raise Damaged("a node sent something that is not a snapshot record")
+            raise Damaged("the data that the other node sent is not in the snapshot format")
     if KEY.unpack(key)[2] != index:
-        raise Damaged("a node sent a record of another snapshot")
+        raise Damaged(
+            "the data that the other node sent belongs to another snapshot than the one being transferred"
+        )
     _verified(key, record, _named(path, key))
     return key, record
 
@@ -751,7 +762,10 @@ def check_whole(
     lasts = [is_last(value) for _, value in records]
     expected = [False] * (len(records) - 1) + [not cut]
     if numbers != list(range(first, first + len(records))) or lasts != expected:
-        raise Damaged(f"{path}: chunks are missing in database {group[0]}, slot group {group[1]}{of}")
+        raise Damaged(
+            f"{path}: the snapshot is incomplete: chunks are missing in database {group[0]}, slot group "
+            f"{group[1]}{of}"
+        )
 
 
 def is_last(record: bytes) -> bool:

@@ -310,7 +310,9 @@ class SnapshotReceiver:
                 self._from = peer
                 self._ask()
             return
-        log.info("%s sends snapshot %d: %d keys", peer, index, manifest.keys)
+        log.info(
+            "%s sends snapshot %d: %d keys, which will replace this node's data", peer, index, manifest.keys
+        )
         self._begun()
         coming = replace(manifest, base=index)
         self._manifest = coming
@@ -378,7 +380,13 @@ class SnapshotReceiver:
         if manifest is not self._manifest:
             return  # another snapshot has replaced this one
         if error is not None:
-            log.error("snapshot %d from %s could not be stored: %s", manifest.index, self._from, error)
+            log.error(
+                "snapshot %d from %s could not be stored: %s. The transfer will start again. Check the disk "
+                "and its free space",
+                manifest.index,
+                self._from,
+                error,
+            )
             self.abandon()
         elif last:
             self._verify(manifest)
@@ -402,7 +410,13 @@ class SnapshotReceiver:
 
     def _finished(self, manifest: Manifest, error: BaseException | None) -> None:
         if error is not None:  # for example a full disk; the previous snapshot is still current
-            log.error("snapshot %d from %s could not be stored: %s", manifest.index, self._from, error)
+            log.error(
+                "snapshot %d from %s could not be stored: %s. The transfer will start again. Check the disk "
+                "and its free space",
+                manifest.index,
+                self._from,
+                error,
+            )
             self.abandon()
         else:
             self._load(manifest)
@@ -450,7 +464,12 @@ class SnapshotReceiver:
                     self._env.run_later(0.0, lambda: self._in_slices(manifest, steps, done, failed))
                     return
         except FatalError as damage:  # the corruption is in the sender's data, not on this node's disk
-            log.error("snapshot %d from %s was rejected: %s", manifest.index, self._from, damage)
+            log.error(
+                "snapshot %d from %s was rejected: %s. If this repeats, check the sender's disk",
+                manifest.index,
+                self._from,
+                damage,
+            )
             failed()
         except MemoryError as error:
             raise FatalError(

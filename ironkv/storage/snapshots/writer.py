@@ -250,7 +250,12 @@ class SnapshotWriter:
 
     def _fail(self, job: _Job, reason: str) -> None:
         if reason != self.error:
-            log.error("the snapshot at entry %d failed: %s", job.index, reason)
+            log.error(
+                "the snapshot at entry %d failed: %s. The journal (the Raft log on disk) keeps growing "
+                "until a snapshot succeeds",
+                job.index,
+                reason,
+            )
         self.error = reason
         self.has_met_damage = self._snapshots.is_damaged and not job.is_whole
         self.abandon()
