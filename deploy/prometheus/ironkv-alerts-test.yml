@@ -60,7 +60,7 @@ tests:
               summary: app1:7379 has used more than 70 % of a CPU core for five minutes
               description: *cpu_remedy
 
-  - name: only the cluster whose backups have stopped fires, 26 hours after the newest backup that any node knows
+  - name: only the clusters whose backups have stopped fire, 26 hours after the newest backup that any node knows
     interval: 5m
     input_series:
       - {series: 'ironkv_last_backup_timestamp_seconds{job="stopped", instance="a"}', values: "1x340"}
@@ -70,40 +70,31 @@ tests:
       - {series: 'ironkv_last_backup_timestamp_seconds{job="never", instance="e"}', values: "0x340"}
       - {series: 'ironkv_last_backup_timestamp_seconds{job="archived", instance="f"}', values: "1x340"}
       - {series: 'ironkv_archive_lag_seconds{job="archived", instance="f", archive="s3://backups"}', values: "0x340"}
+      # With shards, the oldest shard counts, but new and removed shards do not.
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="failing", instance="a"}', values: "1x288 86400x52"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="failing", instance="b"}', values: "3600x340"}
+      - {series: 'ironkv_shard_in_map{job="failing", instance="a", shard="s1"}', values: "1x340"}
+      - {series: 'ironkv_shard_in_map{job="failing", instance="b", shard="s2"}', values: "1x340"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="sharded", instance="a"}', values: "1x288 86400x52"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="sharded", instance="cut off"}', values: "1x340"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="sharded", instance="loading"}', values: "1x340"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="sharded", instance="removed"}', values: "1x340"}
+      - {series: 'ironkv_last_backup_timestamp_seconds{job="sharded", instance="new"}', values: "0x340"}
+      - {series: 'ironkv_shard_in_map{job="sharded", instance="a", shard="s1"}', values: "1x340"}
+      - {series: 'ironkv_shard_in_map{job="sharded", instance="cut off", shard="s1"}', values: "1x340"}
+      - {series: 'ironkv_shard_in_map{job="sharded", instance="removed", shard="s2"}', values: "0x340"}
+      - {series: 'ironkv_shard_in_map{job="sharded", instance="new", shard="s3"}', values: "1x340"}
     alert_rule_test:
       - {eval_time: 26h50m, alertname: IronKVBackupOverdue, exp_alerts: []}
       - eval_time: 27h30m
         alertname: IronKVBackupOverdue
         exp_alerts:
           - exp_labels: {severity: warning, job: stopped}
-            exp_annotations:
+            exp_annotations: &overdue
               summary: The last backup was taken more than 26 hours ago
               description: Check the timer or the CronJob that runs `ironkv backup`, and read the log of its last run.
-
-  - name: the backup of a sharded cluster is as old as that of its oldest shard, but new and removed shards do not count
-    interval: 5m
-    input_series:
-      - {series: 'ironkv_last_backup_timestamp_seconds{job="failing", instance="a"}', values: "1x288 86400x52"}
-      - {series: 'ironkv_last_backup_timestamp_seconds{job="failing", instance="b"}', values: "1x340"}
-      - {series: 'ironkv_shard_in_map{job="failing", instance="a", shard="s1"}', values: "1x340"}
-      - {series: 'ironkv_shard_in_map{job="failing", instance="b", shard="s2"}', values: "1x340"}
-      - {series: 'ironkv_last_backup_timestamp_seconds{job="daily", instance="a"}', values: "1x288 86400x52"}
-      - {series: 'ironkv_last_backup_timestamp_seconds{job="daily", instance="cut off"}', values: "1x340"}
-      - {series: 'ironkv_last_backup_timestamp_seconds{job="daily", instance="loading"}', values: "1x340"}
-      - {series: 'ironkv_last_backup_timestamp_seconds{job="daily", instance="removed"}', values: "1x340"}
-      - {series: 'ironkv_last_backup_timestamp_seconds{job="daily", instance="new"}', values: "0x340"}
-      - {series: 'ironkv_shard_in_map{job="daily", instance="a", shard="s1"}', values: "1x340"}
-      - {series: 'ironkv_shard_in_map{job="daily", instance="cut off", shard="s1"}', values: "1x340"}
-      - {series: 'ironkv_shard_in_map{job="daily", instance="removed", shard="s2"}', values: "0x340"}
-      - {series: 'ironkv_shard_in_map{job="daily", instance="new", shard="s3"}', values: "1x340"}
-    alert_rule_test:
-      - eval_time: 27h
-        alertname: IronKVBackupOverdue
-        exp_alerts:
           - exp_labels: {severity: warning, job: failing}
-            exp_annotations:
-              summary: The last backup was taken more than 26 hours ago
-              description: Check the timer or the CronJob that runs `ironkv backup`, and read the log of its last run.
+            exp_annotations: *overdue
 
   - name: the last node goes away
     interval: 10s
