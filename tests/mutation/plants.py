@@ -366,8 +366,8 @@ PLANTS: Final = (
     Plant(
         "a trial does not list the hashes with deadlines",
         "state/commands/hash_fields.py",
-        "    db.list_deadline(key, deadline_ms)\n",
-        "    db.is_draft or db.list_deadline(key, deadline_ms)\n",
+        "    db.field_deadlines.set(key, hash_.deadlines.from_ms)\n",
+        "    db.is_draft or db.field_deadlines.set(key, hash_.deadlines.from_ms)\n",
         EQUAL_FORMS,
     ),
     Plant(

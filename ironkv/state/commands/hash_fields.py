@@ -143,7 +143,9 @@ def _set_deadlines(
         db.update(key, hash_)
     for field in fields:
         hash_.deadlines.set(field, deadline_ms)
-    db.list_deadline(key, deadline_ms)
+    # The earliest deadline may also have become later. Otherwise a purge would have to correct that, for all
+    # hashes at once if their old deadlines were the same.
+    db.field_deadlines.set(key, hash_.deadlines.from_ms)
 
 
 def _expire(db: Database, key: bytes, request: ExpireRequest, now_ms: int) -> Reply:
@@ -429,7 +431,9 @@ def hsetex(db: Database, args: Args, now_ms: int) -> Reply:
             return 0
     hash_ = find_or_make_hash(db, key)
     hash_.expect(request.pairs)
-    put = hash_.change if request.keeps_deadlines else hash_.set
+    # A new deadline replaces the old one in place. Removing the old one first would take more memory: the
+    # dict of the deadlines would double its table, and would get a second copy of the field's name.
+    put = hash_.change if request.keeps_deadlines or deadline_ms is not None else hash_.set
     for field, value in zip(fields, values, strict=True):
         put(field, value)
     db.notify(b"hset", key)

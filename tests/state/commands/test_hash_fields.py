@@ -6,6 +6,7 @@ https://redis.io/docs/latest/commands/hexpire/ and the pages of the other comman
 from __future__ import annotations
 
 import os
+from sys import getsizeof
 
 import pytest
 from hypothesis import given, settings
@@ -16,6 +17,7 @@ from ironkv.state.commands.key_specs import keys_and_uses
 from ironkv.state.commands.table import find
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from ironkv.state.rdb import payload
+from ironkv.state.types.field_expiry import ExpiringHash
 from tests.state.commands.compare import written_out
 from tests.state.commands.local import Local
 from tests.state.commands.strategies import hash_fields, hashes
@@ -402,3 +404,15 @@ def test_hsetex_may_require_that_the_hash_exists() -> None:
     ]
     assert [local.do(f"HSETEX h {line}") for line in lines] == [0, 1, 0, 0, 1]
     assert local.do("HMGET h a b") == [b"2", b"5"]
+
+
+def test_overwriting_fields_with_a_new_ttl_takes_no_memory(local: Recorder) -> None:
+    def write(seconds: int) -> tuple[int, set[int]]:
+        for number in range(30):
+            local.do(f"HSETEX h EX {seconds} FIELDS 1 session:{number} v")
+        hash_ = local.db.peek(b"h")
+        assert type(hash_) is ExpiringHash
+        assert local.db.field_deadlines.by_name == {b"h": NOW_MS + 1000 * seconds}
+        return getsizeof(hash_.deadlines.by_name), set(map(id, hash_.deadlines.by_name))
+
+    assert write(100) == write(200)
