@@ -122,6 +122,7 @@ def connect_application(site: Machines) -> None:
 def check_rights(site: Machines) -> None:
     assert "NOAUTH" in on_admin(site, "redis-cli -h node1 --tls --cacert ca.pem GET greeting")
     assert as_user(site, "app", "GET greeting") == "hello\n"
+    assert "user=app" in as_user(site, "app", "CLIENT LIST")  # a worker of RQ 2 does not start without it
     for user, command in [
         ("app", "FLUSHALL"),
         ("app", "IRONKV BACKUP"),
