@@ -146,6 +146,11 @@ def test_systemd_accepts_the_unit_and_its_restrictions(tmp_path: Path, name: str
     assert security.returncode == 0, security.stdout[-300:]
 
 
+def test_sandbox_of_a_node_does_not_hide_the_free_memory() -> None:
+    """`ProcSubset=pid` hides /proc/meminfo, and a node without that file assumes unlimited free memory."""
+    assert not re.search("^ProcSubset=pid", UNIT.read_text(), re.MULTILINE)
+
+
 def test_cleaning_one_systemd_unit_deletes_no_data_of_other_nodes() -> None:
     """`systemctl clean --what=state` deletes all directories that `StateDirectory` names."""
     (directories,) = re.findall("^StateDirectory=(.+)", UNIT.read_text(), re.MULTILINE)
