@@ -124,8 +124,9 @@ def run(options: argparse.Namespace) -> int:
             )
         if FEEDS.of(machine.keyspace).by_stream:
             print(
-                "warning: the file has the streams of change feeds, but not their rules (CHANGEFEED "
-                "CREATE), so a server that loads the file adds no more changes to these streams",
+                "warning: the file contains the streams that change feeds have written, but not the feeds "
+                "themselves. A server that loads the file adds nothing more to these streams until you run "
+                "CHANGEFEED CREATE, which only IronKV has",
                 file=sys.stderr,
             )
         catalog = INDEXES.of(machine.keyspace)

@@ -60,8 +60,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "source", nargs="?", type=sentinel_source.source_url, metavar="SOURCE",
         help=f"the Redis server, as {connection_options.URL_FORM}, or its Sentinels, as "
-        f"{sentinel_source.URL_FORM}. `rediss` uses TLS. {PASSWORD} may hold the password of the Redis "
-        "server",
+        f"{sentinel_source.URL_FORM}. `rediss` uses TLS. The password of the Redis server can also be "
+        f"given in the environment variable {PASSWORD}",
     )  # fmt: skip
     steps = parser.add_mutually_exclusive_group()
     steps.add_argument(

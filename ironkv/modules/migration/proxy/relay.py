@@ -225,8 +225,8 @@ class Relay(Frontend, LinkOwner):
         if route.state is RelayState.OTHER:
             return (
                 logging.WARNING,
-                f"relaying to {route.primary}, but the cluster is migrating from another source: give "
-                "--relay-to the same addresses as `ironkv migrate`",
+                f"this proxy is relaying its clients to the Redis server {route.primary}, but the cluster is "
+                "migrating from another one: give --relay-to the same addresses as `ironkv migrate`",
             )
         return logging.INFO, f"relaying to {route.primary}"
 

@@ -419,7 +419,7 @@ class Export(Observer):
         """Return why the slots may change in ways that the backlog would miss, or an empty string."""
         keyspace = self._group.keyspace
         if keyspace.upstream is not None:
-            return "the source is replicating a Redis server for a migration"
+            return "the source shard is still migrating from a Redis server: finish the migration first"
         if (rule := FEEDS.of(keyspace).in_slots(bits_of(move.slots))) is not None:
             stream = quoted(rule.stream)
             return f"slot {rule.slot} has the change feed {stream}: run CHANGEFEED DROP, or cancel the move"

@@ -121,7 +121,7 @@ class Importer:
         """Return a reason other than memory why a part cannot be logged now, or an empty string."""
         keyspace = self._group.keyspace
         if keyspace.upstream is not None:
-            return "the target is replicating a Redis server for a migration"
+            return "the target shard is still migrating from a Redis server: finish the migration first"
         if offer.level > keyspace.feature_level:
             return needs_level(offer.level, keyspace.feature_level)
         # Do not begin while the shards have different users or functions: clients that follow their keys

@@ -26,7 +26,7 @@ def metrics(stats: Stats) -> Iterator[Metric]:
             "How long a move has blocked requests for its slots; 0 if none does.",
         ),
         ("move_blocked", "move_blocked", "1 while a slot move from this shard is stuck (leader only)."),
-        ("move_keys", "move_keys", "Keys in the running slot move from this shard (leader only)."),
+        ("move_keys", "move_keys", "Total keys in the slots that are being moved away (leader only)."),
         ("move_copied_keys", "move_copied", "Keys that the running slot move has copied (leader only)."),
     ):
         yield labelled(GaugeMetricFamily, f"shard_{name}", what, "shard", {shards["shard"]: shards[field]})
