@@ -121,8 +121,8 @@ class UndoPoint:
     def _drop(self, flush: KeptFlush, reason: str, level: int = logging.WARNING) -> None:
         log.log(
             level,
-            "the data from before the flush at entry %d is no longer kept: %s. `ironkv export --at` can "
-            "no longer undo that FLUSHALL or FLUSHDB",
+            "the data from before the flush at entry %d is no longer kept: %s. This node may now be unable "
+            "to undo that FLUSHALL or FLUSHDB",
             flush.index,
             reason,
         )

@@ -98,8 +98,8 @@ class DataDirectory:
                 if (self.path / part).exists():
                     raise FatalError(
                         f"data directory {self.path} holds {part} but no identity file: the directory was "
-                        "not fully created, or the file was deleted. Put the file `identity` back. If the "
-                        "directory never held data, delete the directory and start again"
+                        "not fully created, or the file was deleted. Put the file `identity` back, or "
+                        "repeat the interrupted restore, recovery or import with a new directory"
                     ) from None
             self._identity(node_id, cluster)
             return

@@ -129,7 +129,7 @@ def _wait_until_ready(shard: NodeSet) -> str:
         if warming or loading != before:
             deadline = now + START_TIMEOUT
         if now >= deadline:
-            why = wrong_password(shard.nodes, facts) or ("the nodes have not agreed on one leader in time")
+            why = wrong_password(shard.nodes, facts) or "the nodes have not agreed on one leader in time"
             raise Refused(f"{why}, so no further node is restarted")
         work = loading or warming
         if work and work != shown and now - reported > REPORT_INTERVAL:

@@ -368,7 +368,7 @@ def flaw_of(files: Sequence[BackupFile]) -> str:
     unsure = restore_points.choose(
         {each.sharding.name: restore_points.LogExcerpt(each.sharding, each) for each in states}
     ).unsure
-    return (f"no backup file has the current keys of the slots {format_slots(unsure)}") if unsure else ""
+    return f"no backup file has the current keys of the slots {format_slots(unsure)}" if unsure else ""
 
 
 # -- output

@@ -271,12 +271,12 @@ def _first_pass(logs: list[ShardLog], report: Report) -> dict[str, SurveyedShard
             if other.excerpt.point.sharding.map.id != sharding.map.id:
                 raise Refused(
                     f"{other.log.where} and {log.where} are shards of different clusters, and cannot be "
-                    "restored together: move one of them away"
+                    "restored together"
                 )
         if sharding.name in found:
             raise Refused(
                 f"{found[sharding.name].log.where} and {log.where} both contain the shard {sharding.name}: "
-                "move one of them away"
+                "move the one with the older data away"
             )
         found[sharding.name] = SurveyedShard(
             log, excerpt, SharedState.of(machine.keyspace), machine.keyspace.stamp_ms

@@ -93,12 +93,7 @@ class Archives(Feature):
 
         def confirmed(is_current: bool) -> None:
             if not (cluster_id := self._lineage.cluster_id):
-                future.resolve(
-                    CommandError(
-                        "TRYAGAIN the cluster has no id yet, because it has only just started: retry in a "
-                        "moment"
-                    )
-                )
+                future.resolve(CommandError("TRYAGAIN the cluster has no id yet: retry in a moment"))
                 return
             entries = self.marks.packed_entries(first)
             bounds = self.marks.first_index, group.machine.applied

@@ -47,8 +47,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     option("-n", "--db", type=arguments.integer(0, DATABASES - 1), metavar="N", help="database (default: 0)")
     option(
         "--after", type=_stream_id, metavar="ID",
-        help="start after the change record with this stream id; 0-0 starts at the oldest record (default: "
-"now)",
+        help="start after the change record with this stream id; 0-0 starts at the oldest record "
+        "(default: now)",
     )  # fmt: skip
     option("--count", type=arguments.integer(1, 1 << 62), metavar="N", help="exit after N changes")
     option(

@@ -67,8 +67,8 @@ def check_target(cluster: ClusterClient, catalog: IndexCatalog) -> None:
 
 def no_indexes_on_shards(names: Iterable[bytes]) -> Refused:
     return Refused(
-        f"a cluster with shards cannot have search indexes, and the source has {listed(names)}: drop these "
-        "indexes at the source, or use a cluster without shards"
+        f"a cluster with shards cannot have search indexes, and the source has {listed(names)}: use a "
+        "cluster without shards"
     )
 
 

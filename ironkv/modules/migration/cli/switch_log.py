@@ -133,9 +133,7 @@ def revoke(attempts: Sequence[Attempt], *, force: bool) -> None:
     for attempt in attempts:
         attempt.leader.call(*_END, "RELEASE", attempt.number)
     if Standing.SWITCHED in standings:
-        output.line(
-            "deleted the cluster's record of the switch from Redis, so a new migration can be started"
-        )
+        output.line("deleted the cluster's record that it has taken over from the source")
         output.line(
             "proxies: those with --relay-to now refuse all clients. Point the clients at the source again"
         )

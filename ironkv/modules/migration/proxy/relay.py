@@ -44,8 +44,7 @@ class Relay(Frontend, LinkOwner):
         if not trusts_clock:
             log.warning(
                 "a hypervisor can pause this machine's clock (clock source: %s). So each request that the "
-                "proxy relays to Redis needs an extra round trip to the leader. This only adds latency, "
-                "and no action is needed",
+                "proxy relays to Redis needs an extra round trip to the leader. No action is needed",
                 clock.source(),
             )
         self._route = Route(trusts_clock=trusts_clock)

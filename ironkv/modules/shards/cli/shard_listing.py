@@ -19,7 +19,7 @@ def facts(keyspace: Keyspace) -> dict[str, dict[str, object]]:
         return {}
     db = keyspace.database(0)
     slots = (
-        ("none: this shard is not in the slot map")
+        "none: this shard is not in the slot map"
         if sharding.own is None
         else format_ranges(sharding.own.slots)
     )

@@ -452,7 +452,7 @@ class Export(Observer):
         elif size_of_part(part) > PART_MAX:
             self._fail(
                 transfer,
-                "the name of a key is too long to move: delete or rename that key, or cancel the move",
+                "the name of a key is too long to move: give that key a shorter name, or cancel the move",
             )
         else:
             transfer.part = part
