@@ -7,12 +7,15 @@ from typing import Any
 import pytest
 
 from ironkv.admin.diagnosis import cpu_checks
+from ironkv.admin.diagnosis.node_status import NodeStatus
+from ironkv.admin.diagnosis.proxy_checks import proxies_of
 from ironkv.features.health import exchange, last_backup, proxies, recent
 from ironkv.features.health.exchange import GatheredFacts
 from ironkv.node.http.findings import HealthVerdict, verdict_of
 from ironkv.node.http.node_stats import collect_stats
 from ironkv.system import cpu_meter
 from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.server.test_call_counts import calls_in
 
 REPORT = (
     "id={:016x},name={},version=1,clients=2,maxclients=9,uptime=60,leaderless={},stopping=0,"
@@ -121,6 +124,18 @@ def test_strangers_cannot_fill_the_list_of_proxies(
     listed = [text for name, text in fields(node).items() if name.startswith("proxy")]
     assert len(listed) == 3
     assert "\n" not in "".join(listed)
+
+
+def test_work_for_the_list_of_proxies_is_linear() -> None:
+    """Strangers can report 1,000 proxies to each node. Comparing all pairs took seconds for each scrape."""
+    count = 200
+    reports = {
+        f"proxy{number}": REPORT.format(number, f"p{number}", 0) + f",ip=::1,silent_seconds={9 + number}"
+        for number in range(count)
+    }
+    nodes = [NodeStatus("node1", "host", 1, reports)]
+    assert len(proxies_of(nodes)) == count
+    assert calls_in(lambda: proxies_of(nodes)) < 30 * count
 
 
 def texts(cluster: Cluster, node: VirtualNode, subject: str) -> list[str]:

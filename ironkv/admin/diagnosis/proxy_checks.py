@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from math import inf
 from typing import Final, NamedTuple
 
 from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
@@ -92,9 +93,13 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
             int(cpu["cpu_sustained"]) if cpu else 0,
         )
 
+    # A stranger can report thousands of proxies, so comparing each with all others would take seconds.
+    least_silent_s: dict[str, float] = {}
+    for proxy in newest.values():
+        least_silent_s[proxy.name] = min(proxy.silent_s, least_silent_s.get(proxy.name, inf))
+
     def has_successor(proxy: ProxyStatus) -> bool:
-        later = (each for each in newest.values() if each.silent_s < proxy.silent_s)
-        return proxy.state == "silent" and any(each.name == proxy.name for each in later)
+        return proxy.state == "silent" and least_silent_s[proxy.name] < proxy.silent_s
 
     listed = (each for id_, each in newest.items() if id_ not in stopped and not has_successor(each))
     return sorted(listed, key=lambda each: (each.name, each.ip, each.uptime_s))
