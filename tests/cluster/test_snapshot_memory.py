@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
@@ -89,6 +90,22 @@ def overwrite_during_snapshots(
 def test_overwrites_during_a_snapshot_evict_no_session() -> None:
     with leader_of(1, 128, "volatile-lru") as client:
         overwrite_during_snapshots(client, fill(client, 0.91, 10_000, ""), 10_000, rounds=2)
+
+
+@pytest.mark.system
+def test_what_stays_in_memory_between_snapshots_is_not_data() -> None:
+    """The compressor and the list of images take 3 MB, which made a small, nearly full cache evict keys."""
+    with leader_of(1, 128, "noeviction") as client:
+        sizes = []
+        for _ in range(3):
+            for first in range(0, 60_000, 1_000):
+                numbers = range(first, first + 1_000)
+                client.pipeline([["SET", f"key:{number}", "v" * 30, "EX", 3_600] for number in numbers])
+            client.call("MEMORY", "PURGE")
+            time.sleep(1)  # INFO measures the memory again only after a pause
+            sizes.append(excess(client))
+            client.call("SAVE")
+        assert sizes[-1] - sizes[0] < 1.5 * MB
 
 
 @pytest.mark.nightly

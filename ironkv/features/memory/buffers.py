@@ -20,12 +20,12 @@ _UNSHARED: Final = 2
 
 
 def log_bytes(group: Group) -> int:
-    """Return the bytes of the writes that are still being replicated, plus the caches of the log."""
+    """Return the bytes of the writes that are being replicated, and of the caches of log and snapshots."""
     if group.loading:
         return group.persistence.journal.memory_bytes
     unsent = sum(link.unsent for link in group.links.view())
     cached = group.driver.core.tail_bytes + group.persistence.journal.memory_bytes
-    return group.proposals.in_flight.bytes + unsent + cached
+    return group.proposals.in_flight.bytes + unsent + cached + group.persistence.snapshots.memory_bytes
 
 
 def drop_log_caches(group: Group) -> bool:

@@ -59,6 +59,8 @@ log = logging.getLogger(__name__)
 SNAPSHOT_TABLES: Final = (b"manifests", b"images")
 FORMAT: Final = 1
 LEVEL: Final = 1
+GROUP_MEMORY_BYTES: Final = 1536
+"""Approximate memory for the digest, the index and the size of one slot group's image."""
 EXTRAS: Final = (255, 0)
 """The pseudo slot group that stores the state outside the slots."""
 PRUNE_KEYS: Final = 1_000
@@ -207,7 +209,9 @@ class SnapshotStore:
             raise FatalError(f"snapshots {path} cannot be opened: {error}") from error
         self.received: set[int] = set()
         """Indexes of snapshots that came from another node (`storage.snapshots.journal_check`)."""
-        self._compress = zstandard.ZstdCompressor(level=LEVEL).compress
+        self._compressor = zstandard.ZstdCompressor(level=LEVEL)
+        self._compressor_bytes = 0
+        """Memory that the compressor keeps between two chunks."""
         try:
             self.manifests = self._read_manifests(accept_loss)
         except BaseException:
@@ -222,6 +226,11 @@ class SnapshotStore:
         """Index of the newest snapshot in which any reader has found corruption; -1 if there is none."""
         self.on_damage: Callable[[str], None] = lambda what: None
         """Function that gets a description of newly found corruption, in the thread that found it."""
+
+    @property
+    def memory_bytes(self) -> int:
+        """Approximate memory that stays in use from one snapshot to the next, usually about 3 MB."""
+        return self._compressor_bytes + GROUP_MEMORY_BYTES * len(self.expected)
 
     # -- contents
 
@@ -312,7 +321,8 @@ class SnapshotStore:
         body: bytes = b""
         if chunk.content:
             body = pack(chunk.content)
-            small = self._compress(body)
+            small = self._compressor.compress(body)
+            self._compressor_bytes = self._compressor.memory_size()
             if len(small) < len(body):
                 body = small
                 flags = flags | _ZSTD
