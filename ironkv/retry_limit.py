@@ -36,7 +36,7 @@ NOT_REPEATED: Final = NotAvailable(
     "CLUSTERDOWN two leaders were lost while this request was running: it was not executed, and is not "
     "sent to a third"
 )
-NOT_READ: Final = NotAvailable("CLUSTERDOWN the leader was lost before this was read")
+NOT_READ: Final = NotAvailable("CLUSTERDOWN the leader was lost before it answered this read: retry it")
 """Reply to a read that is not sent again, for example because its client may have left."""
 
 

@@ -159,8 +159,8 @@ def show_shards(
         elif unjoined:
             for name in unjoined:
                 print(
-                    f"✗ {name} is not part of the cluster: add a new shard with `ironkv shards add`, or "
-                    "restore one that has lost its disks"
+                    f"✗ {name} is not part of the cluster. If it is new, add it with `ironkv shards add`. "
+                    "If its nodes have lost their disks, restore it from a backup"
                 )
         elif not (status or has_error):
             print(f"✓ the cluster is up: redis-cli -c{_how(first[0].node)}")

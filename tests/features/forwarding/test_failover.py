@@ -369,7 +369,10 @@ def test_outcome_is_unknown_if_no_leader_appears(cluster: Cluster) -> None:
     cluster.advance(9_900)
     assert client.take() == []
     cluster.advance(200)
-    assert client.take() == [f"-{LINK_LOST}", "-CLUSTERDOWN the leader was lost before this was read"]
+    assert client.take() == [
+        f"-{LINK_LOST}",
+        "-CLUSTERDOWN the leader was lost before it answered this read: retry it",
+    ]
 
 
 def test_ended_session_never_repeats_a_write(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -75,7 +75,11 @@ def test_writes_sent_to_a_lost_leader_are_unknown_and_not_repeated(without_sessi
     _break(cluster, "node1")
     cluster.automatic_disk = True
     cluster.settle()
-    assert client.take() == [LINK_LOST, LINK_LOST, "-CLUSTERDOWN the leader was lost before this was read"]
+    assert client.take() == [
+        LINK_LOST,
+        LINK_LOST,
+        "-CLUSTERDOWN the leader was lost before it answered this read: retry it",
+    ]
     cluster.advance(TIMEOUT_MS)
     assert client.take() == [1], "what had not been sent was sent to the next leader"
     assert client.ask("MGET a b")[0] in ([None, None], [b"1", b"1"])

@@ -204,8 +204,8 @@ def accept(options: argparse.Namespace) -> int:
     for refusal in refusals:
         archive.bucket.delete(refusal.name)
     text = (
-        f"{options.archive}: accepted the history {options.history}, and removed "
-        f"{counted(len(refusals), 'record')} of a refused cluster"
+        f"{options.archive}: confirmed that the history {options.history} is from the original cluster. "
+        f"Removed {counted(len(refusals), 'marker')} of a refused upload; no backed-up data was deleted"
     )
     output.result(options, text, url=options.archive, history=options.history, refusals=len(refusals))
     return 0

@@ -61,7 +61,7 @@ OTHER_PASSWORD: Final = CommandError(
     "set the same server.requirepass on all nodes"
 )
 PARTIAL: Final = "PARTIAL the change is stored, but these shards may still have the old users: {}"
-TOO_LONG: Final = CommandError(f"ERR a change of users or functions may have {REQUEST_MAX} bytes at most")
+TOO_LONG: Final = CommandError(f"ERR an ACL or FUNCTION command must not be longer than {REQUEST_MAX} bytes")
 
 
 class _ForAllShards(ConsoleClient):
