@@ -373,15 +373,16 @@ def test_all_contradictions_are_reported_at_once(write: Write) -> None:
         (
             '[node]\nid = "a"',
             NODES.replace("10.0.0.2", "10.0.0.1"),
-            "cluster.nodes.1.port = 1001 (node.toml): must be a port that a does not use on that host",
+            "cluster.nodes.1.port = 1001 (node.toml): "
+            "must be another port, because a already uses this one on the same host",
         ),
         (
             '[node]\nid = "a"',
             NODES.replace("cluster_port = 1002", "cluster_port = 1001"),
             "cluster.nodes.0.cluster_port = 1001 (node.toml): "
-            "must be a port that a does not use on that host\n"
+            "must be another port, because a already uses this one on the same host\n"
             "cluster.nodes.1.cluster_port = 1001 (node.toml): "
-            "must be a port that b does not use on that host",
+            "must be another port, because b already uses this one on the same host",
         ),
         (
             '[node]\nid = "a"',

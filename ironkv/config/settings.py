@@ -491,7 +491,7 @@ def _conflicts(settings: Settings) -> Iterator[tuple[Path, str]]:
             if address in ports:
                 yield (
                     ("cluster", "nodes", place, name),
-                    f"a port that {ports[address]} does not use on that host",
+                    f"another port, because {ports[address]} already uses this one on the same host",
                 )
                 break
             ports[address] = member.id

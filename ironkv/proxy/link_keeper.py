@@ -92,7 +92,7 @@ class LinkKeeper(ClientPart):
             backend.try_again(wire)
         elif wire == NOT_REPEATED.wire:
             self._client.log_refusal(["ironkv|restore"])
-            reason = "two leaders in a row failed while they restored the state of this connection"
+            reason = "two leaders in a row were lost while the proxy was restoring this client's connection"
             self._socket.give_up(reason, wire * len(self._requests))
         else:
             self._socket.give_up(f"the leader refuses to restore the connection: {replies.text_of(wire)}")

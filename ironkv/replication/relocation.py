@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 HOW_TO_RELOCATE: Final = (
-    "If most or all nodes were moved and the old ones are permanently stopped, stop the new ones, run "
-    "`ironkv relocate SETTINGS_FILE` for each, and start them. No data is lost "
+    "If most or all nodes were moved, and will never run at their old addresses again, stop each node, run "
+    "`ironkv relocate SETTINGS_FILE`, and start it again; that loses no data "
     "(docs/guides/members.md#change-all-addresses)"
 )
 

@@ -83,7 +83,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     deleting = add_command(actions, "delete", "Delete one cluster's data (a history) from an archive", delete)
     accepting = add_command(
-        actions, "accept", "Confirm that archived data is from the original cluster, not a copy", accept
+        actions, "accept", "Keep an archive's data after a cloned cluster has tried to upload to it", accept
     )
     for each in (running, listing, verifying, forgetting, deleting, accepting):
         each.add_argument("archive", type=backups.url, metavar="URL", help="location of the archive")

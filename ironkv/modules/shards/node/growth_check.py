@@ -49,8 +49,8 @@ SAVE_S: Final = 60.0
 ROUNDS_PER_MAP: Final = 1 << 24
 """More rounds than operators begin between two times in which their cluster is a shard."""
 NOT_COUNTING: Final = (
-    "ERR this node counts no requests: the preflight check for sharding runs only while cluster.sharded is "
-    "set and the cluster is not a shard yet"
+    "ERR this node counts no requests, because the preflight check for sharding is off. The check runs from "
+    "the time that you set cluster.sharded until the cluster becomes a shard"
 )
 
 _decode_rows: Final = unpacker_of(list[RequestCount])

@@ -75,7 +75,10 @@ class HistoryCheck:
         except FileNotFoundError:
             return None
         except (OSError, msgspec.MsgspecError):
-            return StopRecord(f"the file `{FILE}` exists in the data directory, but cannot be read")
+            return StopRecord(
+                f"an earlier run had stopped serving, and its reason in the data directory's file `{FILE}` "
+                "cannot be read"
+            )
 
     def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:
         if not self._own.sharding.is_first:
