@@ -15,7 +15,8 @@ flapping node would interrupt the cluster again and again. Every node counts the
 
 An operator's choice comes first. After a transfer to a named node, that node leads until the next election,
 even if it is sick. After a transfer without a name, the former leader is *drained* until it restarts or leads
-again. It then takes over only from a sick leader, and only if no other follower can.
+again. It then takes over only from a sick leader, and only if no other follower can do so as soon. For
+example, a healthy follower may still have to wait because of its recent failures.
 """
 
 from __future__ import annotations
