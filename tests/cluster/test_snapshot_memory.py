@@ -108,6 +108,24 @@ def test_what_stays_in_memory_between_snapshots_is_not_data() -> None:
         assert sizes[-1] - sizes[0] < 1.5 * MB
 
 
+@pytest.mark.system
+def test_snapshot_of_many_databases_hides_no_data_from_maxmemory() -> None:
+    """If too much is subtracted for each slot group, the data can exceed `maxmemory` by that amount."""
+    with leader_of(1, 128, "noeviction") as client:
+        for index in range(8):
+            client.call("SELECT", index)
+            client.call("MSET", *(word for number in range(6_000) for word in (f"key:{number}", "v")))
+        client.call("MEMORY", "PURGE")
+        before = excess(client)
+        client.call("SAVE")
+
+        def is_counted_as_before() -> bool:
+            seen = facts(client)  # INFO may still show the buffers of a measurement before the snapshot
+            return int(seen["mem_not_counted_for_evict"]) > 8 * MB and abs(excess(client) - before) < 5 * MB
+
+        wait_for(is_counted_as_before, "the counted memory is as before the snapshot")
+
+
 @pytest.mark.nightly
 @pytest.mark.parametrize("tag", ["", "{t}"])
 @pytest.mark.parametrize(("share", "size"), [(0.7, 10_000), (0.95, 10_000), (0.95, 300), (0.9, 20 * MB)])

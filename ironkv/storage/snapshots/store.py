@@ -59,8 +59,11 @@ log = logging.getLogger(__name__)
 SNAPSHOT_TABLES: Final = (b"manifests", b"images")
 FORMAT: Final = 1
 LEVEL: Final = 1
-GROUP_MEMORY_BYTES: Final = 1536
+GROUP_MEMORY_BYTES: Final = 512
 """Approximate memory for the digest, the index and the size of one slot group's image."""
+RESIDUE_BYTES_PER_GROUP: Final = 1024
+RESIDUE_BYTES_MAX: Final = 2 << 20
+"""Further memory that stays allocated after a snapshot, as measured. It does not grow with more databases."""
 EXTRAS: Final = (255, 0)
 """The pseudo slot group that stores the state outside the slots."""
 PRUNE_KEYS: Final = 1_000
@@ -230,7 +233,9 @@ class SnapshotStore:
     @property
     def memory_bytes(self) -> int:
         """Approximate memory that stays in use from one snapshot to the next, usually about 3 MB."""
-        return self._compressor_bytes + GROUP_MEMORY_BYTES * len(self.expected)
+        groups = len(self.expected)
+        residue_bytes = min(RESIDUE_BYTES_PER_GROUP * groups, RESIDUE_BYTES_MAX)
+        return self._compressor_bytes + GROUP_MEMORY_BYTES * groups + residue_bytes
 
     # -- contents
 
