@@ -196,7 +196,7 @@ def test_a_server_that_is_no_node(reply: bytes, run: Run) -> None:
     ("words", "status", "text"),
     [
         ("stauts", 64, "did you mean 'status'?"),
-        ("serve rdb", 64, "`ironkv import` loads"),
+        ("serve rdb", 64, "use `ironkv import`"),
         ("serve --nonsense", 64, "no such flag"),
         ("serve folder", 66, "Is a directory"),
         ("config convert junk --pass=hidden", 64, "unknown option --pass"),

@@ -53,7 +53,7 @@ def test_help_imports_almost_nothing() -> None:
         "ironkv.cli", "ironkv.cli.__main__", "ironkv.cli.arguments", "ironkv.cli.parser",
         "ironkv.cli.subcommand", "ironkv.errors", "ironkv.exit_status", "ironkv.modules",
         "ironkv.modules.module", "ironkv.modules.registry", "ironkv.system", "ironkv.system.redaction",
-        "ironkv.system.log_output", "ironkv.version",
+        "ironkv.system.log_output", "ironkv.version", "ironkv.cli.pages",
     }  # fmt: skip
     assert not modules & {"asyncio", "ssl", "subprocess"}
     if sys.version_info < (3, 14):  # from then on, argparse imports it for its colors
@@ -173,7 +173,7 @@ def test_the_command_lines_of_the_documents_are_valid(capsys: pytest.CaptureFixt
     wrong = {}
     for line in lines:
         try:
-            parse(shlex.split(line))
+            parse([word for word in shlex.split(line) if not word.endswith("[@]}")])  # an array of options
         except SystemExit as ended:
             if ended.code:
                 wrong[line] = capsys.readouterr().err

@@ -121,7 +121,7 @@ def test_node_without_the_declaration_waits_for_a_leader(moving: Moving) -> None
 
 def test_settings_must_name_every_member(moving: Moving) -> None:
     moving.order(f"RAFT ADD far {OLD} 1 2 STANDBY")
-    with pytest.raises(Refused, match="lacks far"):
+    with pytest.raises(Refused, match="is missing far"):
         moving.move("new")
     assert not [*moving.cluster.path.glob("*/relocation")]
 

@@ -37,7 +37,7 @@ def lag_ms(node: VirtualNode) -> int:
 
 def test_standby_stays_a_learner_until_an_operator_promotes_it(make_cluster: Maker) -> None:
     cluster = with_standby(make_cluster)
-    assert "no vote" in str(order(cluster, f"RAFT TRANSFER {FAR}"))
+    assert "not a voter" in str(order(cluster, f"RAFT TRANSFER {FAR}"))
     assert order(cluster, ADD.replace("7003", "7103")) == order(cluster, "RAFT SNAPSHOT") == b"OK"
     cluster.crash("node1")
     cluster.elect()

@@ -168,7 +168,7 @@ def test_tls_is_verified_and_a_scan_is_refused(tmp_path: Path, monkeypatch: pyte
             socket.create_connection(("127.0.0.1", bad), 30) as client,
         ):
             client.sendall(b"PING\r\n")
-            assert b"the certificate is not for localhost" in client.recv(200)
+            assert b"the certificate is not for <hidden>" in client.recv(200)
         with (
             proxy("--port", 0, "--tls-port", good, *keys, *trust, f"rediss://127.0.0.1:{secure}"),
             Access(port=good, password=SOURCE_PASSWORD, context=context).connect() as relayed,

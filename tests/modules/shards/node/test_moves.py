@@ -265,7 +265,9 @@ def test_slots_are_not_frozen_while_the_clocks_differ(shards: Shards, first: Sha
     second = shards.add(walls=dict.fromkeys(["node1", "node2", "node3"], 60_000.0))
     begin(shards, second, lambda envelope, to: True)
     assert first.ask("SET a 1") == [b"OK"]
-    assert b"source and target shards differ by 60 s" in first.ask("SHARDS STATUS")[0][-1][0]
+    assert (
+        b"the clocks of the source and target shards differ by 60 s" in first.ask("SHARDS STATUS")[0][-1][0]
+    )
 
 
 def test_waiting_clients_follow_their_keys(shards: Shards, first: Shard, second: Shard) -> None:
