@@ -66,7 +66,7 @@ def many(seeds: Sequence[int], minutes: float, failures: Path, *, only_one: bool
         print(f"{fault:13}", *(f"{counts[step, fault]:9,}" for step in STEPS))
     events = ", ".join(f"{counts[name]:,} {name}" for name in sorted(filter(str.__instancecheck__, counts)))
     print(f"{runs:,} runs, {failed} with a violation; {events}")
-    print(f"{time.process_time() / runs:.2f} s of processor time a run; the last has the mark {mark:08x}")
+    print(f"{time.process_time() / runs:.2f} s of CPU time for each run; the last has the mark {mark:08x}")
     return 1 if failed else 0
 
 
