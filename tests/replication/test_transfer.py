@@ -435,7 +435,7 @@ def test_transfer_can_restart_after_a_disk_error(
     pair: Pair, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     def full(*_: Any, **__: Any) -> int:
-        raise FatalError("no room")
+        raise FatalError("no free space")
 
     monkeypatch.setattr(pair.follower.snapshots, step, full)
     pair.turn()

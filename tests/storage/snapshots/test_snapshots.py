@@ -339,12 +339,12 @@ def test_the_next_snapshot_after_a_failed_one_is_complete(
     fill(disk)
 
     def full(*_: Any) -> int:
-        raise FatalError("no room")
+        raise FatalError("no free space")
 
     monkeypatch.setattr(disk.snapshots, "put_records", full)
     disk.snapshot()
     assert disk.world.ended == [None]
-    assert disk.snapshotting.error == "no room"
+    assert disk.snapshotting.error == "no free space"
     monkeypatch.undo()
     disk.write("SET a 1")
     assert disk.snapshot()
@@ -365,7 +365,7 @@ def test_a_snapshot_succeeds_if_old_ones_cannot_be_removed(
     disk.write("SET a 1")
 
     def full(*_: Any) -> None:
-        raise FatalError("no room")
+        raise FatalError("no free space")
 
     monkeypatch.setattr(disk.snapshots, "prune", full)
     assert disk.snapshot()
