@@ -3,4 +3,4 @@
 PYTEST_DONT_REWRITE: without this word, pytest warns if the package was imported before it loaded our plugin.
 """
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"

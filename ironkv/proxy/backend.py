@@ -220,6 +220,13 @@ class Backend(LinkOwner):
         has_leader = self.shard.tracker.leader is not None
         return has_leader and not self.is_busy and self.refusal in (STOPPED, SLOT_IS_MOVING.wire)
 
+    @property
+    def is_advancing_in_queue(self) -> bool:
+        """Whether nothing is wrong, and the link only waits behind others that are getting connected."""
+        if self.link is None or not self.link.is_queued or self.refusal or self._failure:
+            return False
+        return self._proxy.now - self.link.progress_at < STALLED_S
+
     def reply_to(self, receiver: GroupReceiver) -> None:
         """Pass the replies of further groups to `receiver`."""
         self._receiver = receiver
@@ -277,7 +284,7 @@ class Backend(LinkOwner):
 
     # -- a new link
 
-    def connect(self, *, can_wait: bool = False) -> None:
+    def connect(self, urgency: Urgency = Urgency.REQUEST) -> None:
         """Open a link to the leader if that is possible now. Otherwise the client asks again at a later tick.
 
         A node that dies and a node that closes a client on purpose (CLIENT KILL, `timeout`) look the same on
@@ -286,12 +293,12 @@ class Backend(LinkOwner):
         comes from the same `KnownLeader`, on a connection that has never broken, then the node is well and
         has meant it, and the client is closed, too.
 
-        A link that `can_wait` joins the queue of idle links. A later call without that flag moves it ahead.
+        A link that is waiting with a lower `urgency` moves ahead at a later call with the default.
         """
         if self._owner.is_closing:  # dropping another link may just have closed the client
             return
         self.shard.users[self] = None
-        if not can_wait:
+        if urgency is Urgency.REQUEST:
             self._note_waiting()
             if self.link is not None:
                 self.link.hurry()
@@ -304,12 +311,8 @@ class Backend(LinkOwner):
         if leader is self._closed_by:
             self._owner.close()
             return
-        if self._group is not None:
+        if self._group is not None and urgency is not Urgency.BLOCKED:
             urgency = Urgency.WRITE_IN_FLIGHT
-        elif can_wait:
-            urgency = Urgency.IDLE
-        else:
-            urgency = Urgency.REQUEST
         self.link = self._proxy.links.open(leader.address, self, urgency)
         self._term = leader.term
         if self._group is None:

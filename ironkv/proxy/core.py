@@ -211,13 +211,14 @@ class ProxyCore:
     def _describe(self) -> bytes:
         """Return the report for the nodes, in the form that `features.health.proxies` accepts."""
         silent_s = max(shard.silent_s for shard in self.shards.all)
+        at_risk = sum(shard.watch.subscribers_at_risk for shard in self.shards.all)
         return (
             f"{self._identity},clients={len(self.clients)},maxclients={self.options.maxclients},"
             f"uptime={int(self.now)},leaderless={int(silent_s)},stopping={int(self.is_draining)},"
             f"abandoning={self.statistics.abandoning_clients},"
             f"abandoned_ago={int(self.now - self._abandoned_at)},log_failing={int(bool(log_status().error))}"
             f",cpu={self._cpu.current_percent},cpu_sustained={self._cpu.sustained_percent}"
-            f"{self._failure_fields}"
+            f",subscribers_at_risk={at_risk}{self._failure_fields}"
         ).encode()
 
     # -- the clients

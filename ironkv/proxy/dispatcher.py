@@ -12,12 +12,10 @@ from itertools import islice, takewhile
 from ironkv.proxy.client_context import ClientContext, ClientPart
 from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.group_sender import GroupSender
+from ironkv.proxy.link_queue import Urgency
 from ironkv.proxy.replies import TIMED_OUT
 from ironkv.proxy.request_queue import RoutingChoice
-from ironkv.proxy.requests import (
-    command_of,
-    plan_group,
-)
+from ironkv.proxy.requests import block_timeout_s, command_of, plan_group
 from ironkv.proxy.responder import Responder
 from ironkv.proxy.router import GroupPlan, WavePlan, has_slot, is_part_of, route
 from ironkv.proxy.wave import Wave
@@ -163,12 +161,17 @@ class Dispatcher(ClientPart):
 
         After the failover timeout, fail the first requests instead, and return True.
         """
+        backend = self._backends.current
+        urgency = Urgency.REQUEST
+        if self._is_blocked_for_long():
+            urgency = Urgency.BLOCKED
+            if backend.is_advancing_in_queue:  # thousands of workers may need more than the failover timeout
+                self._queue.stuck_at = None
         if self._is_out_of_time():
             self._fail_first_requests()
             return True
-        backend = self._backends.current
         if self._requests or self._client.listens or not self._client.id:
-            backend.connect()
+            backend.connect(urgency)
             if backend.link is not None and backend.link.is_queued:
                 self._proxy.wait_in_link_queue(self._client.served)
             else:
@@ -176,6 +179,16 @@ class Dispatcher(ClientPart):
         elif backend.link is None:
             self._proxy.reconnect_later(self._client.served)
         return False
+
+    def _is_blocked_for_long(self) -> bool:
+        """Return whether the first request may block for longer than the failover timeout from now on.
+
+        The application is prepared to wait that long in any case, so a late link causes no timeout there.
+        """
+        if self._queue.blocked_at is None:
+            return False
+        blocked_s = self._proxy.network.now() - self._queue.blocked_at
+        return block_timeout_s(self._requests[0]) - blocked_s > self._proxy.options.failover_timeout_s
 
     def _is_out_of_time(self) -> bool:
         """Return whether the client should get errors instead of waiting any longer for a leader.

@@ -16,10 +16,9 @@ from ironkv.proxy.backend import Backend
 from ironkv.proxy.client_context import ClientContext, ClientPart
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.invalidations import Invalidations
+from ironkv.proxy.link_queue import Urgency
 from ironkv.proxy.replies import ERROR, PUSH
-from ironkv.proxy.requests import (
-    reads_from_end,
-)
+from ironkv.proxy.requests import reads_from_end
 from ironkv.proxy.responder import Responder
 from ironkv.proxy.restoring import NODE_IS_FULL
 from ironkv.retry_limit import NOT_REPEATED
@@ -213,7 +212,7 @@ class LinkKeeper(ClientPart):
         if not self._requests:
             self._backends.follow_bound_slot()
         for backend in self._backends:
-            backend.connect(can_wait=True)
+            backend.connect(Urgency.IDLE)
             if backend.link is None and not self._socket.closing:
                 self._proxy.reconnect_later(self._client.served)
         self._socket.owner.advance()

@@ -5,8 +5,8 @@ would be ready late, and their TLS handshakes could time out and start over. A w
 to wait for the links of idle subscribers and connection pools.
 
 So links take turns. Links for which a request is waiting share `URGENT_MAX` slots, and those with a write in
-flight get a slot first. Idle links have `IDLE_MAX` slots of their own. They cannot delay a request for long,
-and an application that connects for each request cannot keep them waiting for ever.
+flight get a slot first. The links of blocked clients and idle links each have slots of their own. They cannot
+delay a request for long, and an application that connects for each request cannot keep them waiting for ever.
 
 The leader tracker's connections do not wait here, because all other links depend on its polls.
 """
@@ -29,6 +29,8 @@ URGENT_MAX: Final = 3 * tls.AT_ONCE
 A handshake takes about three turns of the node's event loop, and the node accepts `tls.AT_ONCE` connections
 in each turn. Turns are long on a busy node, so the limit is chosen to fill each of them.
 """
+BLOCKED_MAX: Final = URGENT_MAX
+"""The same maximum for the links of blocked clients, which are as fast as the others if they are alone."""
 IDLE_MAX: Final = 4
 """Maximum number of idle links to one node that are being opened.
 
@@ -44,6 +46,8 @@ class Urgency(IntEnum):
     """The link must find out what has become of a write. If it comes too late, the client gets UNKNOWN."""
     REQUEST = auto()
     """A request or a new client is waiting for the link."""
+    BLOCKED = auto()
+    """A command such as `BLPOP jobs 0` is waiting for the link, so the application expects no reply soon."""
     IDLE = auto()
     """No request is waiting for the link."""
 
@@ -75,6 +79,7 @@ class LinkQueue:
         """Time at which a link last got its connection."""
         self._waiting = {urgency: OrderedDict[QueuedLink, None]() for urgency in Urgency}
         self._urgent_slots: set[QueuedLink] = set()
+        self._blocked_slots: set[QueuedLink] = set()
         self._idle_slots: set[QueuedLink] = set()
 
     def add(self, link: QueuedLink) -> None:
@@ -88,14 +93,15 @@ class LinkQueue:
     def remove(self, link: QueuedLink) -> None:
         """Take a link out of the queue, or give its slot to the next link."""
         self._waiting[link.urgency].pop(link, None)
-        if link in self._urgent_slots or link in self._idle_slots:
-            self._urgent_slots.discard(link)
-            self._idle_slots.discard(link)
-            self._fill_slots()
+        for slots in (self._urgent_slots, self._blocked_slots, self._idle_slots):
+            if link in slots:
+                slots.remove(link)
+                self._fill_slots()
 
     def _fill_slots(self) -> None:
         self._start(Urgency.WRITE_IN_FLIGHT, self._urgent_slots, URGENT_MAX)
         self._start(Urgency.REQUEST, self._urgent_slots, URGENT_MAX)
+        self._start(Urgency.BLOCKED, self._blocked_slots, BLOCKED_MAX)
         self._start(Urgency.IDLE, self._idle_slots, IDLE_MAX)
 
     def _start(self, urgency: Urgency, slots: set[QueuedLink], limit: int) -> None:
@@ -144,8 +150,8 @@ class QueuedLink(NodeLink):
         return self._connected_at
 
     def hurry(self) -> None:
-        """Move an idle link ahead, because a request is now waiting for it."""
-        if self.urgency is not Urgency.IDLE:
+        """Move the link of an idle or blocked client ahead, because a request now needs it soon."""
+        if self.urgency <= Urgency.REQUEST:
             return
         was_queued = self.is_queued
         if was_queued:

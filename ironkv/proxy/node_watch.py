@@ -44,6 +44,8 @@ class NodeWatch:
     def __init__(self, tracker: LeaderTracker) -> None:
         self._tracker = tracker
         self.watchers: dict[NodeWatcher, None] = {}
+        self.single_linked: set[NodeWatcher] = set()
+        """Subscribers that have only one trusted link, and would be closed if they lost that link."""
         self._unchecked = OrderedDict[NodeWatcher, None]()
         """Watchers that wait for their turn to check their links."""
         self._checks_left = CHECKS_PER_TICK
@@ -64,6 +66,13 @@ class NodeWatch:
         to it would look healthy while the client in fact depended on a single node.
         """
         return self._states.lagging
+
+    @property
+    def subscribers_at_risk(self) -> int:
+        """Number of subscribers that still depend on one node, although a second node is available."""
+        if len(self._states.reachable - self._states.lagging) < 2:
+            return 0
+        return len(self.single_linked)
 
     def was_lost_since(self, node: str, since: float) -> bool:
         """Return whether the tracker's connection to a node has failed after that time, or is down now."""

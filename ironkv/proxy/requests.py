@@ -158,6 +158,20 @@ def with_less_time(command: Command, args: Args, waited_ms: int, limit_ms: float
     return [*args[:-1], b"%d" % blocking.time_left_ms(int(timeout), waited_ms, limit_ms)]
 
 
+def block_timeout_s(args: Args) -> float:
+    """Return the timeout of a request such as BLPOP in seconds: infinite for 0, and 0 if it cannot block."""
+    command = command_of(args)
+    if command is None or not command.blocks:
+        return 0.0
+    try:
+        timeout_ms = blocking.wait_ms(command, args)
+    except CommandError:
+        return 0.0
+    if timeout_ms is None:
+        return 0.0
+    return timeout_ms / 1000 or inf
+
+
 def last_entries_request(command: Command, args: Args) -> Args | None:
     """Return the request for the last entry of each stream that an XREAD reads from `$`; None if it has none.
 

@@ -127,6 +127,7 @@ class SubscriptionLinks:
         self._timer = None
         self._forget_change()
         self._shard.watch.watchers.pop(self, None)
+        self._shard.watch.single_linked.discard(self)
 
     # -- changes of the subscriptions
 
@@ -179,6 +180,7 @@ class SubscriptionLinks:
         """Complete a change, and pass on the messages that had to follow its confirmations."""
         held = self._held
         self._forget_change()
+        self._update_risk()
         for message in held:
             self._pass_on(message)
 
@@ -272,6 +274,14 @@ class SubscriptionLinks:
                 self._merge.cover(link.progress)
             if link.is_trusted and not link.is_changing:
                 self._pauses.pop(link.node, None)  # the node works again
+        self._update_risk()
+
+    def _update_risk(self) -> None:
+        """Tell the node watch whether the client depends on one node, so that a rolling restart can wait."""
+        if self._merge.since and len(self._trusted()) == 1:
+            self._shard.watch.single_linked.add(self)
+        else:
+            self._shard.watch.single_linked.discard(self)
 
     def _leaves_no_gap(self, link: SubscriptionLink) -> bool:
         if not self._merge.since:  # no subscription is in effect, so there is nothing to miss
@@ -345,6 +355,7 @@ class SubscriptionLinks:
             return
         link.close()
         self._lengthen_pause(link)
+        self._update_risk()
         if not self._merge.since:
             return
         remaining = self._trusted()

@@ -111,6 +111,7 @@ class Operations:
             self._deployment.stop(node, signal.SIGTERM)
             self._deployment.start(node)
             self._deployment.settle(FIRST)
+            self._doctor.expect_health()  # the guide's loop waits for `ironkv status`, which judges alike
 
     def _slow_down(self, leader: Node) -> None:
         self._begin(SLOW, "each node has a quarter of a core")

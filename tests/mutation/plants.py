@@ -1318,8 +1318,29 @@ PLANTS: Final = (
     Plant(
         "the handshakes of idle clients delay a request",
         "proxy/link_keeper.py",
-        "backend.connect(can_wait=True)",
+        "backend.connect(Urgency.IDLE)",
         "backend.connect()",
+        ("tests/proxy/test_restoring.py",),
+    ),
+    Plant(
+        "the handshakes of blocked clients delay a request",
+        "proxy/dispatcher.py",
+        "urgency = Urgency.BLOCKED",
+        "urgency = Urgency.REQUEST",
+        ("tests/proxy/test_restoring.py",),
+    ),
+    Plant(
+        "a blocked client gets an error while its link advances in the queue",
+        "proxy/dispatcher.py",
+        "if backend.is_advancing_in_queue:",
+        "if False:",
+        ("tests/proxy/test_restoring.py",),
+    ),
+    Plant(
+        "a rolling restart does not wait for the subscribers of a proxy",
+        "proxy/node_watch.py",
+        "return len(self.single_linked)",
+        "return 0",
         ("tests/proxy/test_restoring.py",),
     ),
     Plant(

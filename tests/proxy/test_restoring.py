@@ -7,6 +7,10 @@ from typing import Any
 
 import pytest
 
+from ironkv.admin.client.connection import info
+from ironkv.admin.diagnosis import proxy_checks
+from ironkv.admin.diagnosis.findings import Level
+from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.features.connection_restore import ConnectionRestore, Restoring
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.features.scripts.busy import BusyScript
@@ -316,6 +320,76 @@ def test_a_link_queue_that_stands_still_gives_no_more_time(
     proxy.connect_s = 60.0
     cluster.advance(10_500)
     assert writers[-1].take()[0].startswith("-UNKNOWN")
+
+
+def workers_in_a_failover(proxy: VirtualProxy, request: str, count: int = 60) -> list[Application]:
+    """Return blocked clients while the leader is replaced. Each new link takes half a second."""
+    workers = [proxy.client().send(request) for _ in range(count)]
+    proxy.cluster.advance(2_000)
+    proxy.connect_s = 0.5
+    proxy.fail_over()
+    return workers
+
+
+@pytest.fixture
+def single_slots(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(link_queue, "URGENT_MAX", 1)
+    monkeypatch.setattr(link_queue, "BLOCKED_MAX", 1)
+
+
+@pytest.mark.usefixtures("single_slots")
+@pytest.mark.parametrize("request_", ["BLPOP jobs 0", "BLPOP jobs 400", "XREAD BLOCK 0 STREAMS events 0"])
+def test_blocked_clients_get_no_error_and_delay_no_request_while_they_wait_for_links(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, request_: str
+) -> None:
+    workers = workers_in_a_failover(proxy, request_)
+    assert soon(app, cluster, "XADD events 1 a b", "RPUSH jobs" + " job" * 60) == [b"1-0", 60]
+    cluster.advance(30_000)
+    replies = [reply for worker in workers for reply in worker.take()]
+    assert [type(reply) for reply in replies] == [list] * len(workers)
+
+
+@pytest.mark.usefixtures("single_slots")
+def test_a_blocked_client_gets_its_reply_soon_after_its_own_timeout(
+    cluster: Cluster, proxy: VirtualProxy
+) -> None:
+    sent_at_ms = cluster.now
+    workers = workers_in_a_failover(proxy, "BLPOP jobs 20", count=100)
+    cluster.advance(sent_at_ms + 25_000 - cluster.now)
+    assert all(len(worker.take()) == 1 for worker in workers)
+
+
+@pytest.mark.usefixtures("single_slots")
+def test_blocked_clients_get_an_error_if_the_link_queue_stands_still(
+    cluster: Cluster, proxy: VirtualProxy
+) -> None:
+    workers = workers_in_a_failover(proxy, "XREAD BLOCK 0 STREAMS events 0")
+    proxy.connect_s = 60.0
+    cluster.advance(15_000)
+    assert workers[-1].take()[0].startswith("-CLUSTERDOWN")
+
+
+def test_a_rolling_restart_that_waits_for_the_doctor_closes_no_subscriber(
+    cluster: Cluster, proxy: VirtualProxy
+) -> None:
+    def is_reconnecting() -> bool:
+        leader = cluster.leader()
+        status = NodeStatus(leader.id, "", 0, info(leader.client().ask("INFO health")[0]))
+        return any(each.level is Level.TROUBLE for each in proxy_checks.judge([status]))
+
+    crowd = [proxy.client().send("SUBSCRIBE news") for _ in range(100)]
+    cluster.advance(300)
+    assert not is_reconnecting()
+    proxy.connect_s = 0.5
+    for name in cluster.names:
+        proxy.kill(name)
+        cluster.boot(name)
+        cluster.advance(3_000)
+        deadline_ms = cluster.now + 60_000
+        while is_reconnecting():
+            assert cluster.now < deadline_ms
+            cluster.advance(500)
+    assert not any(each.is_closed for each in crowd)
 
 
 def test_a_new_client_can_end_a_busy_script(cluster: Cluster, proxy: VirtualProxy) -> None:

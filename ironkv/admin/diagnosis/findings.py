@@ -11,7 +11,7 @@ SINCE: Final = "{since}"
 CPU: Final = "cpu"
 """Subject of the findings about CPU use. The alert rule IronKVHighCPU selects it."""
 WARM_UP: Final = "warm-up"
-"""Subject of the error that follows each start of a node for a while (`features.health.warm_up`)."""
+"""Subject of the errors that follow a node's restart for a while, during which no other node should stop."""
 
 
 class Level(IntEnum):

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from math import inf
 from typing import Final, NamedTuple
 
-from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
+from ironkv.admin.diagnosis.findings import WARM_UP, Finding, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import NodeStatus, fields, leader_of
 from ironkv.system.units import duration
 
@@ -46,6 +46,8 @@ class ProxyStatus(NamedTuple):
     """Share of one core in the last seconds; None if the proxy is silent, or too old to report it."""
     cpu_sustained_percent: int
     """Average share of one core in the last five minutes; 0 if it is not known."""
+    subscribers_at_risk: int
+    """Subscribers that are connected to only one node so far, and would be closed if that node stopped."""
 
     @property
     def state(self) -> str:
@@ -67,13 +69,13 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
     stopped = {each["id"] for each in reports if each["stopping"] == "1"}
     running = {node.id for node in nodes if node.is_loaded}
     reports.sort(key=lambda each: -float(each["silent_seconds"]))
-    # The newest report may have gone to a node of version 0.6.0, which drops the fields about the CPU.
-    with_cpu = {
+    # The newest report may have gone to a node of version 0.6.0, which drops the fields that are new since.
+    complete = {
         each["id"]: each for each in reports if "cpu" in each and float(each["silent_seconds"]) < SILENT_S
     }
     newest: dict[str, ProxyStatus] = {}
     for each in reports:
-        cpu = with_cpu.get(each["id"])
+        recent = complete.get(each["id"], {})
         failed_node = each.get("failed_node", "")
         is_explained = failed_node and failed_node not in running
         newest[each["id"]] = ProxyStatus(
@@ -89,8 +91,9 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
             int(each["abandoned_ago"]),
             each.get("log_failing") == "1",
             "" if is_explained else each.get("failure", ""),
-            int(cpu["cpu"]) if cpu else None,
-            int(cpu["cpu_sustained"]) if cpu else 0,
+            int(recent["cpu"]) if recent else None,
+            int(recent.get("cpu_sustained", 0)),
+            int(recent.get("subscribers_at_risk", 0)),
         )
 
     # A stranger can report thousands of proxies, so comparing each with all others would take seconds.
@@ -124,6 +127,12 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
                 "log",
                 f"the proxy {name} cannot write its log to standard error, so log lines are lost. Check the "
                 "free disk space, or the program that reads the log",
+            )
+        if proxy.subscribers_at_risk:
+            yield trouble(
+                WARM_UP,
+                f"the proxy {name} is still connecting {proxy.subscribers_at_risk:,} of its subscribers to a "
+                "second node. Do not restart a node yet, because these subscribers could be disconnected",
             )
         if proxy.state == "silent":
             yield warning(

@@ -12,7 +12,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from ironkv import exit_status
-from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.admin.diagnosis.node_status import NodeStatus
+from ironkv.admin.diagnosis.proxy_checks import proxies_of
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
 from ironkv.admin.local.nodes import FOLLOWER, LEADER, Facts, Node
@@ -98,6 +100,7 @@ def restart_in_turn(
             stop([node], grace_s)
             _launch(directory, cluster, [node])
             leader = _wait_until_ready(shard)
+            _wait_for_subscribers(shard)
         _make_preferred_lead(shard, own)
 
 
@@ -137,6 +140,27 @@ def _wait_until_ready(shard: NodeSet) -> str:
             shown = work
             print(f"· {work}", flush=True)
         time.sleep(0.1)
+
+
+def _wait_for_subscribers(shard: NodeSet) -> None:
+    """Wait until the proxies have connected all their subscribers to two nodes again. Raises Refused."""
+
+    def status_of(node: Node) -> NodeStatus:
+        with node.connect() as client:
+            return NodeStatus(node.id, node.host, node.port, info(client.call("INFO", "health")))
+
+    def is_none_at_risk() -> bool:
+        try:
+            proxies = proxies_of([*map(status_of, shard.nodes)])
+        except (OSError, ErrorReply):
+            return False
+        return not any(each.subscribers_at_risk for each in proxies)
+
+    try:
+        wait_for(is_none_at_risk, "the proxies reconnect their subscribers", START_TIMEOUT, 0.2)
+    except NeverHappened:
+        why = "a proxy has not connected all its subscribers to a second node in time"
+        raise Refused(f"{why}, so no further node is restarted") from None
 
 
 def start_proxy(proxy: LocalProxy) -> None:

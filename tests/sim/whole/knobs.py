@@ -162,6 +162,7 @@ CONSTANTS: Final[Table] = {
     "proxy.backend.PAUSE_MAX_S": (0.0, 0.02),
     "proxy.leader_tracker.SILENT_MAX_S": (2.0,),
     "proxy.link_queue.IDLE_MAX": (1,),
+    "proxy.link_queue.BLOCKED_MAX": (1,),
     "proxy.link_queue.URGENT_MAX": (1, 2),
     "proxy.link.HOLD_MAX": (1, 20),
     "proxy.client_socket.CHUNK_MAX": (0, 100),

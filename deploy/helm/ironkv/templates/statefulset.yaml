@@ -33,8 +33,9 @@ spec:
   # A node is ready only when there is a leader, so pods must start together. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   updateStrategy: {type: RollingUpdate}
-  # Seconds that a new pod must serve before the next one stops. Leadership is stable by then.
-  minReadySeconds: 5
+  # Seconds that a new pod must serve before the next one stops. By then, the leadership is stable, and
+  # the proxies have reconnected thousands of subscribers.
+  minReadySeconds: 30
   selector:
     matchLabels: {{- include "ironkv.selector" . | nindent 6 }}
   template:
