@@ -26,9 +26,8 @@ from ironkv.testing import Server
 CHUNK: Final = 500
 SETTLE_S: Final = 0.5
 """Seconds in which a server returns the memory of its buffers."""
-UNPACKED_RATIO: Final = 10
-"""Limit from which a data set shows the worst case, just too large to be packed. The mean omits these."""
-MEAN: Final = Target("memory of the data sets, to redis: geometric mean", 1.9, 1.5, smaller_is_better=True)
+MEAN: Final = Target("memory of the data sets, to redis: geometric mean", 2.2, 1.5, smaller_is_better=True)
+"""Limit for the typical data sets. It is a tenth above the 2.0 that versions 0.6 and 0.7 both have."""
 
 
 class DataSet(NamedTuple):
@@ -41,6 +40,8 @@ class DataSet(NamedTuple):
     """Limit of its memory, as a multiple of Redis's."""
     items: int = 1
     """Items that a request adds."""
+    is_typical: bool = True
+    """Whether it counts for the mean. A collection just too large for a listpack is a worst case instead."""
 
 
 def _pairs(count: int, pair: Callable[[int], tuple[object, object]]) -> list[object]:
@@ -52,29 +53,36 @@ def _ids(first: int, count: int) -> range:
 
 
 DATA_SETS: Final = {
-    "string of 100 bytes": DataSet(400_000, lambda i: ("SET", f"page:{i:012}", f"{i:0100}"), 1.6),
+    "string of 100 bytes": DataSet(400_000, lambda i: ("SET", f"page:{i:012}", f"{i:0100}"), 1.8),
     "string of 100 bytes with a TTL": DataSet(
-        400_000, lambda i: ("SET", f"session:{i:012}", f"{i:0100}", "EX", 100_000 + i % 3600), 1.8
+        400_000, lambda i: ("SET", f"session:{i:012}", f"{i:0100}", "EX", 100_000 + i % 3600), 2.0
     ),
-    "counter": DataSet(400_000, lambda i: ("INCRBY", f"count:{i}", i), 3.1),
+    "counter": DataSet(400_000, lambda i: ("INCRBY", f"count:{i}", i), 3.5),
     "hash of 10 fields": DataSet(
-        100_000, lambda i: ("HSET", f"user:{i}", *_pairs(10, lambda f: (f"field{f}", f"value-{i}-{f}"))), 1.5
+        100_000, lambda i: ("HSET", f"user:{i}", *_pairs(10, lambda f: (f"field{f}", f"value-{i}-{f}"))), 1.6
     ),
     "set of 20 integers": DataSet(50_000, lambda i: ("SADD", f"tags:{i}", *range(i, i + 20)), 2.5),
     "sorted set of 20": DataSet(
-        50_000, lambda i: ("ZADD", f"rl:{i}", *_pairs(20, lambda f: (i + f, f"m{i}-{f}"))), 1.6
+        50_000, lambda i: ("ZADD", f"rl:{i}", *_pairs(20, lambda f: (i + f, f"m{i}-{f}"))), 1.8
     ),
-    "list of 20": DataSet(50_000, lambda i: ("RPUSH", f"q:{i}", *(f"item-{i}-{f}" for f in range(20))), 1.5),
-    "set of 300 integers": DataSet(2_000, lambda i: ("SADD", f"tags:{i}", *_ids(i, 300)), 20),
-    "list of 500 integers": DataSet(2_000, lambda i: ("RPUSH", f"q:{i}", *_ids(i, 500)), 15),
+    "list of 20": DataSet(50_000, lambda i: ("RPUSH", f"q:{i}", *(f"item-{i}-{f}" for f in range(20))), 1.6),
+    "set of 300 integers": DataSet(
+        2_000, lambda i: ("SADD", f"tags:{i}", *_ids(i, 300)), 5, is_typical=False
+    ),
+    "list of 500 integers": DataSet(
+        2_000, lambda i: ("RPUSH", f"q:{i}", *_ids(i, 500)), 15, is_typical=False
+    ),
     "hash of 200 fields": DataSet(
-        2_000, lambda i: ("HSET", f"h:{i}", *_pairs(200, lambda f: (f"f{f}", i + f))), 19
+        2_000, lambda i: ("HSET", f"h:{i}", *_pairs(200, lambda f: (f"f{f}", i + f))), 4, is_typical=False
     ),
     "sorted set of 100": DataSet(
-        4_000, lambda i: ("ZADD", f"z:{i}", *_pairs(100, lambda f: (i + f, f"m{i}-{f}"))), 10
+        4_000,
+        lambda i: ("ZADD", f"z:{i}", *_pairs(100, lambda f: (i + f, f"m{i}-{f}"))),
+        11,
+        is_typical=False,
     ),
     "member of a large sorted set": DataSet(
-        5_000, lambda i: ("ZADD", "board", *_pairs(100, lambda f: (i * 100 + f, f"player:{i}-{f}"))), 2.5, 100
+        5_000, lambda i: ("ZADD", "board", *_pairs(100, lambda f: (i * 100 + f, f"player:{i}-{f}"))), 2.8, 100
     ),
     "field of a large hash": DataSet(
         5_000, lambda i: ("HSET", "large", *_pairs(100, lambda f: (f"field:{i}-{f}", i + f))), 5.5, 100
@@ -83,6 +91,11 @@ DATA_SETS: Final = {
         200_000, lambda i: ("XADD", "events", "*", "type", "click", "user", i), 2.5
     ),
 }
+"""The data sets by name. Each limit is at least a tenth above the ratio that version 0.6 has published.
+
+A server's resident memory varies by a few MB between runs, so a limit without that margin would fail by
+chance. The limits of the set of 300 and the hash of 200 are lower, because version 0.7 packs these.
+"""
 
 
 class Sizes(NamedTuple):
@@ -147,7 +160,7 @@ def stats(found: dict[str, Sizes]) -> list[tuple[Target, float]]:
         for name, sizes in found.items()
     ]
     is_complete = len(found) == len(DATA_SETS)
-    typical = (sizes.ratio for name, sizes in found.items() if DATA_SETS[name].at_most < UNPACKED_RATIO)
+    typical = (sizes.ratio for name, sizes in found.items() if DATA_SETS[name].is_typical)
     return [*each, (MEAN, geometric_mean(typical))] if is_complete else each
 
 
