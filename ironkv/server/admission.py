@@ -138,10 +138,10 @@ class MemoryGauge(Protocol):
     def headroom_for_import(self, *, is_frozen: bool) -> int:
         """Return the bytes that the keys of a slot move may add (`WriteHeadroom.headroom_for_import`)."""
 
-    def free_at_once(self) -> bool:
+    def free_garbage_now(self) -> bool:
         """Free deleted data now, if that data still reduces the headroom. Return whether any was freed."""
 
-    def make_room(self, size: int, spared: set[bytes]) -> int:
+    def evict_ahead(self, size: int, spared: set[bytes]) -> int:
         """Evict about `size` bytes ahead of a waiting request, but no key in `spared`.
 
         Return the bytes that the eviction frees, or 0 if nothing can be evicted.
@@ -173,7 +173,7 @@ class Undecided(Enum):
     """Ask again, one request at a time, once the client's earlier writes have been answered."""
     AS_SCRIPT = "as a script"
     """The leader must run the write on a draft, and log the effects in place of the request."""
-    LACKS_ROOM = "lacks room"
+    MAY_NOT_FIT = "may not fit"
     """The write may not fit into memory, and needs a dry run of its own (`dry_runs.AwaitingHeadroom`)."""
 
 
@@ -374,15 +374,15 @@ class Admission:
         if len(requests) > 1:
             return Undecided.WAIT
         verdict = self.estimate([(command, requests[0], index)])
-        return Undecided.LACKS_ROOM if verdict is None else verdict
+        return Undecided.MAY_NOT_FIT if verdict is None else verdict
 
     def _refusal_of_arguments(self, command: Command, requests: list[Args]) -> Invalid | None:
         """Return the verdict for the first request with an invalid argument, or None if all are valid."""
         if command.is_checked:
             unchecked_size = command.unchecked_size
             for args in requests:
-                if len(args) != unchecked_size and (complaint := self.complaint(command, args)):
-                    return Invalid(complaint)
+                if len(args) != unchecked_size and (error := self.argument_error(command, args)):
+                    return Invalid(error)
         return None
 
     def _cost_of(self, command: Command, requests: list[Args], index: int) -> Cost:
@@ -520,7 +520,7 @@ class Admission:
             self.memory.current.recheck()
         return self.space_error
 
-    def complaint(self, command: Command, args: Args) -> CommandError | None:
+    def argument_error(self, command: Command, args: Args) -> CommandError | None:
         """Return the error in the arguments of a write, or None. This keeps invalid writes out of the log."""
         if len(args) >= LONG_REQUEST and (refusal := self.refusal_for_length([(command, args)])) is not None:
             return refusal
@@ -569,7 +569,7 @@ class Admission:
         needs_dry_run = extra is None
         if tried and extra is not None:
             cost += extra
-        if not self._has_room(cost):
+        if not self._has_headroom(cost):
             return None
         if unpack_count and self._headroom.for_rehash != UNKNOWN and not needs_dry_run:
             adding = (each for each in commands if each[0].route is WRITE and each[0].enlarges)
@@ -583,7 +583,7 @@ class Admission:
         unpack_count += cost.unpack_count
         return self._with_unpack_growth(Cost(work, cost.memory, cost.scratch, needs_dry_run), unpack_count)
 
-    def _has_room(self, cost: Cost) -> bool:
+    def _has_headroom(self, cost: Cost) -> bool:
         """Return whether a cost fits into the headroom. Measure the memory if the credit is not enough."""
         if cost.memory + cost.scratch <= max(self._proposals.credit, 0):
             return True
@@ -691,13 +691,13 @@ class Admission:
                     f"ERR a write of {size} bytes is too large for the log that replicates it: the limit is "
                     f"{size_max} bytes. Split it into smaller writes"
                 )
-            if (refusal := self._lack_of_room(cost, need)) is not None:
+            if (refusal := self._out_of_space(cost, need)) is not None:
                 return refusal
         self._group.submit_item(owner, effects, cost)
         self.close_if_full()
         return None
 
-    def _lack_of_room(self, cost: Cost, need: Need) -> OutOfSpace | None:
+    def _out_of_space(self, cost: Cost, need: Need) -> OutOfSpace | None:
         if need is Need.ROOM and (space_error := self.recheck_space_error()) is not None:
             return OutOfSpace(str(space_error))
         if not self.machine_holds(cost):
@@ -752,7 +752,7 @@ class Admission:
         needs = shortage.cost
         # Deleted data is normally freed in small slices. Freeing all of it now blocks the node briefly, but
         # that is better than evicting live keys or rejecting the request.
-        if not self.fits(needs) and self.memory.current.free_at_once():
+        if not self.fits(needs) and self.memory.current.free_garbage_now():
             self._measure()
         if needs.memory + needs.scratch > self._headroom.below_host_limit:
             return MACHINE_IS_FULL
@@ -761,7 +761,7 @@ class Admission:
         wanted = min(needs.memory + may_need_more * max(needs.memory // 4, RESERVED_MIN), possible)
         # Evict only if that frees enough. Otherwise keys would be lost for a write that fails anyway.
         if needs.memory <= wanted > headroom and (
-            freed := self.memory.current.make_room(wanted - headroom, spared)
+            freed := self.memory.current.evict_ahead(wanted - headroom, spared)
         ):
             shortage.promised += freed
             return False

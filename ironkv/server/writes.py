@@ -161,7 +161,7 @@ class Writes:
         elif type(verdict) is Cost:
             self.submit(client, command, requests, verdict)
         else:
-            self.submit_for_draft(client, command, args, lacks_room=verdict is Undecided.LACKS_ROOM)
+            self.submit_for_draft(client, command, args, may_not_fit=verdict is Undecided.MAY_NOT_FIT)
         return True
 
     def _refuse(self, client: Client, command: Command, args: Args, reason: ReplyError | Invalid) -> None:
@@ -189,12 +189,12 @@ class Writes:
             self.admission.end_entry(client, command, requests[0])
 
     def submit_for_draft(
-        self, client: Client, command: Command, args: Args, *, lacks_room: bool = False
+        self, client: Client, command: Command, args: Args, *, may_not_fit: bool = False
     ) -> None:
         """Submit a request that the leader must run on a draft before anything is logged.
 
         This applies to scripts, published messages and changes of search indexes, for which the log gets the
-        effects. With `lacks_room`, it applies to a write that may not fit into the free memory.
+        effects. With `may_not_fit`, it applies to a write that may not fit into the free memory.
         """
         cost = FREE  # a script or a message is charged when it runs
         if not (command.runs_on_leader or command.publishes):
@@ -202,7 +202,7 @@ class Writes:
             args[0] = command.wire_name
             cost = self.admission.cost_on_draft
         item: NeedsState
-        if lacks_room:
+        if may_not_fit:
             item = AwaitingHeadroom(self.dry_runs, client, args)
         else:
             item = self.on_draft.current(client, command, args)

@@ -2648,7 +2648,7 @@ PLANTS: Final = (
     Plant(
         "a write is refused for memory that garbage holds",
         "server/admission.py",
-        "if not self.fits(needs) and self.memory.current.free_at_once():",
+        "if not self.fits(needs) and self.memory.current.free_garbage_now():",
         "if False:",
         LAZY_FREE,
     ),

@@ -255,11 +255,11 @@ class ClusterCommands(Feature):
     def keys_in_slot(self, client: Client, args: Args) -> Reply:
         """CLUSTER GETKEYSINSLOT slot count: list the keys that COUNTKEYSINSLOT counts."""
         self._check_enabled()
-        complaint = "ERR Invalid slot or number of keys"
-        slot = _slot(args[2], complaint)
+        error_text = "ERR Invalid slot or number of keys"
+        slot = _slot(args[2], error_text)
         maximum = integer(args[3])
         if maximum < 0:
-            raise CommandError(complaint)
+            raise CommandError(error_text)
         return [*islice(self._keys(slot), maximum)]
 
     @serves("CLUSTER|SLOT-STATS")
@@ -312,10 +312,10 @@ class ClusterCommands(Feature):
         return OK
 
 
-def _slot(text: bytes, complaint: str) -> int:
+def _slot(text: bytes, error_text: str) -> int:
     slot = integer(text)
     if not 0 <= slot < SLOTS:
-        raise CommandError(complaint)
+        raise CommandError(error_text)
     return slot
 
 
@@ -342,8 +342,8 @@ def _parse_order(words: Args) -> tuple[int, bool]:
     for word in rest:
         option = word.upper()
         if option == b"LIMIT" and maximum is None:
-            complaint = f"ERR Limit has to lie in between 1 and {SLOTS} (maximum number of slots)."
-            maximum = number_between(next_word(rest), 1, SLOTS, complaint)
+            error_text = f"ERR Limit has to lie in between 1 and {SLOTS} (maximum number of slots)."
+            maximum = number_between(next_word(rest), 1, SLOTS, error_text)
         elif option in (b"ASC", b"DESC") and not order:
             order = option
         else:

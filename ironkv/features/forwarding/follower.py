@@ -264,7 +264,7 @@ class Forwarding(_SendsToLeader):
         for position, (command, args) in enumerate(queue.commands):
             refusal = self._authorizer.refusal_at_exec(client, command, args)
             if refusal is None and command.name == SETUSER:  # the check replaces passwords by their hashes
-                refusal = self.server.admission.complaint(command, args)
+                refusal = self.server.admission.argument_error(command, args)
             if refusal is not None:
                 found[position] = Refusal(refusal)
             elif command.route is LOCAL and not (command.any_node or self._needs_leader(command, args)):

@@ -65,7 +65,7 @@ class CountedMemory:
         self._has_guessed = False
         """Whether the estimated size of garbage was subtracted from the last measurement."""
         self.uncertain = 0
-        """Bytes by which the last result may be too low. `free_at_once` removes this uncertainty.
+        """Bytes by which the last result may be too low. `free_garbage_now` removes this uncertainty.
 
         A deleted value that is being freed lazily is subtracted with its full estimated size until it is
         completely gone. A flushed database is subtracted with at least its share of all keys. Both amounts
@@ -73,11 +73,11 @@ class CountedMemory:
         memory, although some of it may be new data.
         """
 
-    def free_at_once(self) -> bool:
+    def free_garbage_now(self) -> bool:
         """If the last result was uncertain, free all garbage now, force a new measurement and return True."""
         if not self.uncertain:
             return False
-        self._keyspace.free_at_once()
+        self._keyspace.free_garbage_now()
         self.forget()
         return True
 

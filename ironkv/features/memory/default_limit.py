@@ -66,7 +66,7 @@ class DefaultLimit:
         has_fitted = 0 < self._fitted_below <= default + margin // 8
         allowed = default + (margin if has_fitted else 0)
         if self._memory.bytes() > allowed:
-            self._group.keyspace.free_at_once()  # the size of deleted data is only estimated
+            self._group.keyspace.free_garbage_now()  # the size of deleted data is only estimated
             self._memory.forget()  # the last measurement may be old
         if (used := self._memory.bytes()) <= allowed:
             if not has_fitted:

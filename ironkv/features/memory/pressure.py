@@ -74,7 +74,7 @@ class MemoryPressure:
         # Freeing garbage costs nothing but a pause, so do it well before writes would be refused.
         free = machine_memory.available_bytes(process_memory.unused)
         if free < machine_memory.RESERVE:
-            keyspace.free_at_once()
+            keyspace.free_garbage_now()
         if keyspace.captures:
             self._check_snapshot(free)
 
@@ -95,7 +95,7 @@ class MemoryPressure:
         is_in_the_way = (spare < 0 and taken > HELD_MIN) or (free < HEADROOM and self._is_cache())
         if (has_grown and is_in_the_way) or (free < machine_memory.RESERVE and not _has_room_for_snapshot(0)):
             self._persistence.give_up_snapshot()
-            self._keyspace.free_at_once()  # the snapshot was keeping flushed databases alive
+            self._keyspace.free_garbage_now()  # the snapshot was keeping flushed databases alive
 
     def _headroom(self) -> int:
         """Return the bytes that must stay free so that no write is refused, and no cache shrinks."""

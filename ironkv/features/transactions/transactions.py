@@ -300,7 +300,7 @@ class Transactions(Feature):
         for command, args in queue.commands:
             error = self._authorizer.refusal_at_exec(client, command, args) if is_guarded else None
             if error is None and command.route is WRITE and command.is_checked:
-                error = self._admission.complaint(command, args)
+                error = self._admission.argument_error(command, args)
             if error is not None:
                 parts.append(Refusal(error))
             elif command.route is WRITE:

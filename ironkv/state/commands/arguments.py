@@ -66,33 +66,33 @@ def integer(text: bytes) -> int:
     raise NotInteger
 
 
-def int32(text: bytes, complaint: str | None = None) -> int:
+def int32(text: bytes, error_text: str | None = None) -> int:
     """Parse an integer that fits C's `int` (getIntFromObjectOrReply). Raises CommandError.
 
-    `complaint` replaces both error texts.
+    `error_text` replaces both error texts.
     """
     try:
         value = integer(text)
     except NotInteger:
-        if complaint is None:
+        if error_text is None:
             raise
-        raise CommandError(complaint) from None
+        raise CommandError(error_text) from None
     if INT32_MIN <= value <= INT32_MAX:
         return value
     raise CommandError(
-        complaint or f"ERR value is out of range, value must between {INT32_MIN} and {INT32_MAX}"
+        error_text or f"ERR value is out of range, value must between {INT32_MIN} and {INT32_MAX}"
     )
 
 
-def integer_between(text: bytes, minimum: int, maximum: int, complaint: str) -> int:
+def integer_between(text: bytes, minimum: int, maximum: int, error_text: str) -> int:
     """Parse an integer within bounds. Raises CommandError with the same text for both kinds of mistake."""
     try:
         value = integer(text)
     except NotInteger:
-        raise CommandError(complaint) from None
+        raise CommandError(error_text) from None
     if minimum <= value <= maximum:
         return value
-    raise CommandError(complaint)
+    raise CommandError(error_text)
 
 
 def signed_count(text: bytes) -> int:

@@ -51,12 +51,12 @@ def _parse_fields(args: Args) -> Args:
     return fields
 
 
-def _counted(args: Args, at: int, width: int, complaint: str) -> Args:
+def _counted(args: Args, at: int, width: int, error_text: str) -> Args:
     """Return the words after `FIELDS numfields` at position `at`, `width` for each field. Options may follow.
 
     Raises CommandError.
     """
-    end = at + 2 + width * number_between(args[at + 1], 1, INT32_MAX, complaint)
+    end = at + 2 + width * number_between(args[at + 1], 1, INT32_MAX, error_text)
     if end > len(args):
         raise CommandError("ERR wrong number of arguments")
     return args[at + 2 : end]

@@ -24,25 +24,25 @@ def numbered_keys(index: int) -> Callable[[Args], list[bytes]]:
     return find_keys
 
 
-def number_between(text: bytes, low: int, high: int, complaint: str = "") -> int:
+def number_between(text: bytes, low: int, high: int, error_text: str = "") -> int:
     """Parse an integer within bounds (getRangeLongFromObjectOrReply). Raises CommandError.
 
-    `complaint` replaces both error texts: out of range, and not an integer.
+    `error_text` replaces both error texts: out of range, and not an integer.
     """
     try:
         value = integer(text)
     except NotInteger:
-        if complaint:
-            raise CommandError(complaint) from None
+        if error_text:
+            raise CommandError(error_text) from None
         raise
     if low <= value <= high:
         return value
-    raise CommandError(complaint or f"ERR value is out of range, value must between {low} and {high}")
+    raise CommandError(error_text or f"ERR value is out of range, value must between {low} and {high}")
 
 
-def amount(text: bytes, complaint: str = "ERR value is out of range, must be positive") -> int:
+def amount(text: bytes, error_text: str = "ERR value is out of range, must be positive") -> int:
     """Parse an integer that is not negative (getPositiveLongFromObjectOrReply). Raises CommandError."""
-    return number_between(text, 0, INT64_MAX, complaint)
+    return number_between(text, 0, INT64_MAX, error_text)
 
 
 def parse_mpop(args: Args, ends: tuple[bytes, bytes]) -> tuple[list[bytes], bool, int]:

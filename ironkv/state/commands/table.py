@@ -354,10 +354,10 @@ class Command(Traits):
         """Minimum number of arguments of a no-op write, with the name."""
 
     def wrong_arity(self) -> WrongArity:
-        complaint = f"wrong number of arguments for '{self.lower_name}' command"
+        error_text = f"wrong number of arguments for '{self.lower_name}' command"
         if self.name == "EXEC":
-            return WrongArity(f"EXECABORT Transaction discarded because of: {complaint}", self.usage)
-        return WrongArity(f"ERR {complaint}", self.usage)
+            return WrongArity(f"EXECABORT Transaction discarded because of: {error_text}", self.usage)
+        return WrongArity(f"ERR {error_text}", self.usage)
 
     def is_refused_for(self, space_error: NotAvailable | None) -> bool:
         """Return whether a full disk or memory refuses it. A script is judged by its commands instead."""

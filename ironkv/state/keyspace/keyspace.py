@@ -269,7 +269,7 @@ class Keyspace:
         """Free all keys now, without telling observers. Nothing may use this keyspace until `adopt`."""
         for database in self.used():
             database.drop_keys()
-        self.free_at_once()
+        self.free_garbage_now()
 
     def close(self) -> None:
         """Release the state. This keyspace must not be used any more.
@@ -392,7 +392,7 @@ class Keyspace:
         self.garbage.free_some()
         return self.garbage.is_pending
 
-    def free_at_once(self) -> None:
+    def free_garbage_now(self) -> None:
         """Free all that `sweep` could free now, however long that takes."""
         while self.garbage.flushed and not self.captures:
             self.sweep(SLOTS)

@@ -104,7 +104,7 @@ def test_the_estimate_is_what_the_end_of_the_captures_frees(
     del walk
     for capture in running:
         capture.end()
-    keyspace.free_at_once()
+    keyspace.free_garbage_now()
     freed = with_captures - tracemalloc.get_traced_memory()[0]
     # The estimate leaves out the empty dicts of a flushed database, and the lists of the slots.
     left_out = 1_400_000 * case.startswith("a flush") + 270_000 * captures

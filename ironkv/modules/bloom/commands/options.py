@@ -46,12 +46,12 @@ class Insertion(Struct):
     """Options for creating a missing filter, or None if the filter must exist."""
 
 
-def parsed(parse: Callable[[bytes], T], text: bytes, complaint: str) -> T:
-    """Return a parsed number. Raises CommandError with the text `complaint`."""
+def parsed(parse: Callable[[bytes], T], text: bytes, error_text: str) -> T:
+    """Return a parsed number. Raises CommandError with the text `error_text`."""
     try:
         return parse(text)
     except CommandError:
-        raise CommandError(complaint) from None
+        raise CommandError(error_text) from None
 
 
 def parse_reserve(args: Args) -> FilterOptions:

@@ -79,8 +79,8 @@ def parse_rule(args: Args, database: int = 0) -> FeedRule:
         elif option == b"MAXLEN" and maxlen is None:
             maxlen = number_between(word, 1, INT64_MAX, "ERR MAXLEN must be a positive integer")
         elif option == b"VALUES" and value_bytes is None:
-            complaint = f"ERR VALUES must be a number of bytes from 0 to {VALUES_MAX}"
-            value_bytes = number_between(word, 0, VALUES_MAX, complaint)
+            error_text = f"ERR VALUES must be a number of bytes from 0 to {VALUES_MAX}"
+            value_bytes = number_between(word, 0, VALUES_MAX, error_text)
         elif option == b"EVENTS" and not events:
             events.add(_event(word))
             while at < len(args) and args[at].upper() not in _OPTIONS:

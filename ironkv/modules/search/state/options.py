@@ -30,10 +30,10 @@ class Words:
         """Return whether an argument is left."""
         return self.position < len(self._args)
 
-    def take(self, complaint: str) -> bytes:
-        """Return the next argument. Raises CommandError with `complaint` if there is none."""
+    def take(self, error_text: str) -> bytes:
+        """Return the next argument. Raises CommandError with `error_text` if there is none."""
         if not self:
-            raise CommandError(complaint)
+            raise CommandError(error_text)
         self.position += 1
         return self._args[self.position - 1]
 

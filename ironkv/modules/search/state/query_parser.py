@@ -373,8 +373,8 @@ class _QueryParser:
         name = self._field_name()
         position = self._known_position(name)
         if not self._definition.fields[position].index_missing:
-            complaint = "'ismissing' requires defining the field with 'INDEXMISSING'"
-            raise error_at(complaint, name.offset, name.name)
+            error_text = "'ismissing' requires defining the field with 'INDEXMISSING'"
+            raise error_at(error_text, name.offset, name.name)
         scanner.take()
         scanner.expect(b")")
         return IsMissing(position)

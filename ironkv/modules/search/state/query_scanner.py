@@ -123,12 +123,12 @@ class QueryScanner:
         assert token is not None  # the end is a token, too
         return token
 
-    def error(self, complaint: str = "Syntax error") -> CommandError:
+    def error(self, error_text: str = "Syntax error") -> CommandError:
         """Return the error for the current token, or for the last one at the end of the query."""
         if self.kind is TokenKind.END:
-            return error_at(complaint, self._previous_offset, self._previous_text)
-        return error_at(complaint, self.offset, self.text)
+            return error_at(error_text, self._previous_offset, self._previous_text)
+        return error_at(error_text, self.offset, self.text)
 
 
-def error_at(complaint: str, offset: int, text: bytes) -> CommandError:
-    return CommandError(f"{complaint} at offset {offset} near {shown(text.removeprefix(b'@'))}")
+def error_at(error_text: str, offset: int, text: bytes) -> CommandError:
+    return CommandError(f"{error_text} at offset {offset} near {shown(text.removeprefix(b'@'))}")

@@ -203,10 +203,10 @@ def _parse_filter(keyword: bytes, words: Words, definition: IndexDefinition, fil
     return True
 
 
-def _filter_number(text: bytes, complaint: str) -> float:
+def _filter_number(text: bytes, error_text: str) -> float:
     number = parse_number(text)
     if number is None:
-        raise CommandError(f"{complaint}: {shown(text)}")
+        raise CommandError(f"{error_text}: {shown(text)}")
     return number
 
 

@@ -125,7 +125,7 @@ class SharedCommands:
             client.reply(TOO_LONG)
             return True
         # The check also replaces passwords by their hashes, so no password is sent to the other shard.
-        error = self._server.admission.complaint(command, args)
+        error = self._server.admission.argument_error(command, args)
         if error is not None:
             client.reply(error)
         else:

@@ -45,20 +45,20 @@ def _pairs(args: Args) -> list[tuple[str, str]]:
 def parse_set(args: Args) -> Wanted:
     """Return the parameters to set. If several are wrong, raise the error that Redis reports first."""
     found: Wanted = []
-    complaint: CommandError | None = None
+    first_error: CommandError | None = None
     for name, value in _pairs(args):
         parameter = _find(name)
         if parameter is None:
-            raise complaint or CommandError(
+            raise first_error or CommandError(
                 f"ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
             )
-        if complaint is None and parameter.immutable:
-            complaint = _failed(name, "can't set immutable config")
-        if complaint is None and any(parameter is other for _, other, _ in found):
-            complaint = _failed(name, "duplicate parameter")
+        if first_error is None and parameter.immutable:
+            first_error = _failed(name, "can't set immutable config")
+        if first_error is None and any(parameter is other for _, other, _ in found):
+            first_error = _failed(name, "duplicate parameter")
         found.append((name.lower(), parameter, value))
-    if complaint is not None:
-        raise complaint
+    if first_error is not None:
+        raise first_error
     return found
 
 

@@ -80,11 +80,11 @@ class GeoSearch:
             raise CommandError("ERR the ANY argument requires COUNT argument")
 
 
-def _size(text: bytes, complaint: str) -> float:
+def _size(text: bytes, error_text: str) -> float:
     try:
         return real(text)
     except CommandError:
-        raise CommandError(complaint) from None
+        raise CommandError(error_text) from None
 
 
 def _circle(radius: bytes, unit_name: bytes) -> tuple[Circle, float]:

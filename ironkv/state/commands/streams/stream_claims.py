@@ -174,8 +174,8 @@ class AutoClaim(NamedTuple):
 
 def parse_xautoclaim(args: Args) -> AutoClaim:
     """Parse key group consumer min-idle-time start [COUNT count] [JUSTID]."""
-    complaint = "ERR Invalid min-idle-time argument for XAUTOCLAIM"
-    idle_ms = max(0, integer_between(args[4], INT64_MIN, INT64_MAX, complaint))
+    error_text = "ERR Invalid min-idle-time argument for XAUTOCLAIM"
+    idle_ms = max(0, integer_between(args[4], INT64_MIN, INT64_MAX, error_text))
     start = parse_start(args[5])
     maximum = DEFAULT_COUNT
     just_ids = False

@@ -259,8 +259,8 @@ def parse_deletion(words: Args) -> EntryDeletion:
             references = option
             index += 1
         elif option == b"IDS" and index + 1 < len(words):
-            complaint = "ERR Number of IDs must be a positive integer"
-            count = number_between(words[index + 1], 1, INT64_MAX, complaint)
+            error_text = "ERR Number of IDs must be a positive integer"
+            count = number_between(words[index + 1], 1, INT64_MAX, error_text)
             index = index + 2
             if count > len(words) - index:
                 raise CommandError("ERR The `numids` parameter must match the number of arguments")

@@ -296,7 +296,7 @@ class _StepPlanner:
         self._is_grouped = True
         self._has_all_matches = False
 
-    def _provide(self, names: Iterable[bytes], complaint: str) -> None:
+    def _provide(self, names: Iterable[bytes], error_text: str) -> None:
         """Add a step that loads those of the properties that the rows lack. Raises CommandError."""
         loaded = []
         for name in names:
@@ -304,14 +304,14 @@ class _StepPlanner:
                 continue
             described = self._fields.get(name)
             if self._is_grouped:
-                raise CommandError(complaint.format(shown(name)))
+                raise CommandError(error_text.format(shown(name)))
             if described is not None:
                 as_sorted = described.sortable and not self._has_loaded_all
                 loaded.append(LoadedProperty(name, described.identifier, described, as_sorted))
             elif name == KEY:
                 loaded.append(LoadedProperty(name, None))
             elif not (self._has_loaded_all and (self._is_on_hashes or name == b"$")):
-                raise CommandError(complaint.format(shown(name)))
+                raise CommandError(error_text.format(shown(name)))
             self._known.add(name)
             self._implicit.add(name)
         if loaded:
