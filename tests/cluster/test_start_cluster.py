@@ -20,6 +20,7 @@ import pytest
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import Client
+from ironkv.admin.diagnosis.findings import warning
 from ironkv.admin.local.nodes import Facts
 from ironkv.admin.local.processes import Process, port_is_free
 from ironkv.admin.local.proxy import LocalProxy, accepts_connections
@@ -273,6 +274,17 @@ def test_start_waits_for_a_node_that_is_slow_to_answer_and_to_follow(monkeypatch
     monkeypatch.setattr(status, "_read_status", rows)
     assert not status._are_up(status._read_settled(first, after_start=False))
     assert status._are_up(status._read_settled(first, after_start=True))
+
+
+def test_start_waits_until_the_proxy_has_noticed_a_restarted_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses: list[float] = []
+    monkeypatch.setattr(status, "time", SimpleNamespace(sleep=pauses.append, monotonic=lambda: sum(pauses)))
+    stale = warning("proxies", "the proxy cannot connect to node1")
+    monkeypatch.setattr(status, "_findings", lambda _: [stale] if sum(pauses) < 1 else [])
+    node: Any = SimpleNamespace(id="node1")
+    rows = [status.Row(node, 1, Facts.of({"raft_role": "leader"}))]
+    assert status._settled_problems(rows, after_start=False) == [stale]
+    assert status._settled_problems(rows, after_start=True) == []
 
 
 @pytest.mark.system

@@ -181,7 +181,10 @@ def _settled_problems(rows: Sequence[Row], *, after_start: bool) -> list[Finding
             found = [
                 each._replace(level=Level.WARNING) if each.subject == WARM_UP else each for each in found
             ]
-        if worst(found) is not Level.TROUBLE or time.monotonic() >= deadline:
+        # A proxy needs a moment to notice that a node is back, and reports a failed connection until then.
+        may_be_stale = after_start and any(each.is_problem and each.subject == "proxies" for each in found)
+        is_settled = worst(found) is not Level.TROUBLE and not may_be_stale
+        if is_settled or time.monotonic() >= deadline:
             return [each for each in worst_first(found) if each.is_problem]
         time.sleep(0.2)
 
