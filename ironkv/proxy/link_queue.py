@@ -31,11 +31,14 @@ in each turn. Turns are long on a busy node, so the limit is chosen to fill each
 """
 BLOCKED_MAX: Final = URGENT_MAX
 """The same maximum for the links of blocked clients, which are as fast as the others if they are alone."""
-IDLE_MAX: Final = 4
+IDLE_MAX: Final = tls.AT_ONCE
 """Maximum number of idle links to one node that are being opened.
 
 An idle link keeps its slot until the node has answered it. Without TLS, the node's kernel accepts thousands
 of connections immediately, so only a reply shows that the node keeps up.
+
+A link needs about four turns of the node's event loop until that answer. With only four slots, a leader whose
+turns took 60 ms needed two minutes for 2,000 subscribers, each of which depended on one node in the meantime.
 """
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 from abc import abstractmethod
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, NamedTuple
 
 import redis
@@ -31,6 +32,8 @@ class Crowd(WebPart):
 
     rest_s = 0.5
     TURNS_PER_BROADCAST: Final = 200
+    JOINING_MAX: Final = 16
+    """Members that connect at the same time. One by one, they would need a quarter of an hour under load."""
 
     def __init__(self, size: int, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -45,17 +48,21 @@ class Crowd(WebPart):
             self._dismiss([*self._members.values()])
 
     def take_turn(self, client: redis.Redis) -> None:
-        while len(self._members) < self._size:
-            connection = self._pool.connection_class(**self._pool.connection_kwargs)
-            member = Member(f"{self.name}:{self._new_name()}", connection)
-            self._members[member.name] = member
-            with self._dismissed_after_error([member]):
-                self._join(member)
+        names = [f"{self.name}:{self._new_name()}" for _ in range(self._size - len(self._members))]
+        with ThreadPoolExecutor(self.JOINING_MAX) as pool:
+            for _ in pool.map(self._add_member, names):  # after an error, the other names are dropped
+                pass
         members = [*self._members.values()]
         if self.turns % self.TURNS_PER_BROADCAST:
             members = self._chance.sample(members, min(3, self._size))
         with self._dismissed_after_error(members):
             self._deliver(client, members, self._new_name().encode())
+
+    def _add_member(self, name: str) -> None:
+        member = Member(name, self._pool.connection_class(**self._pool.connection_kwargs))
+        self._members[name] = member
+        with self._dismissed_after_error([member]):
+            self._join(member)
 
     @contextlib.contextmanager
     def _dismissed_after_error(self, members: Sequence[Member]) -> Iterator[None]:

@@ -7,7 +7,9 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
+from ironkv.admin.diagnosis.findings import WARM_UP
 from ironkv.testing import Node
+from tests.long_run.clients import LIMIT_S
 from tests.long_run.deployment import Deployment
 from tests.long_run.recording import DETAIL, Recorder
 
@@ -44,9 +46,11 @@ class Doctor:
         self._expect(is_named, f"{node.id} has a problem with the subject {subject}")
 
     def _expect(self, is_right: Callable[[Problems], bool], truth: str) -> None:
-        deadline = time.monotonic() + PATIENCE_S
+        began = time.monotonic()
         while not is_right(problems := self._ask()):
-            if time.monotonic() > deadline:
+            # A warm-up is work that takes longer on a busy machine, and an operator would wait for it.
+            is_warming_up = any(each["subject"] == WARM_UP for each in problems)
+            if time.monotonic() - began > (LIMIT_S if is_warming_up else PATIENCE_S):
                 self._recorder.violation(f"{truth}, but the doctor reports {problems or 'nothing'}")
                 return
             time.sleep(1)
