@@ -25,6 +25,8 @@ ASK_PROGRESS: Final = [b"IRONKV", b"FEED"]
 """Request for the node's progress. The first one also turns a connection into a subscription link."""
 RETRY_S: Final = 0.1
 """Seconds before a change is sent again, after the node has refused it for a reason that may pass."""
+_DENIED: Final = (b"-WRONGPASS ", b"-NOAUTH ", b"-NOPERM ")
+"""Errors for a client whose password or permissions have changed since it subscribed."""
 
 
 class SubscriptionLinkOwner(Protocol):
@@ -55,7 +57,7 @@ class SubscriptionLink(LinkOwner):
     __slots__ = (
         "_after_change", "_answered", "_asked", "_backlog", "_backlog_bytes", "_changes", "_link", "_login",
         "_owner", "_parts_left", "_proxy", "_refused_at", "_silent_since", "_state", "has_events", "heard_at",
-        "is_refused", "is_trusted", "node", "opened_at", "progress", "start", "started_at",
+        "is_denied", "is_refused", "is_trusted", "node", "opened_at", "progress", "start", "started_at",
     )  # fmt: skip
 
     def __init__(
@@ -105,6 +107,8 @@ class SubscriptionLink(LinkOwner):
         # Changes of the subscriptions.
         self.is_refused = False
         """Whether the node has refused the last change for a reason that may pass."""
+        self.is_denied = False
+        """Whether the node has rejected the client's login, or its permission to subscribe."""
         self._refused_at: float | None = None
         """Time at which the node first refused the present change."""
         self._login = state.login()
@@ -245,6 +249,7 @@ class SubscriptionLink(LinkOwner):
         `_end_change` will then send the refused change again.
         """
         self.is_refused = is_passing(wire)
+        self.is_denied = wire.startswith(_DENIED)
         is_established = bool(self.progress)
         if not (is_established and wire.startswith(NOT_NOW)):
             self._owner.on_failed(self, text_of(wire))

@@ -60,6 +60,8 @@ class _NodePause(NamedTuple):
 
     ends_at: float
     length_s: float
+    is_denied: bool = False
+    """Whether the node has rejected the client's login, or its permission to subscribe."""
 
 
 _NO_PAUSE: Final = _NodePause(0.0, 0.0)
@@ -278,10 +280,22 @@ class SubscriptionLinks:
 
     def _update_risk(self) -> None:
         """Tell the node watch whether the client depends on one node, so that a rolling restart can wait."""
-        if self._merge.since and len(self._trusted()) == 1:
+        if self._merge.since and len(self._trusted()) == 1 and not self._is_locked_out():
             self._shard.watch.single_linked.add(self)
         else:
             self._shard.watch.single_linked.discard(self)
+
+    def _is_locked_out(self) -> bool:
+        """Return whether all healthy nodes without a trusted link have denied the client.
+
+        A subscriber stays connected when its password is removed, but it never gets a second link again.
+        If that subscriber counted as at risk, a rolling restart would wait for ever.
+        """
+        denying = {node for node, pause in self._pauses.items() if pause.is_denied}
+        if not denying:
+            return False
+        healthy = self._shard.tracker.nodes().keys() - self._shard.watch.lagging
+        return healthy <= denying | {link.node for link in self._trusted()}
 
     def _leaves_no_gap(self, link: SubscriptionLink) -> bool:
         if not self._merge.since:  # no subscription is in effect, so there is nothing to miss
@@ -380,7 +394,7 @@ class SubscriptionLinks:
         if failed.node in self._pauses:
             length_s = 2 * self._pauses[failed.node].length_s
         length_s = min(length_s, RETRY_REFUSED_MAX_S if failed.is_refused else RETRY_MAX_S)
-        self._pauses[failed.node] = _NodePause(self._proxy.now + length_s, length_s)
+        self._pauses[failed.node] = _NodePause(self._proxy.now + length_s, length_s, failed.is_denied)
 
     def _drop_unresponsive(self) -> None:
         """Drop the links to nodes that are silent or removed, and close a client that has waited too long.

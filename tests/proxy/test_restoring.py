@@ -369,27 +369,56 @@ def test_blocked_clients_get_an_error_if_the_link_queue_stands_still(
     assert workers[-1].take()[0].startswith("-CLUSTERDOWN")
 
 
+def is_reconnecting(cluster: Cluster, *login: str) -> bool:
+    """Return whether the doctor reports an error about the proxy, which makes a rolling restart wait."""
+    leader = cluster.leader()
+    status = NodeStatus(leader.id, "", 0, info(leader.client().ask(*login, "INFO health")[-1]))
+    assert proxy_checks.proxies_of([status])
+    return any(each.level is Level.TROUBLE for each in proxy_checks.judge([status]))
+
+
 def test_a_rolling_restart_that_waits_for_the_doctor_closes_no_subscriber(
     cluster: Cluster, proxy: VirtualProxy
 ) -> None:
-    def is_reconnecting() -> bool:
-        leader = cluster.leader()
-        status = NodeStatus(leader.id, "", 0, info(leader.client().ask("INFO health")[0]))
-        return any(each.level is Level.TROUBLE for each in proxy_checks.judge([status]))
-
     crowd = [proxy.client().send("SUBSCRIBE news") for _ in range(100)]
     cluster.advance(300)
-    assert not is_reconnecting()
+    assert not is_reconnecting(cluster)
     proxy.connect_s = 0.5
     for name in cluster.names:
         proxy.kill(name)
         cluster.boot(name)
         cluster.advance(3_000)
         deadline_ms = cluster.now + 60_000
-        while is_reconnecting():
+        while is_reconnecting(cluster):
             assert cluster.now < deadline_ms
             cluster.advance(500)
     assert not any(each.is_closed for each in crowd)
+
+
+@pytest.mark.parametrize(
+    ("login", "change"),
+    [
+        ("AUTH ann old", "ACL SETUSER ann <old >new"),
+        ("AUTH ann old", "ACL SETUSER ann -subscribe"),
+        ("PING", "ACL SETUSER default >new"),
+    ],
+)
+def test_a_rolling_restart_does_not_wait_for_a_subscriber_that_the_nodes_deny(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, login: str, change: str
+) -> None:
+    """The subscriber keeps its first link, but can never get a second one."""
+    app.ask("ACL SETUSER admin on >secret ~* +@all", "ACL SETUSER ann on >old &* +@all", "AUTH admin secret")
+    subscriber = proxy.client().send(login, "SUBSCRIBE news")
+    cluster.advance(300)
+    assert app.ask(change) == [b"OK"]
+    proxy.connect_s = 1.0
+    proxy.kill("node1")
+    cluster.boot("node1")
+    cluster.advance(1_800)
+    assert is_reconnecting(cluster, "AUTH admin secret")  # one node has denied it, but the other may not
+    cluster.advance(3_000)
+    assert not is_reconnecting(cluster, "AUTH admin secret")
+    assert not subscriber.is_closed
 
 
 def test_a_new_client_can_end_a_busy_script(cluster: Cluster, proxy: VirtualProxy) -> None:
