@@ -238,6 +238,29 @@ def test_rolling_restart_keeps_the_clients_of_the_proxy_served(script: Script) -
 
 
 @pytest.mark.system
+def test_rolling_restart_stops_no_node_while_subscribers_are_at_risk(
+    script: Script, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The proxy may still be busy with a node that has stopped before the rolling restart."""
+    report = (
+        f"id={1:016x},name=p,version=1,clients=1,maxclients=9,uptime=60,leaderless=0,stopping=0,"
+        "abandoning=0,abandoned_ago=60,cpu=1,cpu_sustained=1,subscribers_at_risk=1"
+    )
+    script.cluster.start()
+    pids = script.pids()
+    lifecycle._wait_until_ready(script.cluster)
+    monkeypatch.setattr(lifecycle, "START_TIMEOUT", 1.0)
+    directory = ClusterDirectory(script.cluster.directory)
+    cluster = directory.open()
+    with script.cluster.wait_for_leader().connect() as proxy, ThreadPoolExecutor(1) as pool:
+        proxy.call("IRONKV", "LEADER", "", report, "")
+        restart = pool.submit(lifecycle.restart_in_turn, directory, cluster, cluster.nodes, lifecycle.GRACE_S)
+        wait_for(lambda: proxy.call("IRONKV", "LEADER", "", report, "") and restart.done(), "it gives up")
+    assert script.pids() == pids
+    assert "has not connected all its subscribers" in str(restart.exception())
+
+
+@pytest.mark.system
 def test_orderly_starts_cause_no_finding(script: Script) -> None:
     script.cluster.start()
     for _ in range(5):

@@ -95,12 +95,12 @@ def restart_in_turn(
             _launch(directory, cluster, absent)
         leader = _wait_until_ready(shard)
         while left:
+            _wait_for_subscribers(shard)
             node = next((each for each in left if each.id != leader), left[0])
             left.remove(node)
             stop([node], grace_s)
             _launch(directory, cluster, [node])
             leader = _wait_until_ready(shard)
-            _wait_for_subscribers(shard)
         _make_preferred_lead(shard, own)
 
 
