@@ -211,7 +211,8 @@ class ProxyCore:
     def _describe(self) -> bytes:
         """Return the report for the nodes, in the form that `features.health.proxies` accepts."""
         silent_s = max(shard.silent_s for shard in self.shards.all)
-        at_risk = sum(shard.watch.subscribers_at_risk for shard in self.shards.all)
+        # Each subscriber has links to all shards, so a sum would count it several times.
+        at_risk = max(shard.watch.subscribers_at_risk for shard in self.shards.all)
         return (
             f"{self._identity},clients={len(self.clients)},maxclients={self.options.maxclients},"
             f"uptime={int(self.now)},leaderless={int(silent_s)},stopping={int(self.is_draining)},"

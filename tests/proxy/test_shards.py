@@ -353,6 +353,18 @@ def test_a_subscriber_that_needs_a_lost_shard_delays_no_write(made: Shards) -> N
     assert subscriber.is_closed
 
 
+def test_a_subscriber_that_is_at_risk_at_two_shards_is_reported_once(made: Shards) -> None:
+    """One machine often runs a node of each shard, so these nodes restart together."""
+    stage = Stage(made, (3, 3))
+    stage.ask("SUBSCRIBE c")
+    stage.proxy.connect_s = 5.0
+    for shard in (stage.first, stage.second):
+        stage.proxy.crash(shard, min(node.id for node in shard.followers()))
+    made.advance(500)
+    assert [shard.watch.subscribers_at_risk for shard in stage.proxy.proxy.shards.all] == [1, 1]
+    assert b",subscribers_at_risk=1," in stage.first.ask("INFO health")[0]
+
+
 def test_a_subscriber_gets_each_message_once_from_old_and_new_shards(stage: Stage) -> None:
     subscriber = stage.proxy.client()
     direct = stage.first.client()
