@@ -187,6 +187,10 @@ class Dispatcher(ClientPart):
         """
         if self._queue.blocked_at is None:
             return False
+        if self._client.listens:  # a late invalidation would leave a stale value in the application's cache
+            return False
+        if self._socket.blocks_until is not None and self._queue.is_amid_pipeline:
+            return False  # the proxy is stopping, and must complete this pipeline before it exits
         blocked_s = self._proxy.network.now() - self._queue.blocked_at
         return block_timeout_s(self._requests[0]) - blocked_s > self._proxy.options.failover_timeout_s
 

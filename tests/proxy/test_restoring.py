@@ -369,6 +369,34 @@ def test_blocked_clients_get_an_error_if_the_link_queue_stands_still(
     assert workers[-1].take()[0].startswith("-CLUSTERDOWN")
 
 
+@pytest.mark.usefixtures("single_slots")
+def test_a_blocked_client_with_tracking_does_not_wait_behind_other_blocked_clients(
+    cluster: Cluster, proxy: VirtualProxy
+) -> None:
+    for _ in range(20):
+        proxy.client().send("BLPOP jobs 0")
+    tracking = proxy.client().send("HELLO 3", "CLIENT TRACKING ON BCAST", "BLPOP jobs 0")
+    workers_in_a_failover(proxy, "", count=0)
+    cluster.advance(2_000)
+    tracking.take()
+    cluster.leader().client().ask("SET k v")
+    cluster.advance(100)
+    assert tracking.take() == [[b"invalidate", [b"k"]]]
+
+
+@pytest.mark.usefixtures("single_slots")
+def test_a_proxy_that_stops_completes_a_pipeline_before_it_reconnects_blocked_clients(
+    cluster: Cluster, proxy: VirtualProxy, app: Application
+) -> None:
+    """If the proxy exited before the last reply, the client's library would send the INCR again."""
+    app.send("INCR n", "BLPOP jobs 0")
+    workers_in_a_failover(proxy, "BLPOP jobs 0", count=20)
+    cluster.advance(100)
+    proxy.proxy.drain()
+    cluster.advance(3_000)
+    assert app.take() == [1, None]
+
+
 def is_reconnecting(cluster: Cluster, *login: str) -> bool:
     """Return whether the doctor reports an error about the proxy, which makes a rolling restart wait."""
     leader = cluster.leader()
