@@ -15,6 +15,7 @@ import threading
 import time
 from collections import Counter
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -42,6 +43,8 @@ NOT_RUN = 77
 FULL = {"minutes": 60.0, "backlog": 100_000, "outage_minutes": 3.0}
 DAILY = {"minutes": 10.0, "backlog": 12_000, "outage_minutes": 1.0}
 """Defaults of the shorter run for daily use."""
+DAILY_CARELESS = 2
+"""Number of careless requests that the daily run draws by its seed. All of them would take ten minutes."""
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -51,7 +54,7 @@ def _parser() -> argparse.ArgumentParser:
     form.add_argument("--shards", action="store_true", help="with two shards and moves, without the month")
     parser.add_argument("--redis", action="store_true", help="the control: only the clients, against Redis")
     parser.add_argument("--no-upgrade", action="store_true", help="stay on the previous version")
-    parser.add_argument("--daily", action="store_true", help="all phases, with 10 minutes in place of 60")
+    parser.add_argument("--daily", action="store_true", help="all phases, in about a quarter of the time")
     parser.add_argument("--minutes", type=float, help="of the ordinary month, at least (60)")
     parser.add_argument("--backlog", type=int, help="jobs of each queue (100000)")
     parser.add_argument("--outage-minutes", type=float, help="of kills and freezes (3; with --shards, 60)")
@@ -77,6 +80,8 @@ def _options() -> argparse.Namespace:
     given = parser.parse_args()
     defaults = DAILY if given.daily else FULL
     parser.set_defaults(**defaults)
+    if given.daily:
+        parser.set_defaults(careless=Random(given.seed).sample([*ATTACKS], DAILY_CARELESS))
     if given.shards:  # this form has outages in place of the month
         parser.set_defaults(outage_minutes=defaults["minutes"])
     return parser.parse_args()

@@ -239,7 +239,9 @@ class CheckedRun(ABC):
             with OfflineNode(restored / name) as copy, OfflineNode(shard.nodes[0].data_dir) as original:
                 keyspace = copy.state().keyspace
                 if self._options.shards:  # a restore gives the shards a new map, on purpose
-                    keyspace.tables.sharding = original.state(live[name].index).keyspace.tables.sharding
+                    # The map is settled, but a snapshot during the restore may have made the entry of
+                    # `live` unreachable. So take the map from the node's newest state.
+                    keyspace.tables.sharding = original.state().keyspace.tables.sharding
             digest = digest_of_keyspace(keyspace)
             text = f"the restore of {name} at entry {live[name].index:,} has the digest {digest.hex()}"
             if digest == live[name].digest:
