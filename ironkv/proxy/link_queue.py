@@ -37,8 +37,8 @@ IDLE_MAX: Final = tls.AT_ONCE
 An idle link keeps its slot until the node has answered it. Without TLS, the node's kernel accepts thousands
 of connections immediately, so only a reply shows that the node keeps up.
 
-A link needs about four turns of the node's event loop until that answer. With only four slots, a leader whose
-turns took 60 ms needed two minutes for 2,000 subscribers, each of which depended on one node in the meantime.
+A link needs several turns of the node's event loop until that answer, and a busy node has long turns. With
+only four slots, such a node accepted 15 subscribers a second, and the others depended on one node meanwhile.
 """
 
 
