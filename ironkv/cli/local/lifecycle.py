@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import shlex
 import shutil
@@ -143,24 +144,33 @@ def _wait_until_ready(shard: NodeSet) -> str:
 
 
 def _wait_for_subscribers(shard: NodeSet) -> None:
-    """Wait until the proxies have connected all their subscribers to two nodes again. Raises Refused."""
+    """Wait until the proxies have connected all their subscribers to two nodes again.
 
-    def status_of(node: Node) -> NodeStatus:
-        with node.connect() as client:
-            return NodeStatus(node.id, node.host, node.port, info(client.call("INFO", "health")))
-
-    def is_none_at_risk() -> bool:
-        try:
-            proxies = proxies_of([*map(status_of, shard.nodes)])
-        except (OSError, ErrorReply):
-            return False
-        return not any(each.subscribers_at_risk for each in proxies)
-
-    try:
-        wait_for(is_none_at_risk, "the proxies reconnect their subscribers", START_TIMEOUT, 0.2)
-    except NeverHappened:
-        why = "a proxy has not connected all its subscribers to a second node in time"
-        raise Refused(f"{why}, so no further node is restarted") from None
+    The wait may take as long as the number of the remaining subscribers falls. Raises Refused.
+    """
+    deadline = time.monotonic() + START_TIMEOUT
+    fewest = math.inf
+    while True:
+        statuses = []
+        why = ""
+        for node in shard.nodes:
+            try:
+                with node.connect() as client:
+                    health = info(client.call("INFO", "health"))
+                statuses.append(NodeStatus(node.id, node.host, node.port, health))
+            except (OSError, ErrorReply) as error:
+                why = f"{node.id} does not answer INFO ({error})"
+        if not why:
+            at_risk = sum(proxy.subscribers_at_risk for proxy in proxies_of(statuses))
+            if not at_risk:
+                return
+            why = f"the proxies have not connected {at_risk:,} of their subscribers to a second node in time"
+            if at_risk < fewest:
+                fewest = at_risk
+                deadline = time.monotonic() + START_TIMEOUT
+        if time.monotonic() >= deadline:
+            raise Refused(f"{why}, so no further node is restarted")
+        time.sleep(0.2)
 
 
 def start_proxy(proxy: LocalProxy) -> None:
