@@ -196,8 +196,7 @@ class Connection(Client, asyncio.Protocol):
             self.flush()
         if len(data) >= FULL and (len(requests) > 1 or parser.overhead >= FULL) and not self.closing:
             self.pause_reading("turn")
-            self.schedule_flush()
-            self.server.group.wake()
+            self._flush_again()
         self.clients.charge_buffer(len(data) + parser.overhead)
 
     def _run_pipelined(self) -> None:
@@ -301,8 +300,7 @@ class Connection(Client, asyncio.Protocol):
             return
         ahead = self._ahead()
         self._pauses.add("turn")  # `flush` lifts this pause, which schedules the next call
-        self.schedule_flush()
-        self.server.group.wake()
+        self._flush_again()
         try:
             self._parse(ahead.take())
         except Exception:  # the event loop does the same after an exception in `data_received`
@@ -374,12 +372,13 @@ class Connection(Client, asyncio.Protocol):
         self.dirty = False
         if self._own_pushes:
             self.push_own()
+        is_large = self.output_bytes > OUT_SLICE
         if self.out:
             if self.lost:
                 self._drop_output()
             elif HELD in self._pauses or (self.gathers_replies and self._awaits_further_replies()):
                 pass
-            elif self.output_bytes > OUT_SLICE:
+            elif is_large:
                 self._send_slices()
             else:
                 data = b"".join(self.out)
@@ -406,10 +405,18 @@ class Connection(Client, asyncio.Protocol):
         is_input_over = self.ending or self._is_finishing
         if self.closing or (is_input_over and not self._queue and READ_AHEAD not in self._pauses):
             self._close()
+        elif self._queue and is_large:
+            # The socket of a fast reader never fills up, and that of a disconnected client takes everything.
+            # Without this break, other clients would wait until the whole pipeline has been answered.
+            self.server.group.scheduler.call_soon(self._flush_again)
         elif self._queue:
             self._loop.run(self)
-            self.schedule_flush()
-            self.server.group.wake()
+            self._flush_again()
+
+    def _flush_again(self) -> None:
+        """Have `flush` called again, even if the node has no other work."""
+        self.schedule_flush()
+        self.server.group.wake()
 
     def _awaits_further_replies(self) -> bool:
         """Return whether to hold back the output, so that it shares a socket write with later replies.

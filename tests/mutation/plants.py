@@ -1204,6 +1204,13 @@ PLANTS: Final = (
         SESSIONS,
     ),
     Plant(
+        "a pipeline of large replies keeps other clients waiting",
+        "server/connection.py",
+        "elif self._queue and is_large:",
+        "elif False:",
+        ("tests/server/test_pressure.py",),
+    ),
+    Plant(
         "replies wait for a blocked command behind them",
         "server/connection.py",
         " and len(self.out) == 1",
@@ -1342,6 +1349,13 @@ PLANTS: Final = (
         "return len(self.single_linked)",
         "return 0",
         ("tests/proxy/test_restoring.py",),
+    ),
+    Plant(
+        "a subscriber that has lost a link is not at risk until its next check",
+        "proxy/subscription_links.py",
+        "        self._lengthen_pause(link)\n        self._update_risk()\n",
+        "        self._lengthen_pause(link)\n",
+        (WHOLE,),
     ),
     Plant(
         "a request fails while its link advances in the proxy's own queue",

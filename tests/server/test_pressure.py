@@ -125,6 +125,23 @@ def test_unsent_replies_are_freed_after_a_reset(client: Client) -> None:
     assert client.node.client().ask("GET last") == [b"1"]
 
 
+@pytest.mark.parametrize("has_disconnected", [False, True])
+def test_pipeline_of_large_replies_lets_other_clients_run(client: Client, has_disconnected: bool) -> None:
+    """Neither a fast reader nor a disconnected client ever causes backpressure."""
+    set_big(client)
+    client.transport.stuck = True
+    client.send(*["GET big"] * 20, "SET last 1")
+    if has_disconnected:
+        client.connection.connection_lost(ConnectionResetError())
+    else:
+        client.transport.stuck = False
+        client.transport.drain()
+    client.node.server.clients.flush()
+    assert client.connection.queued > 10
+    client.node.cluster.advance(200)
+    assert client.node.client().ask("GET last") == [b"1"]
+
+
 def test_unread_small_replies_pause_reading_from_the_client(client: Client) -> None:
     assert client.ask("SET a 1") == [b"OK"]
     client.transport.stuck = True

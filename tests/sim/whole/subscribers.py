@@ -17,6 +17,8 @@ import hiredis
 
 from ironkv.features.pubsub.subscriptions import SubscriptionKind
 from ironkv.proxy.client import ProxyClient
+from ironkv.proxy.core import ProxyCore
+from ironkv.proxy.subscription_links import SubscriptionLinks
 from ironkv.resp.positions import Position
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
@@ -63,6 +65,18 @@ def check_counts(cluster: Cluster, members: list[str]) -> None:
         )
 
 
+def check_subscribers_at_risk(proxy: ProxyCore) -> None:
+    """Check the set on which a rolling restart relies against the links of each subscriber."""
+    watch = proxy.shards.first.watch
+    must(watch.single_linked <= watch.watchers.keys(), "a closed subscriber still counts as at risk")
+    for links in watch.watchers:
+        assert isinstance(links, SubscriptionLinks)
+        if not links._is_changing:  # the client has no confirmation yet
+            is_at_risk = links.has_subscriptions and len(links._trusted()) == 1
+            is_counted = links in watch.single_linked
+            must(is_counted == is_at_risk, f"a subscriber at risk: {is_at_risk}, but counted: {is_counted}")
+
+
 class Messages:
     """Check that all nodes deliver a numbered message at one position, whoever is subscribed."""
 
@@ -101,6 +115,7 @@ class SequentialClient(asyncio.Protocol):
         if self.is_stopped:
             return
         proxies = self.proxies
+        check_subscribers_at_risk(proxies.proxy)
         proxies.world.after(self.chance.expovariate(1 / self._pause_ms), self.go_on)
         if self._end is None:
             self._end, self._reader = End(self, proxies.post), hiredis.Reader(replyError=Error)
