@@ -26,6 +26,7 @@ from tests.serial.grammar import GROUPS, Grammar, Scale, templates
 from tests.sim.checks import must
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.clients import CACHE, CACHED_KEYS, NOT_DONE
+from tests.sim.whole.inspection import database_of
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -123,7 +124,7 @@ class FeedClients:
                 feed = keyspace.tables.change_feeds.by_stream.get((copying.db, copying.stream))
                 is_level = feed is not None and id_text(feed.last_id) == copying.last_id
                 if is_level and reader.has_caught_up and wrong.get(reader.name) != []:
-                    database = keyspace.database(copying.db)
+                    database = database_of(keyspace, copying.db)
                     keys = matching_keys(database, feed.rule.prefixes)
                     wrong[reader.name] = differences(copying.copies, database, keys)
         must(not any(wrong.values()), f"the copy of a reader differs from the store: {wrong}")

@@ -23,6 +23,7 @@ from tests.sim.checks import must
 from tests.sim.whole import seeds
 from tests.sim.whole.callers import Request
 from tests.sim.whole.clients import SCRIPT
+from tests.sim.whole.inspection import database_of
 from tests.sim.whole.sole_writer import SoleWriter, is_error
 
 if TYPE_CHECKING:
@@ -123,7 +124,7 @@ class DocumentClient(SoleWriter):
                     for call in chain.from_iterable(request.calls for request in requests):
                         trial.run(call)
                     possible.add(trial.text())
-            stored = keyspace.database(0).values[slot_of(key)].get(key)
+            stored = database_of(keyspace, 0).values[slot_of(key)].get(key)
             text = None if stored is None else stored.text()
             must(text in possible, f"{key!r} holds {text!r} instead of one of {possible}")
 

@@ -18,6 +18,7 @@ from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole.callers import Request
 from tests.sim.whole.clients import SCRIPT
+from tests.sim.whole.inspection import database_of
 from tests.sim.whole.sole_writer import SoleWriter, is_error
 
 if TYPE_CHECKING:
@@ -133,7 +134,7 @@ class FilterClient(SoleWriter):
         """Check the final state of all filters."""
         self.hang_up()
         for key, known in self._known.items():
-            stored: Any = keyspace.database(0).values[slot_of(key)].get(key)
+            stored: Any = database_of(keyspace, 0).values[slot_of(key)].get(key)
             lost = [item for item in known.items if stored is None or item not in stored]
             must(not lost, f"{key!r} has lost the items {lost}")
             counted = 0 if stored is None else stored.layout.items

@@ -34,6 +34,7 @@ from tests.sim.checks import must
 from tests.sim.whole import seeds
 from tests.sim.whole.callers import FIRST_PORT, encode
 from tests.sim.whole.former_user import FormerUser
+from tests.sim.whole.inspection import database_of
 from tests.sim.whole.intruder import Intruder
 from tests.sim.whole.obstacles import DISCARDED, Obstacles
 from tests.sim.whole.refusals import check_refusal, is_refusal
@@ -242,7 +243,7 @@ class Proxies:
         """Compare the replies with the final state."""
         assert leader.process is not None
         keyspace = leader.process.keyspace
-        database = keyspace.database(0 if self.cluster.mode == "redirect" else int(DATABASE))
+        database = database_of(keyspace, 0 if self.cluster.mode == "redirect" else int(DATABASE))
 
         def values(key: bytes, database: Database = database) -> list[bytes]:
             found: Any = TABLE[b"LRANGE"].handler(database, [b"LRANGE", key, b"0", b"-1"], keyspace.stamp_ms)
@@ -250,12 +251,14 @@ class Proxies:
 
         for each in self.applications:
             each.check(values(each.key))
-        is_written = TABLE[b"EXISTS"].handler(keyspace.database(0), [b"EXISTS", DISCARDED], keyspace.stamp_ms)
+        is_written = TABLE[b"EXISTS"].handler(
+            database_of(keyspace, 0), [b"EXISTS", DISCARDED], keyspace.stamp_ms
+        )
         must(not is_written, "a command of a discarded transaction has run")
         self.cluster.checks.messages.check()
         self.listener.check()
         if self.cluster.marked is not None:
-            self.cluster.marked.check(partial(values, database=keyspace.database(0)))
+            self.cluster.marked.check(partial(values, database=database_of(keyspace, 0)))
         seen = Counter(self.popped + values(QUEUE))
         must(max(seen.values(), default=1) == 1, f"an element was pushed twice: {seen.most_common(1)}")
         must(seen.keys() <= self.queued.keys(), "the queue had an element whose push was refused")

@@ -56,6 +56,7 @@ from tests.server.long_reads import signal
 from tests.sim.checks import must
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.computer import Broken
+from tests.sim.whole.inspection import database_of
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -310,7 +311,7 @@ class Searches:
         plain = reader.gets()
         definition = keyspace.tables.indexes.get(args[1])
         assert definition is not None
-        db = keyspace.database(0)
+        db = database_of(keyspace, 0)
         # The result must hold at the time of the read, and must not rely on an expiry that is not logged.
         for now_ms in (keyspace.now_ms, keyspace.stamp_ms):
             expected = scan(db, definition, args[2], now_ms)
@@ -322,7 +323,7 @@ class Searches:
     def _note_result(self, keyspace: Keyspace, args: Args) -> None:
         definition = keyspace.tables.indexes.get(args[1])
         assert definition is not None
-        db = keyspace.database(0)
+        db = database_of(keyspace, 0)
         documents = scan(db, definition, args[2], keyspace.now_ms)
         if args[2] == KNN:
             for key, fields in documents.items():
@@ -333,7 +334,7 @@ class Searches:
         self.results.setdefault(args[-1], []).append(rows_of(args, documents))
 
     def _check_indexes(self, keyspace: Keyspace) -> None:
-        db = keyspace.database(0)
+        db = database_of(keyspace, 0)
         indexer = indexer_of(keyspace)
         for index in indexer.indexes.values():
             if index.breakage is not None and index.breakage.key not in indexer.shared.keys:
