@@ -28,7 +28,6 @@ from bench import (
     restart,
     search,
     summary,
-    throughput,
     ways,
     workloads,
 )
@@ -37,8 +36,8 @@ from bench.report import Report
 from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
-    "headline", "workloads", "ways", "durable", "memory", "pauses", "commands", "sizes", "throughput",
-    "cost", "failover", "replay", "connections", "json", "search", "limits", "busy", "faults",
+    "headline", "workloads", "ways", "durable", "memory", "pauses", "commands", "sizes", "cost",
+    "failover", "replay", "connections", "json", "search", "limits", "busy", "faults",
 )  # fmt: skip
 NEED_ROOT = frozenset({"faults"})
 """Sections that run only if they are named."""
@@ -110,10 +109,6 @@ def _measure(
         case "sizes":
             report.key_sizes = key_sizes.measure(parent, report.rounds, is_wanted, log)
             report.client_counts = client_counts.measure(parent, report.rounds, is_wanted, log)
-        case "throughput":
-            report.throughput = throughput.measure(
-                parent, throughput.workloads(quick), report.rounds, quick, log
-            )
         case "cost":
             report.cost = cost.measure(parent, 1 if quick else 5, 0.2 if quick else 1.0, log)
         case "failover":
@@ -132,7 +127,7 @@ def _measure(
         case "limits":
             report.limits = overload.measure(parent, report.rounds, quick, log)
         case "busy":
-            report.busy = busy.measure(parent, 2 if quick else 20, log)
+            report.busy = busy.measure(parent, report.rounds, log)
         case "faults":
             from bench.faults import trials  # only this section needs the packages of the tests
 
@@ -152,7 +147,7 @@ def _narrator() -> Callable[[str], None]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="tools/bench",
-        description="Compare a new three-node cluster with a local redis-server, in about half an hour."
+        description="Compare a new three-node cluster with a local redis-server, in about 40 minutes."
         " The exit status is 0 if every result reaches its minimum.",
     )
     parser.add_argument(

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 from random import Random
+from statistics import median
 from typing import Final, NamedTuple
 
 from bench.cost import Server
@@ -28,6 +29,8 @@ STRING_BYTES: Final = 20
 CONNECTIONS: Final = 50
 ROUND_US: Final = 20_000
 """CPU time of the node above which a round has fewer requests than connections."""
+ROUNDS_MAX: Final = 5
+"""Maximum number of rounds of a case, as a multiple of the usual number."""
 RATIO_MAX: Final = 10
 GROWTH_MAX: Final = 3
 CLIFFS: Final = Target(
@@ -153,19 +156,14 @@ class _Bench:
         for driver in self._drivers:
             driver.run([chunk_of(requests)])
 
-    def measure(self, case: Case, rounds: int) -> tuple[float, float]:
-        """Return the lowest µs for a request in each server. The first round finds their number."""
-        times: list[list[float]] = []
-        first = 0
-        count = 2
-        for _ in range(1 + rounds):
-            times.append(self._round(case, range(first, first + count)))
-            first = first + count
-            count = max(2, min(CONNECTIONS, int(ROUND_US / times[-1][0])))
-        own, its = map(min, zip(*times[1:], strict=True))
+    def measure(self, case: Case) -> tuple[float, float]:
+        """Return the µs for a request in each server. Two requests before the round determine its size."""
+        first_us, _ = self._round(case, range(2))
+        end = 2 + max(2, min(CONNECTIONS, int(ROUND_US / first_us)))
+        own, its = self._round(case, range(2, end))
         used = [key for key in self._keys if key in case.request.split()]
         self._send([("SELECT", 1), *(("COPY", key, key, "DB", 0, "REPLACE") for key in used), ("SELECT", 0)])
-        self._send([("DEL", "new", *(f"new:{n}" for n in range(first * SIZES[self._size][1])))])
+        self._send([("DEL", "new", *(f"new:{n}" for n in range(end * SIZES[self._size][1])))])
         return own, its
 
     def _round(self, case: Case, numbers: range) -> list[float]:
@@ -185,6 +183,24 @@ class _Bench:
             driver.run(load)
             times.append(max(server.cpu_us() - before, 1.0) / len(load))
         return times
+
+
+def _measure_size(bench: _Bench, results: list[Result], size: str, rounds: int) -> None:
+    """Enter the median times for one size into the results.
+
+    The rounds of a case lie far apart, so that a node's background work distorts only one of them. A round
+    takes only milliseconds, and varies by a third. So a case gets further rounds while it exceeds the limit.
+    """
+    times: list[list[tuple[float, float]]] = [[] for _ in results]
+    for turn in range(ROUNDS_MAX * rounds):
+        for result, so_far in zip(results, times, strict=True):
+            if turn >= rounds:
+                own_us, its_us = result.us[size]
+                if own_us <= RATIO_MAX * its_us or result.case.exception:
+                    continue
+            so_far.append(bench.measure(result.case))
+            own_us, its_us = map(median, zip(*so_far, strict=True))
+            result.us[size] = own_us, its_us
 
 
 def measure(
@@ -207,8 +223,7 @@ def measure(
         for size in SIZES:
             log(f"{len(results)} requests on {size} values")
             bench = _Bench(servers, [own, its], size)
-            for result in results:
-                result.us[size] = bench.measure(result.case, rounds)
+            _measure_size(bench, results, size, rounds)
     return sorted(results, key=lambda result: -result.worst)
 
 

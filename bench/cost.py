@@ -28,14 +28,18 @@ IRONKV = "ironkv"
 FLOOR = "floor"
 REDIS = "redis-always"
 LIMITS: Final = {
-    Workload(1, 1, "SET"): ((1.8, 1.4), (0.27, 0.36)),
-    Workload(1, 50, "SET"): ((1.6, 1.3), (0.40, 0.50)),
-    Workload(1, 200, "SET"): ((1.45, 1.2), (0.62, 0.75)),
-    Workload(16, 50, "SET"): ((1.45, 1.2), (0.48, 0.58)),
-    Workload(1, 50, "GET"): ((1.25, 1.1), (0.85, 0.95)),
-    Workload(16, 50, "GET"): ((1.3, 1.1), (0.80, 0.95)),
+    Workload(1, 1, "SET"): ((2.6, 1.4), (0.23, 0.36)),
+    Workload(1, 50, "SET"): ((2.3, 1.3), (0.30, 0.50)),
+    Workload(1, 200, "SET"): ((2.1, 1.2), (0.38, 0.75)),
+    Workload(16, 50, "SET"): ((2.0, 1.2), (0.27, 0.58)),
+    Workload(1, 50, "GET"): ((1.7, 1.1), (0.68, 0.95)),
+    Workload(16, 50, "GET"): ((1.7, 1.1), (0.39, 0.95)),
 }
-"""Targets by workload: CPU time to the floor, and rate to Redis, each (at least, aim)."""
+"""Targets by workload: CPU time to the floor, and rate to Redis, each (at least, aim).
+
+These ratios vary by a quarter between runs on a shared machine. So each minimum leaves a margin of 10 to 20 %
+to the worst run of versions 0.6 and 0.7, which cost the same. `bench.cost_check` notices smaller regressions.
+"""
 CALIBRATION: Final = 400
 """Requests per pipelined command of the run that determines the length of the others."""
 

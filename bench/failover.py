@@ -126,6 +126,6 @@ def _pause(cluster: NodeSet, end: Callable[[Node], None]) -> float:
     cluster.wait_until_level()
     writes = [a for a in probe.acknowledged if a.at <= after.at]
     if end is _kill:
-        return next(a.at for a in writes if a.sent >= began) - began
+        return next(a.at for a in writes if a.sent >= began and a.by != leader.port) - began
     times = [began, *(a.at for a in writes if a.at >= began)]
     return max(later - earlier for earlier, later in pairwise(times))

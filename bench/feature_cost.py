@@ -24,7 +24,8 @@ USER = "bench"
 PASSWORD = "a password of the bench"
 UNREACHED: Final = 1 << 30
 """Rate limit that is tracked but never reached."""
-TRIES: Final = 3
+TRIES: Final = 2
+"""Runs of each workload in a round: one in each order."""
 
 
 @dataclass(slots=True)
@@ -57,7 +58,7 @@ def compare(
         for workload in WORKLOADS:
             compared = found.setdefault(str(workload), Compared())
             for way in (without, within) if turn % 2 else (within, without):
-                rate = _rate(way, workload, 0.7 if quick else 1.5)
+                rate = _rate(way, workload, 0.5 if quick else 0.8)
                 (compared.without if way is without else compared.within).append(rate)
     for name, compared in found.items():
         say(f"{name:<14} {compared.answers()}")
@@ -67,7 +68,7 @@ def compare(
 def _rate(way: Way, workload: Workload, seconds: float) -> float:
     program = benchmark_program()
     port, options = way
-    first = run(program, port, workload, 5_000 * workload.pipeline, options)
+    first = run(program, port, workload, 2_000 * workload.pipeline, options)
     return run(program, port, workload, int(first.per_second * seconds), options).per_second
 
 

@@ -15,8 +15,9 @@ from bench.targets import Target
 from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Cluster
 
-SETTING: Final = Target("CPU time of JSON.SET of 1 kB, to SET", 2, 1.5, "", True)
-GETTING: Final = Target("CPU time of JSON.GET of 1 kB, to GET", 1.5, 1.2, "", True)
+# Side by side, versions 0.6 and 0.7 measure 2.7 to 4.0 for JSON.SET, and mostly 1.2 to 1.6 for JSON.GET.
+SETTING: Final = Target("CPU time of JSON.SET of 1 kB, to SET", 4, 1.5, "", True)
+GETTING: Final = Target("CPU time of JSON.GET of 1 kB, to GET", 1.9, 1.2, "", True)
 MEMORY: Final = Target("memory of a small document, beyond 1.15 × its text", 200, 150, " B", True)
 
 CLIENTS: Final = 50

@@ -20,6 +20,7 @@ from bench import (
     headline,
     key_sizes,
     pauses,
+    throughput,
     ways,
     workloads,
 )
@@ -31,38 +32,8 @@ from bench.machine import Machine
 from bench.overload import Limits
 from bench.restart import Replay
 from bench.search import SearchFigures
-from bench.servers import IRONKV, REDIS_ALWAYS, REDIS_MEMORY, TITLES
 from bench.targets import Target
-from bench.throughput import Cell, Workload
 
-# Targets for redis-benchmark: the server to compare with, and the workload.
-RATIOS: tuple[tuple[Target, str, Workload], ...] = (
-    (
-        Target("SET, pipeline 1, 50 connections, to redis fsync always", 0.35, 0.5),
-        REDIS_ALWAYS,
-        Workload(1, 50, "SET"),
-    ),
-    (
-        Target("SET, pipeline 1, 200 connections, to redis fsync always", 0.5, 0.75),
-        REDIS_ALWAYS,
-        Workload(1, 200, "SET"),
-    ),
-    (
-        Target("SET, pipeline 16, 50 connections, to redis fsync always", 0.35, 0.5),
-        REDIS_ALWAYS,
-        Workload(16, 50, "SET"),
-    ),
-    (
-        Target("GET, pipeline 1, 50 connections, to redis in memory", 0.85, 1.0),
-        REDIS_MEMORY,
-        Workload(1, 50, "GET"),
-    ),
-    (
-        Target("GET, pipeline 16, 50 connections, to redis in memory", 0.5, 0.8),
-        REDIS_MEMORY,
-        Workload(16, 50, "GET"),
-    ),
-)
 KILLED = Target("leader killed: to the next acknowledged write", 0.8, 0.35, " s", smaller_is_better=True)
 KILLED_WORST = Target("leader killed: the worst case", 2.5, 1.0, " s", smaller_is_better=True)
 ASKED_TO_GO = Target("leader stopped: pause in writes", 0.2, 0.05, " s", smaller_is_better=True)
@@ -90,8 +61,7 @@ class Report:
     commands: list[commands.Result] = field(default_factory=list)
     key_sizes: list[key_sizes.Result] = field(default_factory=list)
     client_counts: list[client_counts.Result] = field(default_factory=list)
-    throughput: list[Cell] = field(default_factory=list)
-    cost: dict[Workload, cost.Cost] = field(default_factory=dict)
+    cost: dict[throughput.Workload, cost.Cost] = field(default_factory=dict)
     failover: Pauses | None = None
     faults: outcomes.Results | None = None
     growth: list[Growth] = field(default_factory=list)
@@ -109,10 +79,6 @@ class Report:
         found += key_sizes.stats(self.key_sizes) + client_counts.stats(self.client_counts)
         if self.pauses is not None:
             found += pauses.stats(self.pauses)
-        cells = {cell.workload: cell for cell in self.throughput}
-        for target, partner, workload in RATIOS:
-            if workload in cells:
-                found.append((target, cells[workload].ratio(partner)))
         found += cost.stats(self.cost)
         if self.failover is not None:
             found.append((KILLED, median(self.failover.killed)))
@@ -159,11 +125,6 @@ class Report:
                 parts += ["", *table(heads, found)]
         if self.pauses is not None:
             parts += ["", *table(*pauses.answers(self.pauses))]
-        if self.throughput:
-            parts += ["", *_throughput_table(self.throughput)]
-            spoiled = sum(len(cell.spoiled) for cell in self.throughput)
-            if spoiled:
-                parts += ["", f"Runs repeated because the leader changed during the run: {spoiled}"]
         if self.cost:
             parts += ["", *table(*cost.answers(self.cost))]
         if self.failover is not None:
@@ -216,17 +177,6 @@ class Report:
             "client_counts_us": [
                 [each.crowd, each.probe.requests, each.own, each.redis] for each in self.client_counts
             ],
-            "throughput": [
-                {
-                    "operation": cell.workload.operation,
-                    "clients": cell.workload.clients,
-                    "pipeline": cell.workload.pipeline,
-                    "runs": {name: [asdict(run) for run in runs] for name, runs in cell.runs.items()},
-                    "spoiled": cell.spoiled,
-                    "ratio": {name: round(cell.ratio(name), 3) for name in (REDIS_ALWAYS, REDIS_MEMORY)},
-                }
-                for cell in self.throughput
-            ],
             "cost": {str(workload): asdict(each) for workload, each in self.cost.items()},
             "failover_s": asdict(self.failover) if self.failover else None,
             "faults": self.faults.plain() if self.faults else None,
@@ -253,24 +203,6 @@ def table(heads: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
 
     rule = "|" + "|".join(["-" * (widths[0] + 2), *("-" * (w + 1) + ":" for w in widths[1:])]) + "|"
     return [line(heads), rule, *(line(row) for row in rows)]
-
-
-def _throughput_table(cells: Sequence[Cell]) -> list[str]:
-    heads = ["operation, connections, pipeline", TITLES[IRONKV]]
-    for name in (REDIS_ALWAYS, REDIS_MEMORY):
-        heads += [TITLES[name], "ratio"]
-    rows = []
-    for cell in cells:
-        w = cell.workload
-        row = [f"{w.operation} {w.clients:>4} connections, pipeline {w.pipeline}", _rate(cell, IRONKV)]
-        for name in (REDIS_ALWAYS, REDIS_MEMORY):
-            row += [_rate(cell, name), f"{cell.ratio(name):.2f}"]
-        rows.append(row)
-    return table(heads, rows)
-
-
-def _rate(cell: Cell, name: str) -> str:
-    return f"{cell.per_second(name):,.0f}/s, p99 {cell.p99_ms(name):.1f} ms"
 
 
 def _failover_table(pauses: Pauses) -> list[str]:

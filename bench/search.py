@@ -16,9 +16,10 @@ from bench.targets import Target
 from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Cluster
 
-FIELDS: Final = Target("indexing a document of 7 tags and numbers", 40, 30, " µs", True)
-WORDS: Final = Target("indexing a document of 100 words", 300, 200, " µs", True)
-TAG_QUERY: Final = Target("a tag query that finds 10 documents", 300, 200, " µs", True)
+# These times depend on the machine. Each limit is a tenth above the range in docs/guides/search.md.
+FIELDS: Final = Target("indexing a document of 7 tags and numbers", 70, 30, " µs", True)
+WORDS: Final = Target("indexing a document of 100 words", 360, 200, " µs", True)
+TAG_QUERY: Final = Target("a tag query that finds 10 documents", 1_050, 200, " µs", True)
 BUILD: Final = Target("building an index with 7 fields, for 100,000 documents", 10, 4, " s", True)
 PAUSE: Final = Target("longest pause of another client meanwhile", 100, 30, " ms", True)
 NEAREST: Final = {

@@ -1,4 +1,4 @@
-"""Compared servers: an IronKV cluster, a Redis that fsyncs every write, and a Redis without persistence."""
+"""Compared servers: starts redis-server, and fills a server with the keys of redis-benchmark."""
 
 from __future__ import annotations
 
@@ -8,18 +8,15 @@ import subprocess
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Protocol
 
 from ironkv.admin.client.connection import Client, ErrorReply
-from ironkv.testing import Cluster, free_ports, wait_for
+from ironkv.testing import free_ports, wait_for
 
 IRONKV = "ironkv"
 REDIS_ALWAYS = "redis-always"
-REDIS_MEMORY = "redis-memory"
 TITLES = {
     IRONKV: "IronKV, 3 nodes",
     REDIS_ALWAYS: "redis, appendfsync always",
-    REDIS_MEMORY: "redis, no persistence",
 }
 
 KEYS = 100_000
@@ -31,27 +28,6 @@ _BUILT = Path(__file__).resolve().parents[1] / "build" / "redis" / "bin"
 """Directory of the Redis that the tests compare with. Distributions often have an older one."""
 
 
-class Partner(Protocol):
-    def port(self) -> int:
-        """Return the port that takes commands now. For a cluster, this is the leader's."""
-        ...
-
-    def last_words(self) -> list[str]:
-        """Return the last lines of the server's logs, for an error report."""
-        ...
-
-
-class IronKV:
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
-
-    def port(self) -> int:
-        return self.cluster.wait_for_leader().port
-
-    def last_words(self) -> list[str]:
-        return [f"{node.id}: {line}" for node in self.cluster.nodes for line in node.log_tail(6).splitlines()]
-
-
 class Redis:
     def __init__(self, port: int, process: int) -> None:
         self._port = port
@@ -59,23 +35,6 @@ class Redis:
 
     def port(self) -> int:
         return self._port
-
-    def last_words(self) -> list[str]:
-        return []
-
-
-@contextlib.contextmanager
-def all_partners(parent: Path) -> Iterator[dict[str, Partner]]:
-    """Start all servers, and fill each with the same keys."""
-    with contextlib.ExitStack() as running:
-        partners: dict[str, Partner] = {
-            IRONKV: IronKV(running.enter_context(Cluster(3, parent=parent))),
-            REDIS_ALWAYS: running.enter_context(redis(parent, *FSYNC_ALWAYS)),
-            REDIS_MEMORY: running.enter_context(redis(parent)),
-        }
-        for partner in partners.values():
-            preload(partner.port())
-        yield partners
 
 
 @contextlib.contextmanager

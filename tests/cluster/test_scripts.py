@@ -16,7 +16,7 @@ from bench import cost, failover, join_under_load, restart, servers, throughput
 from bench.connections import Crowd
 from bench.machine import describe
 from bench.report import Report
-from bench.throughput import Cell, Run, workloads
+from bench.throughput import Run, Workload
 from ironkv.storage.disk_space import filesystem
 from ironkv.testing import surroundings
 from tests.fork_server import PROGRAM
@@ -209,21 +209,18 @@ def test_the_bench_measures_cost_failover_and_connections(
     shown = capsys.readouterr().out
     assert status in (0, 1), "1 means a missed target, and this test must not fail on a slow machine"
     assert "leader killed: to the next acknowledged write" in shown
-    assert "SET c50 P1, processor time to the floor" in shown
+    assert "SET c50 P1, CPU time to the floor" in shown
     assert sorted(path.name for path in (tmp_path / "out").iterdir()) == ["bench.json", "bench.md"]
     assert not list((tmp_path / "data").iterdir()), "it cleans up"
 
 
 def test_report_marks_reached_and_missed_targets(tmp_path: Path) -> None:
-    cells = [
-        Cell(w, {name: [Run(rate, 1.0, 2.0)] * 3 for name, rate in RATES.items()})
-        for w in workloads(quick=False)
-    ]
+    rounds = {name: [(Run(rate, 1.0, 2.0), cpu_us)] * 3 for name, (rate, cpu_us) in COSTS.items()}
     report = Report(
         describe(tmp_path),
         rounds=3,
         quick=False,
-        throughput=cells,
+        cost={Workload(1, 50, "SET"): cost.Cost(rounds)},
         failover=failover.Pauses([0.3, 0.4, 2.0], [0.01, 0.15, 0.3], [0.01, 0.02, 0.05]),
         growth=[join_under_load.Growth(True, 100.0, 50.0, 90.0, 3.0)],
         replay=restart.Replay(1_000_000, 1 << 27, 0.3, 11.0, 12.0),
@@ -231,11 +228,8 @@ def test_report_marks_reached_and_missed_targets(tmp_path: Path) -> None:
     )
     marks = {target.name: target.mark(figure) for target, figure in report.stats()}
     assert list(marks.values()) == [
-        "☑️ at least",  # 0.40 of redis with fsync
-        "❌ missed",
-        "☑️ at least",
-        "❌ missed",  # 0.20 of redis in memory
-        "❌ missed",
+        "☑️ at least",  # 1.5 times the CPU time of the floor
+        "❌ missed",  # 0.2 times the throughput of Redis
         "☑️ at least",  # the median of the failovers is 0.4 s
         "☑️ at least",
         "☑️ at least",
@@ -248,7 +242,8 @@ def test_report_marks_reached_and_missed_targets(tmp_path: Path) -> None:
     report.write_json(tmp_path / "bench.json")
 
 
-RATES = {"ironkv": 40_000.0, "redis-always": 100_000.0, "redis-memory": 200_000.0}
+COSTS = {"ironkv": (20_000.0, 90.0), "floor": (40_000.0, 60.0), "redis-always": (100_000.0, 20.0)}
+"""Requests per second, and µs of CPU time for a request."""
 
 
 def test_file_system_of_a_directory_is_detected(tmp_path: Path) -> None:
