@@ -116,6 +116,14 @@ def test_resume_waits_for_the_writes_in_flight_and_ends_the_run(cluster: Cluster
     assert sender.client().ask("RPUSH l x", "GET n", "LLEN l") == [1, b"1", 1]
 
 
+def test_a_logged_attempt_that_finds_nothing_keeps_no_reply(cluster: Cluster) -> None:
+    """Otherwise the next leader would answer BLPOP with nil. Behind a write, the first attempt is logged."""
+    sender = Sender(cluster)
+    assert sender.client().ask(sender.head(1, 2), "INCR n", "BLPOP l 0") == [b"OK", 1]
+    cluster.elect("node2")
+    assert sender.client().ask(sender.resume(1)) == [[b":1\r\n"]]
+
+
 @pytest.mark.parametrize("why", ["resumed", "other term", "ended", "subscriber", "arity"])
 def test_nothing_runs_behind_a_refused_head(cluster: Cluster, why: str) -> None:
     sender = Sender(cluster)
