@@ -285,6 +285,7 @@ def test_rolling_restart_waits_as_long_as_the_subscribers_at_risk_become_fewer(
     assert not remaining
 
 
+@pytest.mark.system
 def test_rolling_restart_names_the_node_that_cannot_report_on_the_proxies(
     script: Script, monkeypatch: pytest.MonkeyPatch
 ) -> None:

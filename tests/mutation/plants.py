@@ -1351,10 +1351,10 @@ PLANTS: Final = (
         ("tests/proxy/test_restoring.py",),
     ),
     Plant(
-        "a subscriber that has lost a link is not at risk until its next check",
+        "a closed subscriber still counts as at risk",
         "proxy/subscription_links.py",
-        "        self._lengthen_pause(link)\n        self._update_risk()\n",
-        "        self._lengthen_pause(link)\n",
+        "watchers.pop(self, None)\n        self._shard.watch.single_linked.discard(self)\n",
+        "watchers.pop(self, None)\n",
         (WHOLE,),
     ),
     Plant(
