@@ -54,7 +54,7 @@ def _parser() -> argparse.ArgumentParser:
     form.add_argument("--shards", action="store_true", help="with two shards and moves, without the month")
     parser.add_argument("--redis", action="store_true", help="the control: only the clients, against Redis")
     parser.add_argument("--no-upgrade", action="store_true", help="stay on the previous version")
-    parser.add_argument("--daily", action="store_true", help="all phases, with 10 minutes in place of 60")
+    parser.add_argument("--daily", action="store_true", help="all phases, shortened to about 15 minutes")
     parser.add_argument("--minutes", type=float, help="of the ordinary month, at least (60)")
     parser.add_argument("--backlog", type=int, help="jobs of each queue (100000)")
     parser.add_argument("--outage-minutes", type=float, help="of kills and freezes (3; with --shards, 60)")
