@@ -1355,6 +1355,13 @@ PLANTS: Final = (
         "proxy/subscription_links.py",
         "watchers.pop(self, None)\n        self._shard.watch.single_linked.discard(self)\n",
         "watchers.pop(self, None)\n",
+        ("tests/proxy/test_restoring.py",),
+    ),
+    Plant(
+        "a subscriber stays at risk although its second link is trusted",
+        "proxy/subscription_links.py",
+        "# the node works again\n        self._update_risk()\n",
+        "# the node works again\n",
         (WHOLE,),
     ),
     Plant(

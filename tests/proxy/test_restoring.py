@@ -449,6 +449,20 @@ def test_a_rolling_restart_does_not_wait_for_a_subscriber_that_the_nodes_deny(
     assert not subscriber.is_closed
 
 
+def test_a_rolling_restart_does_not_wait_for_a_subscriber_that_has_left(
+    cluster: Cluster, proxy: VirtualProxy
+) -> None:
+    subscriber = proxy.client().send("SUBSCRIBE news")
+    cluster.advance(300)
+    proxy.connect_s = 1.0
+    proxy.kill("node1")
+    cluster.advance(500)
+    assert is_reconnecting(cluster)
+    subscriber.send("QUIT")
+    cluster.advance(5_000)
+    assert not is_reconnecting(cluster)
+
+
 def test_a_new_client_can_end_a_busy_script(cluster: Cluster, proxy: VirtualProxy) -> None:
     make_busy(cluster.leader())
     assert proxy.client().ask("SCRIPT KILL")[0].startswith("-NOTBUSY")
