@@ -23,7 +23,7 @@ WAITING: Final = Target(
     "p99 of other clients beside {}, to their p99 alone", 2.0, 1.5, "×", smaller_is_better=True
 )
 WAITING_BESIDE_WRITES: Final = replace(WAITING, at_least=6.0)
-"""The same for the pipeline of writes. It keeps the leader busy, and other clients share its batches."""
+"""Target for a client that pipelines writes. Other clients wait longer, because they share its batches."""
 GROWN: Final = Target("memory for {}", 256, 64, " MB", smaller_is_better=True)
 IDLE: Final = Target("an idle connection", 20, 10, " KB", smaller_is_better=True)
 GUARDED: Final = {"SET c50 P1": 0.75, "GET c50 P1": 0.55, "SET c50 P16": 0.75, "GET c50 P16": 0.3}
