@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final, cast
 
@@ -28,24 +28,20 @@ RETRY_AFTER_S: Final = 0.05
 CALM_S: Final = 1.0
 """Time for which the writers work before the fault, and after the recovery."""
 FAULT_S: Final = 10.0
-FAILOVER_S: Final = 2.0
-"""First part of a fault, in which the nodes of IronKV elect a leader or start again."""
-SIDE_BY_SIDE: Final = {True: 3, False: 5}
+SIDE_BY_SIDE: Final = {True: 1, False: 2}
 """Most trials at a time, by `Setup.is_ironkv`."""
 
 
 def measure(parent: Path, rounds: int, log: Callable[[str], None]) -> Results:
-    """Try each fault on each setup in each round. Ends this program if it cannot make namespaces.
+    """Try each fault on each setup in each round. Exits if it cannot create network namespaces.
 
-    A trial mostly waits, so several run side by side. But a start of IronKV's nodes keeps two cores busy, and
-    would lengthen the pause of another cluster. So these trials take turns, each from its start until its
-    failover.
+    A trial mostly waits, so the trials of Redis run in parallel. Starting an IronKV node keeps a core busy
+    for about a second, which would lengthen the pause of another cluster. So only one cluster runs at a time.
     """
     results = Results()
-    turn = threading.Lock()
 
     def run(fault: Fault, setup: Setup) -> None:
-        outcome = _trial(fault, setup, parent, turn if setup.is_ironkv else nullcontext())
+        outcome = _trial(fault, setup, parent)
         results.rounds.setdefault((fault, setup), []).append(outcome)
         log(f"{fault.value}; {setup.name}: {outcome}")
 
@@ -63,7 +59,7 @@ def measure(parent: Path, rounds: int, log: Callable[[str], None]) -> Results:
     return results
 
 
-def _trial(fault: Fault, setup: Setup, parent: Path, turn: AbstractContextManager[object]) -> Outcome:
+def _trial(fault: Fault, setup: Setup, parent: Path) -> Outcome:
     with ExitStack() as running:
         directory = Path(running.enter_context(tempfile.TemporaryDirectory(prefix="faults-", dir=parent)))
         network = running.enter_context(Network(HOSTS))
@@ -71,20 +67,16 @@ def _trial(fault: Fault, setup: Setup, parent: Path, turn: AbstractContextManage
         threads = running.enter_context(ThreadPoolExecutor(WRITERS))
         over = threading.Event()
         writes: list[list[Write]] = [[] for _ in range(WRITERS)]
-        with ExitStack() as during_fault:
-            with turn:
-                deployment = Deployment(setup, network, directory, running)
-                running.callback(over.set)
-                writers = [
-                    threads.submit(_write, deployment, setup, number, own, over)
-                    for number, own in enumerate(writes)
-                ]
-                # A pause is measured from an acknowledgment, so each writer needs one before the fault.
-                wait_for(lambda: all(writes), "all writers have begun", PATIENCE_S)
-                time.sleep(CALM_S)
-                during_fault.enter_context(_inflicted(fault, deployment))
-                time.sleep(FAILOVER_S)
-            time.sleep(FAULT_S - FAILOVER_S)
+        deployment = Deployment(setup, network, directory, running)
+        running.callback(over.set)
+        writers = [
+            threads.submit(_write, deployment, setup, number, own, over) for number, own in enumerate(writes)
+        ]
+        # A pause is measured from an acknowledgment, so each writer needs one before the fault.
+        wait_for(lambda: all(writes), "all writers have begun", PATIENCE_S)
+        time.sleep(CALM_S)
+        with _inflicted(fault, deployment):
+            time.sleep(FAULT_S)
         # A deposed Redis primary accepts writes until a Sentinel makes it a replica, and then drops them.
         deployment.wait_for_primary()
         time.sleep(CALM_S)
