@@ -9,13 +9,15 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, Phase, settings
 
 from tests import fork_server, process_state, tiers
 from tests.profiles import PROFILE
 
+# `tools/mutate` only asks whether a test fails. Finding the smallest failing example can take minutes.
+PHASES = (Phase.explicit, Phase.generate) if os.environ.get("IRONKV_NO_SHRINKING") else tuple(Phase)
 # No deadlines: slowness of a busy machine is not a failure.
-settings.register_profile("full", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("full", deadline=None, suppress_health_check=[HealthCheck.too_slow], phases=PHASES)
 # `tools/test` runs the same examples each time, so a failure comes from the change. New examples are
 # found each night, and with HYPOTHESIS_PROFILE=full.
 settings.register_profile(

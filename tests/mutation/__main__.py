@@ -1,4 +1,4 @@
-"""Command that plants known bugs one by one in a copy of the tree and runs the tests. See `--help`."""
+"""Command that plants known bugs in copies of the tree and runs the tests. See `--help`."""
 
 from __future__ import annotations
 
@@ -12,9 +12,11 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from importlib.util import cache_from_source
 from pathlib import Path
+from queue import SimpleQueue
 from typing import NamedTuple
 
 from tests.mutation.plants import CORE, PLANTS, SHARDS, STORIES, WHOLE, Plant
@@ -27,7 +29,7 @@ MEMORY = 4 << 30
 Not address space: LMDB maps a terabyte.
 """
 
-PYTEST = ("-m", "pytest", "-x", "-q", "-p", "no:cacheprovider")
+PYTEST = ("-m", "pytest", "-x", "-q", "--tb=no", "-p", "no:cacheprovider")
 SUITES: dict[str, tuple[int, tuple[str, ...]]] = {
     STORIES: (200, (*PYTEST, "tests/raft")),
     CORE: (300, ("-m", "tests.sim", "1", "60")),
@@ -63,6 +65,7 @@ def run(arguments: Sequence[str], seconds: int, profile: str, place: Path) -> Fa
         "bash", "-c", f'ulimit -d {MEMORY // 1024}; exec "$@"', "mutate", sys.executable, *arguments,
     ]  # fmt: skip
     environment = {**os.environ, "PYTHONPATH": str(place), "HYPOTHESIS_PROFILE": profile, "COLUMNS": "1000"}
+    environment["IRONKV_NO_SHRINKING"] = "1"
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
     whole = Failure("", tuple(arguments), seconds, profile)
     with subprocess.Popen(
@@ -96,21 +99,18 @@ def ask(suite: str, place: Path) -> Failure | None:
     return next(filter(None, (run(arguments, seconds, profile, place) for profile in profiles)), None)
 
 
-def judge(plant: Plant, place: Path, *, every: bool) -> list[Failure]:
-    """Return the failures of the plant's suites. With `every`, run all suites, not only until one fails."""
-    failures = []
+def judge(plant: Plant, place: Path, *, every: bool) -> dict[str, Failure | None]:
+    """Run the plant's suites until one fails, or all of them with `every`. Return the result of each."""
+    results = {}
     # A simulation needs minutes to notice nothing, so it comes last.
     for suite in sorted(plant.suites, key=lambda name: name in (WHOLE, SHARDS)):
-        failure = ask(suite, place)
-        print(f"    {suite}: {failure.complaint if failure else 'notices nothing'}", flush=True)
-        if failure is not None:
-            failures.append(failure)
-            if not every:
-                break
-    return failures
+        results[suite] = ask(suite, place)
+        if results[suite] is not None and not every:
+            break
+    return results
 
 
-def check_without_bugs(failures: list[Failure], place: Path) -> None:
+def check_without_bugs(failures: list[Failure], place: Path, jobs: int) -> None:
     """Raise SystemExit if a test that has caught a bug also fails without it: such a test proves nothing."""
     tests: dict[str, set[str]] = {}
     runs = set()
@@ -120,14 +120,17 @@ def check_without_bugs(failures: list[Failure], place: Path) -> None:
         else:
             runs.add((arguments, seconds, profile))
     runs |= {((*PYTEST, *sorted(names)), 3600, profile) for profile, names in tests.items()}
-    for arguments, seconds, profile in sorted(runs):
-        if failure := run(arguments, seconds, profile, place):
-            sys.exit(f"a test fails without any bug: {failure.complaint}")
+    with ThreadPoolExecutor(jobs) as pool:
+        results = pool.map(lambda each: run(*each, place), sorted(runs))
+        complaints = [f"a test fails without any bug: {each.complaint}" for each in results if each]
+    if complaints:
+        sys.exit("\n".join(complaints))
     print("nothing planted: the tests that have caught the bugs pass")
 
 
 def copy(place: Path) -> None:
     """Copy the tree, and link the programs that the tests use."""
+    place.mkdir()
     for name in COPIED:
         source = ROOT / name
         if source.is_dir():
@@ -158,22 +161,32 @@ def written(texts: dict[str, str], place: Path) -> Iterator[None]:
         shutil.rmtree(place / ".hypothesis", ignore_errors=True)
 
 
-def plant_each(plants: list[Plant], place: Path, *, every: bool) -> list[str]:
-    """Plant the bugs one by one in a copy of the tree. Return the names of those that no suite notices."""
-    survivors = []
-    failures = []
-    for number, plant in enumerate(plants, 1):
+def plant_each(plants: list[Plant], places: list[Path], *, every: bool) -> list[list[Failure]]:
+    """Return the failures that each bug causes. Each copy of the tree in `places` has one bug at a time."""
+    unused: SimpleQueue[Path] = SimpleQueue()
+    for place in places:
+        unused.put(place)
+
+    def plant_one(number: int, plant: Plant) -> list[Failure]:
         started = time.monotonic()
-        print(f"{number}/{len(plants)} {plant.name} ({plant.file})", flush=True)
-        with written(planted(plant), place):
-            found = judge(plant, place, every=every)
-        failures += found
-        if not found:
-            survivors.append(plant.name)
-            print("    SURVIVES", flush=True)
-        print(f"    {time.monotonic() - started:.0f} s", flush=True)
-    check_without_bugs(failures, place)
-    return survivors
+        place = unused.get()
+        try:
+            with written(planted(plant), place):
+                results = judge(plant, place, every=every)
+        finally:
+            unused.put(place)
+        failures = [failure for failure in results.values() if failure]
+        report = f"{number}/{len(plants)} {plant.name} ({plant.file})\n"
+        for suite, failure in results.items():
+            report += f"    {suite}: {failure.complaint if failure else 'notices nothing'}\n"
+        if not failures:
+            report += "    SURVIVES\n"
+        report += f"    {time.monotonic() - started:.0f} s\n"
+        print(report, end="", flush=True)
+        return failures
+
+    with ThreadPoolExecutor(len(places)) as pool:
+        return [*pool.map(plant_one, range(1, len(plants) + 1), plants)]
 
 
 def main() -> int:
@@ -184,7 +197,12 @@ def main() -> int:
     parser.add_argument(
         "--list", action="store_true", help="name the plants, and check that they fit the code"
     )
+    parser.add_argument(
+        "--jobs", type=int, default=os.cpu_count() or 1, metavar="N", help="bugs at a time (one per core)"
+    )
     asked = parser.parse_args()
+    if asked.jobs < 1:
+        parser.error("--jobs must be at least 1")
     chosen = [plant for plant in PLANTS[asked.first - 1 :] if asked.only in plant.name]
     if asked.list:
         for number, plant in enumerate(chosen, 1):
@@ -192,11 +210,15 @@ def main() -> int:
             print(f"{number}/{len(chosen)} {plant.name} ({plant.file})")
         return 0
     with tempfile.TemporaryDirectory(prefix="ironkv-mutate-") as directory:
-        copy(Path(directory))
-        survivors = plant_each(chosen, Path(directory), every=asked.every)
-    print(f"{len(chosen) - len(survivors)} of {len(chosen)} are caught")
-    for name in survivors:
-        print(f"  survives: {name}")
+        places = [Path(directory, str(number)) for number in range(asked.jobs)]
+        for place in places:
+            copy(place)
+        failures = plant_each(chosen, places, every=asked.every)
+        survivors = [plant.name for plant, found in zip(chosen, failures, strict=True) if not found]
+        print(f"{len(chosen) - len(survivors)} of {len(chosen)} are caught", flush=True)
+        for name in survivors:
+            print(f"  survives: {name}", flush=True)
+        check_without_bugs([failure for found in failures for failure in found], places[0], asked.jobs)
     return 1 if survivors else 0
 
 
