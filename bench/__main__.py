@@ -103,7 +103,8 @@ def _measure(
         case "memory":
             report.memory = data_sets.measure(parent, 0.1 if quick else 1.0, is_wanted, log)
         case "pauses":
-            report.pauses = pauses.measure(parent, 20_000 if quick else 1_000_000, 2 if quick else 8, log)
+            keys, seconds = (20_000, 2) if quick else (1_000_000, 8)
+            report.pauses = pauses.measure(parent, report.rounds, keys, seconds, log)
         case "commands":
             report.commands = commands.measure(parent, report.rounds, is_wanted, log)
         case "sizes":

@@ -177,17 +177,36 @@ def run_phases(port: int, keys: int, seconds: int) -> dict[str, Phase]:
     return phases
 
 
-def measure(parent: Path, keys: int, seconds: int, log: Callable[[str], None]) -> Latencies:
-    """Run all phases on a cluster, and then on one Redis with `appendfsync always`."""
-    log(f"IronKV with {keys:,} keys")
-    with ironkv(parent, is_filled=False) as own:
-        fill(own.port, keys)
-        phases = {OWN: run_phases(own.port, keys, seconds)}
-    log(f"Redis with {keys:,} keys")
-    with redis(parent, *FSYNC_ALWAYS) as other:
-        fill(other.port(), keys)
-        phases["Redis"] = run_phases(other.port(), keys, seconds)
-    return Latencies(keys, phases)
+def median_phases(rounds: list[dict[str, Phase]]) -> dict[str, Phase]:
+    """Return for each event the phase whose worst latency is the median of the rounds.
+
+    One stall of the machine or its disk decides the worst latency of a round: even a Redis without any event
+    has shown 140 ms. A pause that the event causes appears in every round.
+    """
+    medians = {}
+    for name in EVENTS:
+        ordered = sorted((phases[name] for phases in rounds), key=lambda phase: phase.worst)
+        medians[name] = ordered[len(ordered) // 2]
+    return medians
+
+
+def measure(parent: Path, rounds: int, keys: int, seconds: int, log: Callable[[str], None]) -> Latencies:
+    """In each round, run all phases on a new cluster, and then on one Redis with `appendfsync always`."""
+    found: dict[str, list[dict[str, Phase]]] = {OWN: [], "Redis": []}
+
+    def run_round(server: str, port: int) -> None:
+        fill(port, keys)
+        phases = run_phases(port, keys, seconds)
+        found[server].append(phases)
+        worst = ", ".join(f"{name} {phase.worst:.0f}" for name, phase in phases.items())
+        log(f"{server}, worst latency in ms: {worst}")
+
+    for _ in range(rounds):
+        with ironkv(parent, is_filled=False) as own:
+            run_round(OWN, own.port)
+        with redis(parent, *FSYNC_ALWAYS) as other:
+            run_round("Redis", other.port())
+    return Latencies(keys, {server: median_phases(each) for server, each in found.items()})
 
 
 def plain(found: Latencies) -> dict[str, object]:

@@ -106,6 +106,18 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     ElementTree.parse(tmp_path / summary.LATENCY_PLOT)
 
 
+def test_a_pause_counts_only_if_most_rounds_have_it() -> None:
+    calm = pauses.Phase(1.0, 2.0, 5.0, [5.0])
+    stalled = pauses.Phase(1.0, 80.0, 140.0, [140.0])
+    rounds = [dict.fromkeys(pauses.EVENTS, calm) for _ in range(3)]
+    rounds[1]["nothing"] = stalled
+    rounds[0]["snapshot"] = stalled
+    rounds[2]["snapshot"] = stalled
+    medians = pauses.median_phases(rounds)
+    assert medians["nothing"] == calm
+    assert medians["snapshot"] == stalled
+
+
 def test_a_trial_counts_lost_and_doubled_writes() -> None:
     first = [Write(b"kept", 0.0, 1), Write(b"lost", 0.5, 1), Write(b"three times", 3.0, 4)]
     second = [Write(b"twice", 1.0, 2), Write(b"repeated, but kept once", 2.0, 2), Write(b"also lost", 2.5, 1)]
