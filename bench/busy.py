@@ -1,6 +1,6 @@
 """Elections and client errors while one heavy command occupies a node's event loop.
 
-The cluster has default settings, and every core runs another program at the same time.
+The cluster has the default Raft timeouts, and every core runs another program at the same time.
 """
 
 from __future__ import annotations
@@ -22,9 +22,11 @@ from ironkv.testing import Cluster, Node
 MIB: Final = 1 << 20
 TIMEOUT_S: Final = 60.0
 SETTINGS: Final = {"server": {"enable_debug_command": "local"}}
-"""Settings of the cluster. All others have their defaults."""
+"""Settings that allow DEBUG SLEEP."""
+LONGER_WRITES: Final = {"limits": {"max_write_work_ms": 10_000}}
+"""Sorting a million elements takes about 5 s on a 2 GHz Xeon, so the default limit would abort some runs."""
 ELECTIONS: Final = Target("elections caused by heavy commands", 0, 0, smaller_is_better=True)
-ERRORS: Final = Target("errors that other clients received meanwhile", 0, 0, smaller_is_better=True)
+ERRORS: Final = Target("errors of these commands and of other clients", 0, 0, smaller_is_better=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +128,7 @@ CASES: Final = (
 
 
 class _Others:
-    """Two clients of the leader, one for writes and one for reads. Their timeout is PATIENCE_S."""
+    """Two clients of the leader, one for writes and one for reads. Their timeout is `TIMEOUT_S`."""
 
     def __init__(self, node: Node) -> None:
         self.longest_wait = 0.0
@@ -179,7 +181,7 @@ def _compute() -> None:
 
 
 def run(cluster: Cluster, case: Case, runs: int) -> Outcome:
-    """Run the command `runs` times; count terms that end, and errors of other clients."""
+    """Run the command `runs` times; count the elections, and the errors of all clients."""
     outcome = Outcome()
     with cluster.wait_for_leader().connect(timeout=TIMEOUT_S) as client:
         case.prepare(client)
@@ -216,7 +218,7 @@ def measure(parent: Path, runs: int, log: Callable[[str], None]) -> dict[str, Ou
     """Run all cases, each on a cluster of its own."""
     found: dict[str, Outcome] = {}
     for case in CASES:
-        with busy_cores(), Cluster(3, parent=parent, settings=SETTINGS) as cluster:
+        with busy_cores(), Cluster(3, parent=parent, settings={**SETTINGS, **LONGER_WRITES}) as cluster:
             outcome = found[case.name] = run(cluster, case, runs)
         log(f"{case.name:<45} {answers(outcome)}")
     return found
@@ -226,6 +228,6 @@ def answers(outcome: Outcome) -> str:
     took = sorted(outcome.took) or [0.0]
     return (
         f"{len(outcome.took)} runs, median {took[len(took) // 2]:.2f} s, longest {took[-1]:.2f} s; "
-        f"elections {outcome.elections}; others' errors {len(outcome.errors)}, "
+        f"elections {outcome.elections}; errors {len(outcome.errors)}, "
         f"longest wait {outcome.longest_wait:.2f} s"
     )
