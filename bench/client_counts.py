@@ -161,7 +161,7 @@ CROWDS: Final = (
     Crowd(
         "users",
         "ACL SETUSER user:{n} on >secret ~* +@all",
-        [Probe("ACL SETUSER user:0 on"), Probe("AUTH user:0 secret")],
+        [Probe("ACL SETUSER user:0 on", exception="changes of users"), Probe("AUTH user:0 secret")],
         has_connections=False,
     ),
 )
