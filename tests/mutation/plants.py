@@ -3985,4 +3985,19 @@ PLANTS: Final = (
         "",
         (SHARDS,),
     ),
+    # -- the first published message after a start
+    Plant(
+        "first message: the throttle does not check the links",
+        "features/pubsub/throttle.py",
+        "clients.group.events.serving_changed.subscribe(self._on_serving_changed)",
+        "pass",
+        ("tests/features/pubsub/test_no_silent_loss.py",),
+    ),
+    Plant(
+        "first message: publishers do not wait for links that are connecting",
+        "replication/peers/links.py",
+        "any(answers) or bool(self._first_attempts)",
+        "any(answers)",
+        ("tests/replication/peers/test_links.py",),
+    ),
 )

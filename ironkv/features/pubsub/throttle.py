@@ -5,6 +5,9 @@ carries the messages, and these would pile up in the buffers of the links. To pr
 node may publish only `CREDIT_BYTES` at a time. A client that exceeds this credit waits with its next message
 until no link has a backlog (`replication.peers.backlog`), which is usually so in the next turn of the event
 loop. A node that has stalled is not waited for. It closes its subscribers once it notices the gap.
+
+A node that has just started serves clients a few milliseconds before it has connected to the other nodes. A
+link that is still connecting counts as a backlog, because the other node would miss the message.
 """
 
 from __future__ import annotations
@@ -41,6 +44,15 @@ class PublisherThrottle(Gate):
         links = clients.group.links
         self.backlogs: list[Callable[[], bool]] = [lambda: links.has_backlog()]
         """Functions that return whether a link for published messages has a backlog. Shards add theirs."""
+        clients.group.events.serving_changed.subscribe(self._on_serving_changed)
+
+    def _on_serving_changed(self) -> None:
+        """Hold back even the first message of all clients, if the links are still connecting."""
+        if not self._is_check_due:
+            self._is_check_due = True
+            self._check()
+        if self.is_backlogged:
+            self._clients.close_gate(self)
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         return None if command.publishes or command.runs_lua else command
@@ -68,4 +80,5 @@ class PublisherThrottle(Gate):
         for client in self._throttled:
             client.leave(PublisherThrottle)
         self._throttled.clear()
+        self._clients.open_gate(self)
         self._clients.release(self)

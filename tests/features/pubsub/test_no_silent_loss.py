@@ -87,6 +87,25 @@ def test_first_message_of_a_new_connection_waits_for_a_backlog(cluster: Cluster)
     assert listener.take() == [[b"message", b"a", b"held"]]
 
 
+@pytest.mark.parametrize("requests", [["PUBLISH a first"], ["MULTI", "PUBLISH a first", "EXEC"]])
+def test_first_message_after_a_start_waits_for_the_links(cluster: Cluster, requests: list[str]) -> None:
+    listener = subscriber(cluster, "node3", "SUBSCRIBE a")
+    node = cluster.nodes["node2"]
+    node.load_again()
+    with (
+        mock.patch.object(node.links, "has_backlog", return_value=True),
+        mock.patch.object(node.links, "publish"),  # without a connection, messages are dropped
+    ):
+        node.group.serve()
+        node.client().ask(*requests)
+        cluster.advance(100)
+        assert node.client().ask("PING") == [b"PONG"]
+    cluster.advance(1200)
+    assert listener.take() == [[b"message", b"a", b"first"]]
+    assert not listener.transport.closed
+    assert not node.client().connection.gates
+
+
 def test_leader_sends_heartbeats_while_it_delivers_messages_of_a_peer(cluster: Cluster) -> None:
     leader = cluster.leader()
     subscriber(cluster, leader.id, "SUBSCRIBE a")

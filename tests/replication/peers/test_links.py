@@ -114,6 +114,31 @@ def test_messages_go_both_ways() -> None:
 
 
 @pytest.mark.system
+@pytest.mark.parametrize("peer", ["running", "down", "silent", "removed"])
+def test_publishers_wait_for_the_first_attempt_to_connect(peer: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test() -> None:
+        ports = dict(zip("ab", free_ports(2), strict=True))
+        a = End("a", ports)
+        b = End("b", ports)
+        async with contextlib.AsyncExitStack() as running:
+            running.push_async_callback(a.links.close)
+            if peer == "running":
+                running.push_async_callback(b.links.close)
+                await b.start()
+            elif peer == "silent":
+                monkeypatch.setattr(module, "HELLO_S", 0.1)
+                running.enter_context(socket.create_server(("127.0.0.1", b.port)))
+            await a.start()
+            assert a.links.has_backlog()
+            if peer == "removed":
+                a.links.set_peers({}, {})
+            await until(lambda: not a.links.has_backlog(), "publishers no longer wait")
+            assert a.links.online("b") == (peer == "running")
+
+    run(test)
+
+
+@pytest.mark.system
 def test_messages_are_dropped_if_their_frame_gets_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     def lack(*arguments: object) -> bytes:
         raise MemoryError
