@@ -269,6 +269,19 @@ def test_rolling_restart_stops_no_node_while_subscribers_are_at_risk(
 
 
 @pytest.mark.system
+def test_rolling_restart_names_the_node_that_gives_no_status(
+    script: Script, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node that has reached `maxclients` gives no status, although the cluster has a stable leader."""
+    script.cluster.start()
+    facts = {**script.cluster.facts(), "node3": None}
+    monkeypatch.setattr(script.cluster, "facts", lambda: facts)
+    monkeypatch.setattr(lifecycle, "START_TIMEOUT", 0.0)
+    with pytest.raises(Refused, match="got no status from node3"):
+        lifecycle._wait_until_ready(script.cluster)
+
+
+@pytest.mark.system
 def test_rolling_restart_waits_as_long_as_the_subscribers_at_risk_become_fewer(
     script: Script, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -133,7 +133,10 @@ def _wait_until_ready(shard: NodeSet) -> str:
         if warming or loading != before:
             deadline = now + START_TIMEOUT
         if now >= deadline:
-            why = wrong_password(shard.nodes, facts) or "the nodes have not agreed on one leader in time"
+            why = "the nodes have not agreed on one leader in time"
+            if silent := [name for name, each in facts.items() if each is None]:
+                why = f"got no status from {', '.join(silent)} (`ironkv status` shows why)"
+            why = wrong_password(shard.nodes, facts) or why
             raise Refused(f"{why}, so no further node is restarted")
         work = loading or warming
         if work and work != shown and now - reported > REPORT_INTERVAL:
