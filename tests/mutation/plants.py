@@ -3996,8 +3996,15 @@ PLANTS: Final = (
     Plant(
         "first message: publishers do not wait for links that are connecting",
         "replication/peers/links.py",
-        "any(answers) or bool(self._first_attempts)",
+        "any(answers) or self._is_connecting()",
         "any(answers)",
+        ("tests/replication/peers/test_links.py",),
+    ),
+    Plant(
+        "first message: publishers wait for a silent peer without a deadline",
+        "replication/peers/links.py",
+        "if clock.boot_s() >= self._first_connect_until:",
+        "if False:",
         ("tests/replication/peers/test_links.py",),
     ),
 )

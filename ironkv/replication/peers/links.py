@@ -76,6 +76,11 @@ FORWARDED_QUEUED_MAX: Final = 4 << 20
 """Maximum bytes waiting when forwarded requests or replies are added. The sender keeps the rest."""
 PUBLISHED_FRAME: Final = 1 << 20
 """Approximate bytes of published messages in one frame. A longer message has a frame to itself."""
+FIRST_CONNECT_S: Final = 1.0
+"""Maximum seconds for which publishers wait for the links of a node that has just started.
+
+Scripts may publish, so they wait, too. A frozen peer or a slow name server must not hold them for long.
+"""
 LOG_MISSED_S: Final = 5.0
 
 Address = tuple[str, int]
@@ -182,8 +187,7 @@ class Links:
         """Accepted connections of unidentified peers, oldest first."""
         self._dialers: dict[tuple[type[_Dialled], str, str, int], asyncio.Task[None]] = {}
         self._dialling = False
-        self._first_attempts: set[str] = set()
-        """Peers to which the first attempt to connect, at this node's start, is still in progress."""
+        self._first_connect_until = 0.0
         self._logged_rejections: set[str] = set()
         self._incarnations: dict[str, int] = {}
         self._stale_incarnations: dict[tuple[str, int], float] = {}
@@ -229,7 +233,7 @@ class Links:
     def dial(self) -> None:
         """Start to connect to every peer, and to reconnect while this node runs."""
         self._dialling = True
-        self._first_attempts = set(self.peers)
+        self._first_connect_until = clock.boot_s() + FIRST_CONNECT_S
         self.set_peers(self.peers, self.founders)
 
     def set_peers(self, peers: Mapping[str, Address], founders: Mapping[str, Address]) -> None:
@@ -240,7 +244,6 @@ class Links:
                 # message as its first (`visited`), which lets this node reply on that connection.
                 link.has_carried = False
         self.peers = dict(peers)
-        self._first_attempts.intersection_update(peers)
         self.founders = founders
         self.hosts.update({peer: host for peer, (host, _) in {**founders, **peers}.items()})
         wanted = [(kind, peer, *where) for peer, where in peers.items() for kind in (_Dialled, _Probing)]
@@ -271,7 +274,6 @@ class Links:
                     link.transport.close()
                 failure = link.handshake_failure
             if failure and kind is _Dialled:  # the link for probes fails for the same reasons
-                self._first_attempts.discard(peer)
                 self.failures.add(peer, f"cannot connect to {peer} at {host}:{port}: {failure}")
             await asyncio.sleep(wait)
 
@@ -356,14 +358,19 @@ class Links:
                     self._missed(peer, len(some))
 
     def has_backlog(self) -> bool:
-        """Return whether publishers must wait for a peer that is behind, but has not stalled.
-
-        After a start, publishers also wait until the first attempt to connect to each peer has succeeded or
-        failed. Otherwise every peer would miss the first message, and disconnect all its subscribers.
-        """
+        """Return whether publishers must wait for a peer that is connecting, or is behind but not stalled."""
         # Ask every link, so that the time of a stall is counted for all of them at once.
         answers = [link.backlog.holds_up_publishers() for link in self._dialled.values()]
-        return any(answers) or bool(self._first_attempts)
+        return any(answers) or self._is_connecting()
+
+    def _is_connecting(self) -> bool:
+        """Return whether this node has just started, and has neither reached nor failed to reach a peer.
+
+        That peer would miss a message that is published now, and would disconnect all its subscribers.
+        """
+        if clock.boot_s() >= self._first_connect_until:
+            return False
+        return bool(self.peers.keys() - self.ever_dialled - self.failures.recent().keys())
 
     def _missed(self, peer: str, count: int) -> None:
         now = clock.boot_s()
@@ -450,7 +457,6 @@ class Links:
     def up(self, peer: str, link: _Dialled) -> None:
         self._dialled[peer] = link
         self.ever_dialled.add(peer)
-        self._first_attempts.discard(peer)
         self.failures.clear(peer)
         log.info("connected to %s", peer)
         self.events.on_connect(peer)

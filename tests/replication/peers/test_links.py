@@ -116,6 +116,10 @@ def test_messages_go_both_ways() -> None:
 @pytest.mark.system
 @pytest.mark.parametrize("peer", ["running", "down", "silent", "removed"])
 def test_publishers_wait_for_the_first_attempt_to_connect(peer: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "HELLO_S", 2 * TIMEOUT_S)
+    if peer != "silent":  # only a silent peer may need the deadline
+        monkeypatch.setattr(module, "FIRST_CONNECT_S", 2 * TIMEOUT_S)
+
     async def test() -> None:
         ports = dict(zip("ab", free_ports(2), strict=True))
         a = End("a", ports)
@@ -126,7 +130,6 @@ def test_publishers_wait_for_the_first_attempt_to_connect(peer: str, monkeypatch
                 running.push_async_callback(b.links.close)
                 await b.start()
             elif peer == "silent":
-                monkeypatch.setattr(module, "HELLO_S", 0.1)
                 running.enter_context(socket.create_server(("127.0.0.1", b.port)))
             await a.start()
             assert a.links.has_backlog()
