@@ -102,7 +102,8 @@ def test_what_stays_in_memory_between_snapshots_is_not_data() -> None:
                 numbers = range(first, first + 1_000)
                 client.pipeline([["SET", f"key:{number}", "v" * 30, "EX", 3_600] for number in numbers])
             client.call("MEMORY", "PURGE")
-            time.sleep(1)  # INFO measures the memory again only after a pause
+            time.sleep(1)  # the journal's thread frees its cache in the background
+            client.call("MEMORY", "PURGE")  # it forces a measurement
             sizes.append(excess(client))
             client.call("SAVE")
         assert sizes[-1] - sizes[0] < 1.5 * MB
