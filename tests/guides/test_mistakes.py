@@ -75,6 +75,7 @@ def test_undo_a_flush(cluster: Cluster, state: str) -> None:
     settings = {"quiet": ("snapshot.interval_s", 1), "saturated": ("snapshot.after_work_ms", 100)}
     for node in cluster.nodes if state in settings else ():
         with node.connect(TIMEOUT) as client:
+            client.call("SAVE")  # after the history's failed snapshot, the next would be due only in 60 s
             client.call("CONFIG", "SET", *settings[state])
     with saturating(cluster.wait_for_leader()) if state == "saturated" else nullcontext():
         cluster.write("FLUSHALL")
