@@ -65,7 +65,7 @@ from ironkv.features.pubsub.throttle import PublisherThrottle
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.scripts import Scripts, WantsDebugger
 from ironkv.features.sessions.commands import SessionCommands
-from ironkv.features.sessions.request_groups import DividedGroup
+from ironkv.features.sessions.divided_group import DividedGroup
 from ironkv.features.sessions.sessions import SessionManager
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.tracking.tracking import Tracking

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from ironkv.proxy.backend import Backend, BackendOwner, GroupReceiver
+from ironkv.proxy.backend import READY, Backend, BackendOwner, GroupReceiver
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.replies import ERROR
@@ -67,7 +67,7 @@ class ClientBackends:
         if shard is None:
             return None
         backend = self._by_shard.get(shard)
-        if backend is None or not backend.is_ready:
+        if backend is None or backend.stage is not READY:
             return None
         return backend
 
@@ -82,7 +82,7 @@ class ClientBackends:
             self.pause_one(backend)
 
     def pause_one(self, backend: Backend) -> None:
-        if backend.link is not None and backend.is_ready:
+        if backend.link is not None and backend.stage is READY:
             self.are_paused = True
             backend.link.pause()
 
@@ -153,7 +153,7 @@ class ClientBackends:
         ):
             if backend is None:
                 continue
-            if keeps_links and backend.is_ready:
+            if keeps_links and backend.stage is READY:
                 backend.ask(request, partial(_drop_after_error, backend))
             else:
                 backend.drop_link()

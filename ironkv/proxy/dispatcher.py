@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import islice, takewhile
 
+from ironkv.proxy.backend import READY
 from ironkv.proxy.client_context import ClientContext, ClientPart
 from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.group_sender import GroupSender
@@ -41,13 +42,13 @@ class Dispatcher(ClientPart):
             # `leave_blocked` has half-closed the link, so it takes no further request.
             backend.drop_link()
             return True
-        if not backend.is_ready and backend.is_busy:
+        if backend.stage is not READY and backend.is_busy:
             # Only this shard can tell what the open group has done, whoever owns its slots now.
             return self._get_link()
         if self._socket.ending and self._is_first_abandoned():  # if it had happened, it would have its reply
             self._socket.close()
             return False
-        if not backend.is_ready and self._queue.waiting_choice == self._present_choice():
+        if backend.stage is not READY and self._queue.waiting_choice == self._present_choice():
             # Routing a request with many keys again at each tick would leave no time for other clients.
             return self._get_link()
         plan = self._route()
@@ -58,7 +59,7 @@ class Dispatcher(ClientPart):
         if plan.shard is not backend.shard:
             backend.forget_attempts()
             self._backends.current = self._backends.at(plan.shard)
-        if not self._backends.current.is_ready:
+        if self._backends.current.stage is not READY:
             self._queue.waiting_choice = self._present_choice()
             return self._get_link()
         return self._sender.send_group(plan)

@@ -82,6 +82,11 @@ class RequestQueue:
         self.stuck_move = None
         self._bytes = unparsed_before - socket.unparsed_bytes
 
+    def rest(self) -> None:
+        """Forget what was true only of earlier requests, now that the client has no further input."""
+        self.stuck_move = None
+        self._bytes = 0
+
     def remove(self, count: int) -> None:
         """Remove the first `count` requests, which have their replies. The next one starts afresh."""
         requests = self.requests

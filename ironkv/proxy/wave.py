@@ -16,7 +16,7 @@ from typing import Protocol
 
 from ironkv.proxy import client_socket
 from ironkv.proxy.attempts import is_read
-from ironkv.proxy.backend import Backend
+from ironkv.proxy.backend import READY, Backend
 from ironkv.proxy.backends import ClientBackends
 from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.core import ProxyCore
@@ -245,9 +245,9 @@ class Wave:
     def _continue(self, share: _Share) -> None:
         """Send the pieces of a share, get a link for them, or fail them."""
         backend = share.backend
-        if backend.is_ready and self._needed_label not in (b"", backend.map_label):
+        if backend.stage is READY and self._needed_label not in (b"", backend.map_label):
             backend.drop_link()  # the shard compares its map with the label that the link was restored with
-        if not backend.is_ready:
+        if backend.stage is not READY:
             self._wait_for_link(share)
             return
         count = len(share.pieces)
@@ -261,9 +261,9 @@ class Wave:
         if recorded and not backend.prepare_session():
             self.owner.wait_for_tick()
         elif recorded:
-            backend.send_recorded(encode(requests), size, recorded, is_plain=True)
+            backend.send_recorded(encode(requests), size, recorded, unseen_from=1)
         else:
-            backend.send(encode(requests), size, is_plain=True)
+            backend.send(encode(requests), size, unseen_from=1)
 
     def _wait_for_link(self, share: _Share) -> None:
         proxy = self.proxy

@@ -66,6 +66,8 @@ ROWS: Final = ("tests/rows/test_rows.py",)
 MANY_WRITES: Final = ("tests/server/test_many_plain_writes.py",)
 LONG_STRINGS: Final = ("tests/server/test_long_strings.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
+HEADER_SHORTCUT: Final = ("tests/features/sessions/test_header_shortcut.py",)
+AT_REST: Final = ("tests/proxy/test_at_rest.py",)
 EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
 STRANGERS: Final = ("tests/replication/peers/test_strangers.py",)
 ACCESS: Final = ("tests/modules/shards/node/test_access.py",)
@@ -1157,14 +1159,14 @@ PLANTS: Final = (
     Plant(
         "a run that arrives after its resumption still happens",
         "features/sessions/sessions.py",
-        "newest = self._fences.get(ticket.session, {}).get(client.user, 0)",
-        "newest = 0",
+        "fence = self._fences.get((session, user), 0)",
+        "fence = 0",
         SESSIONS,
     ),
     Plant(
         "a resumed run goes on",
         "features/sessions/sessions.py",
-        "if recorded.ticket.number <= ticket.number:",
+        "if running is not None and running.number <= ticket.number:",
         "if False:",
         SESSIONS,
     ),
@@ -1220,7 +1222,7 @@ PLANTS: Final = (
     Plant(
         "a blocking pop that finds nothing counts as answered",
         "state/machine/receipts.py",
-        "elif not _is_nothing(results[~form]):",
+        "elif form >= 0 or not _is_nothing(result):",
         "else:",
         SESSIONS,
     ),
@@ -1296,9 +1298,9 @@ PLANTS: Final = (
     ),
     Plant(
         "U5: a reader ends the run of another user",
-        "features/sessions/request_groups.py",
-        " if recorded.belongs_to(user)]",
-        "]",
+        "features/sessions/sessions.py",
+        "user_lane = (ticket.session, user, ticket.lane)",
+        "user_lane = next((each for each in self._running() if each[2] == ticket.lane), None)",
         ("tests/features/acl/test_hostile_user.py",),
     ),
     Plant(
@@ -1693,7 +1695,7 @@ PLANTS: Final = (
     Plant(
         "routing: an open group goes to the new owner of its slot",
         "proxy/dispatcher.py",
-        "if not backend.is_ready and backend.is_busy:",
+        "if backend.stage is not READY and backend.is_busy:",
         "if False:",
         ROUTING,
     ),
@@ -2041,16 +2043,65 @@ PLANTS: Final = (
         ("tests/server/test_pressure.py",),
     ),
     Plant(
+        "the shortcut for a header ignores the gates",
+        "features/sessions/commands.py",
+        "if client.gates and not passes_gates(client, command, [[*_HEADER_NAME, *header.groups()]]):",
+        "if False:",
+        HEADER_SHORTCUT,
+    ),
+    Plant(
+        "the shortcut finds a header within a value",
+        "features/sessions/commands.py",
+        " and client.parser.idle):",
+        "):",
+        HEADER_SHORTCUT,
+    ),
+    Plant(
+        "the shortcut for a header overtakes a waiting request",
+        "features/sessions/commands.py",
+        " or not client.is_idle:",
+        ":",
+        HEADER_SHORTCUT,
+    ),
+    Plant(
+        "a write of a client at rest is not recorded",
+        "proxy/group_sender.py",
+        "                recorded = 1\n",
+        "                recorded = 0\n",
+        AT_REST,
+    ),
+    Plant(
+        "a part of the replies to a transaction passes unseen",
+        "proxy/group_sender.py",
+        "            return size\n",
+        "            return 1\n",
+        AT_REST,
+    ),
+    Plant(
+        "the proxy misses the EXEC that ends a watch",
+        "proxy/group_sender.py",
+        "not (self._state.is_bound or self._state.has_refused_watch)",
+        "True",
+        AT_REST,
+    ),
+    Plant(
+        "the proxy misses a MULTI without its EXEC",
+        "proxy/requests.py",
+        "if transaction is None and not is_open:",
+        "if transaction is None:",
+        AT_REST,
+    ),
+    Plant(
         "the shortcut for GETs ignores the gates",
         "server/shortcut.py",
-        "if client.gates and not _passes_gates(client, command, [[name, key] for key in keys]):",
+        "if client.gates and not passes_gates(client, command, [[name, key] for key in keys]):",
         "if False:",
         SHORTCUT,
     ),
     Plant(
         "the shortcut for writes ignores the gates",
         "server/shortcut.py",
-        " and _passes_gates(client, command, requests))",
+        " and passes_gates(client, command, requests))",
         ")",
         SHORTCUT,
     ),
@@ -3792,7 +3843,7 @@ PLANTS: Final = (
     Plant(
         "free memory: a follower copies a huge request without room",
         "features/forwarding/forwarder.py",
-        "if not _has_room_for(message):",
+        "if not _has_room_for(requests):",
         "if False:",
         ("tests/server/test_exceptions.py",),
     ),

@@ -9,7 +9,7 @@ reply, or that the request has not happened, or in a few documented cases that t
 docs/internals/sessions.md has a worked example, and docs/decisions/0032-sessions.md the reasons. Then read:
     state.tables.sessions    the terms, and what every replica keeps
     state.machine.receipts   how replies get into the log, and from there into that table
-    request_groups           the request groups that the leader is recording
     sessions                 how the leader opens and closes sessions, and begins and resumes request groups
     commands                 the same as commands, for a proxy
+    divided_group            what happens to a request group that is too long
 """

@@ -370,7 +370,7 @@ class Checks:
         )
         manager = process.features.sessions
         if counted := manager._copied.by_group.keys():
-            recorders = {recorded.recorder for recorded in manager._recorded}
+            recorders = {client.recorder for client in manager._running().values()}
             must(
                 counted <= recorders, "the replies of a request group that has ended still count as in flight"
             )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ironkv.features.pause import AllPaused
-from ironkv.features.sessions.request_groups import DividedGroup
+from ironkv.features.sessions.divided_group import DividedGroup
 from ironkv.modules.migration.node.importer import RedisImporter
 from ironkv.modules.migration.node.read_gate import MigrationReadGate
 from ironkv.modules.migration.node.relay_leases import RelayLeases
