@@ -144,6 +144,7 @@ PROMETHEUS: Final = Program("prometheus", APT.format("prometheus"))
 PROMTOOL: Final = Program("promtool", APT.format("prometheus"))
 SETPRIV: Final = Program("setpriv", APT.format("util-linux"))
 SYSTEMD_ANALYZE: Final = Program("systemd-analyze", APT.format("systemd"))
+TC: Final = Program("tc", APT.format("iproute2"))
 UNSHARE: Final = Program("unshare", APT.format("util-linux"))
 
 ALL: Final = tuple(each for each in dict(globals()).values() if isinstance(each, Requirement))

@@ -110,6 +110,7 @@ Modules, in reading order
     log               the newest entries in memory, and how far they are written, committed and applied
     persistent_state  term and vote, and the messages that wait until these are durable
     progress          the leader's view of one follower
+    delivery          when a leader steps down because its entries do not reach a majority
     reads             rounds, leases, ReadIndex
     stickiness        the time after a leader's message in which a node refuses to vote
     follower          how a follower accepts and acknowledges its leader's log

@@ -18,6 +18,7 @@ from typing import Final
 from ironkv.errors import FatalError
 from ironkv.raft.config import HardState, NotLeader, RaftConfig
 from ironkv.raft.configuration import Configuration, Members
+from ironkv.raft.delivery import WRITTEN_PER_MS
 from ironkv.raft.election import Election
 from ironkv.raft.follower import Follower
 from ironkv.raft.leader import Leader
@@ -51,8 +52,8 @@ from ironkv.raft.term_limit import TermLimit
 
 STALL_TIMEOUTS: Final = 10
 """Election timeouts that a journal write may take before the leader tries to transfer leadership."""
-WRITTEN_PER_MS: Final = 16 << 10
-"""Bytes per ms that a slow but healthy disk writes. A large write gets extra time at this throughput."""
+YIELD_TIMEOUTS: Final = 5
+"""Election timeouts for which a leader that could not commit lets the other nodes try to win an election."""
 CALL_HEARTBEATS: Final = 2
 """Heartbeat intervals for which a node that has just started waits to hear from an existing leader."""
 SILENT_HEARTBEATS: Final = 2
@@ -99,6 +100,8 @@ class RaftCore:
         """Leader of this term, as far as this node knows."""
         self.taken_over_in: int | None = None
         """Last term that this node started because a leader transferred leadership to it."""
+        self.blockers: list[str] = []
+        """Voters that this node's entries did not reach, if it has stepped down for that reason."""
         self._lead: Leader | None = None
         self.reads_alone = False
         """Whether this node grants reads although it is only a candidate (see `commit_alone`)."""
@@ -364,9 +367,19 @@ class RaftCore:
             self._election.withdraw()
 
     def on_busy_heartbeat(self, sender: str, term: int, now: float) -> None:
-        """Handle a busy heartbeat, which says that `sender` is alive and leads `term` (0: not a leader)."""
-        if self._lead is not None or term == self._hard.term:
+        """Handle a busy heartbeat, which says that `sender` is alive and leads `term` (0: it can follow)."""
+        if term == (self._hard.term if self._lead is None else 0):
             self.alive(sender, now)
+
+    def on_dead_link(self, peer: str, now: float) -> None:
+        """Handle a connection to `peer` that has carried no data, although `peer` is alive."""
+        if self._lead is not None:
+            self._lead.delivery.on_dead_link(peer, now)
+
+    def excuse_followers(self) -> None:
+        """Keep leading although the followers store nothing, because no other leader could be elected."""
+        if self._lead is not None:
+            self._lead.delivery.restart()
 
     def resumed(self, paused_ms: float, now: float) -> None:
         """Extend the timeouts after this node's event loop was blocked for `paused_ms`.
@@ -732,6 +745,7 @@ class RaftCore:
             self._hard.finish_recovery(self._me)  # all voters have voted for this node
         self.role = LEADER
         self.reads_alone = False
+        self.blockers = []
         self.leader = self._me
         self._election.withdraw()
         self._lead = Leader(
@@ -760,6 +774,13 @@ class RaftCore:
     def _tick_leader(self, lead: Leader, now: float) -> None:
         if now >= lead.quorum_lost_at():
             self._become_follower(self._hard.term, None, now)
+            return
+        if blockers := lead.blockers(now):
+            self._become_follower(self._hard.term, None, now)
+            self.blockers = blockers
+            # This node has the longest log, and votes are small messages, so it would often win again. But it
+            # must not wait for ever, because it may be the only node that can win.
+            self._deadline += YIELD_TIMEOUTS * self._timeout
             return
         lead.tick(now)
         if now >= self._stalled_at:

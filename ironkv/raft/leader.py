@@ -15,6 +15,7 @@ from typing import Final
 from ironkv.errors import DamagedEntry
 from ironkv.raft.config import NoSuccessor, Overloaded, RaftConfig, Transferring
 from ironkv.raft.configuration import ChangeLater, ChangeRefused, Configuration, Members
+from ironkv.raft.delivery import DeliveryWatch
 from ironkv.raft.log import ENTRY_OVERHEAD, Log, size_of
 from ironkv.raft.messages import (
     BATCH,
@@ -86,6 +87,7 @@ class Leader:
         self.removed = False
         """Whether this node's removal from the voters is committed, so that another node must lead."""
         self.rounds = Rounds()
+        self.delivery = DeliveryWatch(log, self.rounds, self.followers, config.election_timeout_ms, now)
         self._reads = ReadQueue()
         self.transfer: Transfer | None = None
         self._uncommitted: deque[tuple[int, int]] = deque()
@@ -370,6 +372,8 @@ class Leader:
 
     def peer_lost(self, peer: str, now: float) -> None:
         progress = self.followers[peer]
+        if not progress.lost:
+            self.delivery.on_break(peer)
         progress.lost = True
         progress.probe(progress.next)
         if self.transfer is not None and self.transfer.target == peer:
@@ -540,6 +544,16 @@ class Leader:
         )
         since = max(self.rounds.unanswered_since(), present)
         return since + self._config.election_timeout_ms + self._paused_ms
+
+    def blockers(self, now: float) -> list[str]:
+        """Return the voters that this leader's entries do not reach, if the others are no majority."""
+        unreached = self.delivery.unreached(self._uncommitted[0][1] if self._uncommitted else 0, now)
+        if not unreached:
+            return []
+        voters = self._members.voters
+        if voters.quorum_value(True, lambda peer: peer not in unreached and self.counts(peer)):
+            return []
+        return [peer for peer in voters.others if peer in unreached]
 
     def resumed(self, paused_ms: float) -> None:
         """Extend the deadlines of the quorum and of a transfer, as this node's event loop was blocked."""

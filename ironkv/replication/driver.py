@@ -616,6 +616,12 @@ class Driver:
             self.clock.note_shown(before[1], self.clock.now_ms(now))  # reads on this node have seen this time
             self.clock.step_down(now)
             self.proposals.in_flight.orphan(now + self._unknown_after_ms)
+            if core.blockers:
+                log.warning(
+                    "stepping down, because this leader cannot get its entries to a majority: they do not "
+                    "reach %s. Check the network between the nodes, and the disks of the followers",
+                    ", ".join(core.blockers),
+                )
         if leads and (not led or before[1] != core.term):
             self._advance_clock(now)
             off = self.clock.anchor(now, self._wall_at(now), core.other_voters)

@@ -119,6 +119,8 @@ class FullDisks:
                 self._channel.send(node, [messages.DISK_FULL, self._own_reason, journal_waits])
         if journal_waits:
             self._env.driver.core.commit_alone()
+        if self.why_no_leader():  # a leader that stays can at least serve reads
+            self._env.driver.core.excuse_followers()
 
     def _on_report(self, peer: str, message: messages.Message) -> None:
         _, reason, journal_waits, *_ = message

@@ -140,7 +140,7 @@ class Group:
             self.address_book.peers,
             FRAME_MAX,
             self.peer_events,
-            leads=lambda: self.driver.core.term if self.leading else 0,
+            leads=self._term_for_probes,
             replies_to_caller=lambda peer: not self.loading and self.relocation.may_have_moved(peer),
             incarnation=self.persistence.directory.incarnation,
             secret=secret,
@@ -354,6 +354,17 @@ class Group:
         if not reaches_most and (obstacle := self.links.obstacle()):
             return NotAvailable(f"CLUSTERDOWN no leader is known: this node {obstacle}")
         return None
+
+    def _term_for_probes(self) -> int:
+        """Return the term that this node leads, or 0 to tell a leader that it may wait for this follower.
+
+        A follower answers no Raft message until its term is on disk. If that disk hangs, the leader would
+        take the follower for busy, and would wait forever. So such a follower reports its term, too.
+        """
+        if self.loading:
+            return 0
+        core = self.driver.core
+        return core.term if self.leading or not core.hard.durable else 0
 
     def leader_to_ask(self) -> str | None:
         """Return the leader, or None if there is none or this node is not a member of the cluster."""

@@ -93,6 +93,10 @@ class PeerEvents(LinkEvents):
         if not self._group.loading:
             self._group.driver.on_busy_heartbeat(peer, term)
 
+    def on_dead_link(self, peer: str) -> None:
+        if not self._group.loading:
+            self._group.driver.core.on_dead_link(peer, clock.boot_ms())
+
     def on_snapshot_part(self, peer: str, content: list[Any]) -> None:
         group = self._group
 

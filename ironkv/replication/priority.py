@@ -192,6 +192,8 @@ class Priority:
         group = self._group
         if self._is_stopping or not group.is_serving or self._is_warming_up():
             return False
+        if group.links.has_dead_link():  # offers are small, so they arrive although entries would not
+            return False
         return group.stall_meter.is_steady and group.persistence.disk.has_headroom
 
     # -- on the leader

@@ -34,6 +34,8 @@ LOOKUP: Final = "lookup of "
 """Beginning of the target of a failed lookup. The host name follows."""
 HANDSHAKES: Final = "incoming handshakes"
 """Target of the TLS handshakes that have failed at a listening port."""
+DEAD_LINK: Final = "link to "
+"""Beginning of the target of a link that carries no data. The id of the other node follows."""
 REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 """Reason if no process listens at an address, as while a node is down."""
 

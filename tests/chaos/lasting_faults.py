@@ -21,7 +21,7 @@ from typing import Final
 from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.testing import wait_for
 from tests.chaos.hosts import FIRST
-from tests.chaos.liveness import BOUND_S, HOSTS, PATIENCE_S, Site, SiteNode, SiteProxy, name_of
+from tests.chaos.liveness import BOUND_S, HOSTS, PATIENCE_S, PROMPT_S, Site, SiteNode, SiteProxy, name_of
 from tests.chaos.name_servers import ADDRESSES
 from tests.chaos.network import Network
 from tests.sim.checks import Violation
@@ -31,6 +31,8 @@ FOUND_S: Final = 3.0
 """Seconds within which a node that listens at a new IP address must be found."""
 HANDOVER_S: Final = 30.0
 """Seconds within which a sick leader must have handed over, and writes must be prompt again."""
+IDLE_S: Final = 30
+"""Seconds after which the firewall forgets an idle connection."""
 NOBODY: Final = 65534
 
 Fault = Callable[[Site], None]
@@ -292,3 +294,75 @@ def leader_with_a_full_disk(site: Site) -> None:
         # On a completely full disk, the leader could not write its journal, and would step down for that.
         os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(sick.disk).free - (4 << 20))
     site.must_serve(HANDOVER_S, once=lambda: _has_successor(site, sick))
+
+
+# -- paths that carry probes, but no data
+
+
+def _write_large_value(site: Site, size: int) -> None:
+    began = time.monotonic()
+    with site.proxy.connect() as client:
+        client.call("SET", "large", "x" * size)
+    site.say(f"a value of {size:,} bytes is written after {time.monotonic() - began:.1f} s")
+
+
+@lasting
+def leader_behind_a_wrong_mtu(site: Site) -> None:
+    """Drop the leader's large packets to the other nodes. Its heartbeats and probes still arrive."""
+    sick = site.leader()
+    others = [node for node in site.nodes if node is not sick]
+    for node in others:
+        site.network.drop_large_packets(sick.number, node.number)
+    _write_large_value(site, 3_000)
+    site.must_serve(once=lambda: _has_successor(site, sick))
+    for node in others:
+        reason = f"the link from {sick.id} to {node.id} carries no data"
+        site.doctor_must_say("links", reason)
+        _must_contain(sick.log_file.read_text(), reason)
+
+
+@lasting
+def leader_that_cannot_connect(site: Site) -> None:
+    """Reset the leader's connections, and from then on let only the other nodes open new ones."""
+    sick = site.leader()
+    for node in site.nodes:
+        site.network.refuse_new_connections(sick.number, node.number)
+    with site.network.resetting([sick.number]):
+        time.sleep(0.3)
+    site.must_serve(once=lambda: _has_successor(site, sick))
+    site.doctor_must_say("links", f"{sick.id} has no connection to")
+
+
+@lasting
+def leader_with_a_slow_link(site: Site) -> None:
+    """Let one value take 20 s to reach the followers. The leader must stay, because the link works."""
+    leader = site.leader()
+    site.network.limit_throughput(leader.number, 4)
+    term = info(leader.call("INFO", "raft"))["raft_term"]
+    with leader.connect(PATIENCE_S) as client:
+        client.call("SET", "large", os.urandom(5 << 20))
+    if info(leader.call("INFO", "raft"))["raft_term"] != term:
+        raise Violation("a slow link has caused an election")
+    site.must_serve()
+
+
+@lasting
+def firewall_that_forgets(site: Site) -> None:
+    """Start a firewall that knows none of the open connections, and that later forgets idle ones."""
+    for node in site.nodes:
+        site.network.start_firewall(node.number, IDLE_S)
+    site.must_serve()
+    for node in site.nodes:
+        site.wait_until_member(node, BOUND_S)
+    time.sleep(10)  # by now, the nodes have also replaced the connections that carried nothing
+    losses = [node.log_file.read_text().count(" lost") for node in site.nodes]
+    with site.proxy.connect() as worker, site.proxy.connect() as producer:
+        worker.send(("BLPOP", "jobs", 0))
+        time.sleep(IDLE_S + 10)
+        began = time.monotonic()
+        producer.call("RPUSH", "jobs", "job")
+        if worker.read() != [b"jobs", b"job"] or time.monotonic() - began > PROMPT_S:
+            raise Violation(f"an idle worker has no job after {time.monotonic() - began:.1f} s")
+    if losses != [node.log_file.read_text().count(" lost") for node in site.nodes]:
+        raise Violation("the firewall has forgotten a link between two nodes")
+    site.fail_over()

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final, Self
 
-from tests.programs import IP, IPTABLES, Program
+from tests.programs import IP, IPTABLES, TC, Program
 
 CLONE_NEWNET: Final = 0x40000000
 BRIDGE: Final = "10.77.0.1"
@@ -95,6 +95,29 @@ class Network:
 
     def cut_from_clients(self, sender: int) -> None:
         self._rule(sender, "-A", "-d", BRIDGE)
+
+    def drop_large_packets(self, sender: int, receiver: int) -> None:
+        """Drop packets above 1,400 bytes without an ICMP error, as a tunnel with a wrong MTU does."""
+        self._rule(sender, "-A", "-d", self.addresses[receiver], "-m", "length", "--length", "1401:65535")
+
+    def refuse_new_connections(self, sender: int, receiver: int) -> None:
+        self._rule(sender, "-A", "-d", self.addresses[receiver], "-p", "tcp", "--syn")
+
+    def limit_throughput(self, sender: int, mbit: int) -> None:
+        order = f"qdisc add dev eth0 root tbf rate {mbit}mbit burst 32k latency 50ms"
+        _run(*self.inside(sender), needed(TC), *order.split())
+
+    def start_firewall(self, host: int, idle_s: int) -> None:
+        """Put a stateful firewall between a host and the other hosts. It forgets idle connections.
+
+        It silently drops the packets of connections that it does not know. That includes all connections
+        that are open now, as after the restart of a firewall.
+        """
+        settings = "/proc/sys/net/netfilter/nf_conntrack_tcp"
+        script = f"echo 0 > {settings}_loose && echo {idle_s} > {settings}_timeout_established"
+        _run(*self.inside(host), "sh", "-c", script)
+        rule = f"-A INPUT ! -s {BRIDGE} -p tcp -m conntrack --ctstate INVALID -j DROP"
+        _run(*self.inside(host), self._iptables_path, *rule.split())
 
     @contextlib.contextmanager
     def resetting(self, hosts: Iterable[int]) -> Iterator[None]:

@@ -27,6 +27,7 @@ ROUTING: Final = ("tests/proxy/test_shards.py", SHARDS)
 LARGE_VALUES: Final = ("tests/modules/shards/node/test_large_values.py",)
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
 FULL_DISKS: Final = ("tests/replication/test_full_disks.py",)
+DELIVERY: Final = ("tests/replication/test_delivery.py",)
 DAMAGE: Final = ("tests/replication/test_damaged_files.py",)
 SCRUBBING: Final = ("tests/replication/test_scrubbing.py",)
 SNAPSHOTS: Final = ("tests/storage/snapshots/test_snapshots.py", WHOLE, "tests/replication/test_recovery.py")
@@ -734,6 +735,27 @@ PLANTS: Final = (
         "raft/core.py",
         "if now >= lead.quorum_lost_at():",
         "if False:",
+    ),
+    Plant(
+        "a leader that cannot commit does not step down",
+        "raft/core.py",
+        "if blockers := lead.blockers(now):",
+        "if blockers := []:",
+        DELIVERY,
+    ),
+    Plant(
+        "a leader that could not commit stands again at once",
+        "raft/core.py",
+        "self._deadline += YIELD_TIMEOUTS * self._timeout",
+        "pass",
+        DELIVERY,
+    ),
+    Plant(
+        "a leader gives up followers behind a slow link",
+        "raft/delivery.py",
+        "if not (is_alive and owes_replies) or wait.breaks > BREAKS_MAX:",
+        "if True:",
+        DELIVERY,
     ),
     Plant(
         "a node that lost its disk votes as if nothing had happened",

@@ -280,6 +280,7 @@ def test_nodes_connect_over_tls(authority: Authority) -> None:
         a.say("b", 5)
         await until(lambda: b.mail, "mail comes")
         pulses: list[int] = []
+        a.links.leads = lambda: 1
         b.links.events.on_busy_heartbeat = lambda peer, term: pulses.append(term)
         await until(lambda: a.links.is_busy("b") or pulses, "the probe is heard")
         await part(a, b)
@@ -290,17 +291,19 @@ def test_nodes_connect_over_tls(authority: Authority) -> None:
 @pytest.mark.system
 @pytest.mark.parametrize("moment", ["call", "return"])
 def test_a_busy_heartbeat_amid_the_answer_to_a_probe_keeps_the_link(
-    authority: Authority, caplog: pytest.LogCaptureFixture, moment: str
+    authority: Authority, caplog: pytest.LogCaptureFixture, moment: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The signal handler may run within the `ssl` module, while uvloop is writing to the same connection."""
+    monkeypatch.setattr("ironkv.replication.peers.links.CHECK_S", 3_600)
 
     async def test() -> None:
         a, b = two()
         heard: list[int] = []
         b.links.events.on_busy_heartbeat = lambda peer, term: heard.append(term)
+        a.links.leads = lambda: 1
         await meet(a, b, authority.files("a"), authority.files("b"))
-        await until(lambda: sum(each.probes for end in (a, b) for each in end.links._accepted) == 2, "probes")
-        await until(lambda: len(heard) == 2, "b has the probe of a, and the answer to its own")
+        await until(lambda: sum(each.probes for end in (a, b) for each in end.links._accepted) == 4, "probes")
+        await until(lambda: len(heard) == 4, "b has the probes of a, and the answers to its own")
         probing = b.links._probing["a"]
         probing.probe._ask()
 
@@ -311,7 +314,7 @@ def test_a_busy_heartbeat_amid_the_answer_to_a_probe_keeps_the_link(
 
         sys.setprofile(as_signal_handler)
         try:
-            await until(lambda: len(heard) > 2 or probing.closed.done(), "the probe is answered")
+            await until(lambda: len(heard) > 4 or probing.closed.done(), "the probe is answered")
             assert sys.getprofile() is None
             assert not probing.closed.done()
             a.links.leads = lambda: 7

@@ -10,7 +10,7 @@ from ironkv.admin.diagnosis.credential_checks import certificate_rejection
 from ironkv.admin.diagnosis.findings import SINCE, Finding, advice, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import RECENTLY, NodeStatus, by_value, fields, leader_of
 from ironkv.system.clock import FAR_AHEAD_MS, seconds_to_lose
-from ironkv.system.failures import HANDSHAKES
+from ironkv.system.failures import DEAD_LINK, HANDSHAKES
 from ironkv.system.tls import is_loopback
 
 CLOCKS_S: Final = 1.0
@@ -276,7 +276,10 @@ def _links(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             f"{one} can reach the cluster port of {other}, and that cluster.name, the cluster secret and the "
             "certificates match",
         )  # fmt: skip
-    if len(there) > 1 and not among:
+    dead = [each for node in there for target, each in node.failures.items() if target.startswith(DEAD_LINK)]
+    for failure in dead:
+        yield trouble("links", f"{failure.text}. This last happened {failure.age_s:.0f} s ago")
+    if len(there) > 1 and not (among or dead):
         yield fine("links", "the nodes reach each other")
 
 

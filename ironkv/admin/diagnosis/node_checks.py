@@ -212,10 +212,10 @@ def _progress(node: NodeStatus) -> Iterator[Finding]:
     if node.role != LEADER:
         return
     if (waited_s := node.number("raft_unapplied_seconds")) >= STUCK_S and not node.journal_waits:
+        suspects = "the disk" if node.is_alone else "the network between the nodes, and the disk on all nodes"
         yield trouble(
             "writes",
-            f"writes at {node.id} have been waiting for a commit for {duration(waited_s)}. "
-            f"Check the disk{_everywhere(node)}",
+            f"writes at {node.id} have been waiting for a commit for {duration(waited_s)}. Check {suspects}",
         )
     slowest_us = node.number("recent_commit_p99_usec")
     if slowest_us > SLOW_COMMIT_US and node.number("recent_commits") >= COMMITS_MIN:

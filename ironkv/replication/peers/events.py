@@ -16,6 +16,9 @@ class LinkEvents:
     def on_disconnect(self, peer: str) -> None:
         """Handle a broken connection."""
 
+    def on_dead_link(self, peer: str) -> None:
+        """Handle a connection that has carried no data, although the peer is alive. A disconnect follows."""
+
     def on_incarnation(self, peer: str, incarnation: int) -> None:
         """Handle a new incarnation of a peer.
 

@@ -1,6 +1,9 @@
 """Links between nodes: each node dials every other node, and sends on the connection that it dialled.
 
-A second connection to each peer carries only probes (`replication.peers.probes`).
+A second connection to each peer carries only probes (`replication.peers.probes`). An answer there does not
+prove that the first connection works: a wrong MTU drops only large packets, and a firewall or a sidecar proxy
+may forget a single connection. So both connections are probed once a second. If only the second one is
+answered, the first one is a *dead link*, which is reported and replaced (`Links._check_links`).
 
 Lost, delayed or repeated messages do no harm, because Raft repeats them. So nothing is queued for an
 unreachable peer, and little for one that does not read.
@@ -18,6 +21,7 @@ reports a loss when the peer begins to send on a new connection (`Links.on_first
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import socket
 import ssl
@@ -40,7 +44,8 @@ from ironkv.replication.peers.secret import (
 )
 from ironkv.state.tables.feature_level import OLDEST_PEER
 from ironkv.system import clock
-from ironkv.system.failures import REFUSED, FailureLog, reason_of
+from ironkv.system.failures import DEAD_LINK, REFUSED, FailureLog, reason_of
+from ironkv.system.hangup import is_delivering
 from ironkv.system.open_files import (
     CLIENT_PORT_LEAVES,
     PEER_PORT_LEAVES,
@@ -60,6 +65,14 @@ NAMES_MAX: Final = 1_000
 """Maximum number of different nodes that may ever connect."""
 SILENT_S: Final = 5
 """Seconds for which the other machine may leave sent bytes unacknowledged."""
+CHECK_S: Final = 1.0
+"""Seconds between two probes on each connection that this node has dialled."""
+MISSED_MAX: Final = 4
+"""Checks without an answer, while the peer answers on the other connection, after which a link is closed."""
+MISSED_IF_DEAD: Final = 2
+"""Such checks after which a link counts as dead once it is closed. The kernel may close it first."""
+PROBES_MISSED_MAX: Final = 10
+"""Checks without an answer after which the connection for probes is replaced. The peer may just be busy."""
 RETRY_FIRST_S: Final = 0.05
 RETRY_MAX_S: Final = 0.5
 STALE_INCARNATION_S: Final = 10.0
@@ -186,7 +199,8 @@ class Links:
         self._unidentified: dict[PeerLink, None] = {}
         """Accepted connections of unidentified peers, oldest first."""
         self._dialers: dict[tuple[type[_Dialled], str, str, int], asyncio.Task[None]] = {}
-        self._dialling = False
+        self._checker: asyncio.Task[None] | None = None
+        """Task of `_check_links`; None until this node dials."""
         self._first_connect_until = 0.0
         self._logged_rejections: set[str] = set()
         self._incarnations: dict[str, int] = {}
@@ -232,7 +246,7 @@ class Links:
 
     def dial(self) -> None:
         """Start to connect to every peer, and to reconnect while this node runs."""
-        self._dialling = True
+        self._checker = self._checker or asyncio.create_task(self._keep_checking())
         self._first_connect_until = clock.boot_s() + FIRST_CONNECT_S
         self.set_peers(self.peers, self.founders)
 
@@ -251,7 +265,7 @@ class Links:
         for unwanted in self._dialers.keys() - wanted:
             self._dialers.pop(unwanted).cancel()
             self.failures.clear(unwanted[1])
-        if self._dialling:
+        if self._checker is not None:
             for new in wanted:
                 if new not in self._dialers:
                     self._dialers[new] = asyncio.create_task(self._keep_dialled(*new))
@@ -290,6 +304,39 @@ class Links:
             context=self.dialling_tls,
         )
 
+    async def _keep_checking(self) -> None:
+        while True:
+            await asyncio.sleep(CHECK_S)
+            with contextlib.suppress(MemoryError):  # the next check may succeed
+                self._check_links()
+
+    def _check_links(self) -> None:
+        """Replace the connections that have stopped answering, and probe the others again.
+
+        A peer without a connection for data is not probed, because its answers would keep a leader in office.
+        """
+        for peer, link in self._dialled.items():
+            probing = self._probing.get(peer)
+            link.check(is_answer_due=probing is not None and probing.has_received)
+            if link.missed >= MISSED_MAX and (self._confirms_data(peer) or not is_delivering(link.transport)):
+                link.transport.abort()
+            if probing is not None:
+                probing.check(is_answer_due=True)
+                if probing.missed >= PROBES_MISSED_MAX:
+                    probing.transport.abort()
+        for accepted in self._accepted:
+            # Confirm any data. On a slow network, the peer's probe may wait for minutes behind a large frame.
+            if accepted.probes and accepted.has_received:
+                accepted.send_probe()
+
+    def _confirms_data(self, peer: str) -> bool:
+        """Return whether a peer is known to confirm data. A node of version 0.7.0 only answers probes.
+
+        A slow link to such a node looks dead, so only the kernel can judge that link (`_notice_silence`).
+        """
+        link = self._sending_link(peer)
+        return link is not None and link.probes
+
     def send(self, messages: Iterable[Message], cluster_ms: float) -> None:
         """Send each message to its `to`. Messages for unreachable peers are dropped.
 
@@ -327,8 +374,10 @@ class Links:
 
     def _caller(self, peer: str) -> _AcceptedLink | None:
         """Return the connection on which the peer sends, if `replies_to_caller` allows replies there."""
-        if not self._replies_to_caller(peer):
-            return None
+        return self._sending_link(peer) if self._replies_to_caller(peer) else None
+
+    def _sending_link(self, peer: str) -> _AcceptedLink | None:
+        """Return the open connection on which the peer sends its messages, if there is one."""
         number = self._newest_accepted.get(peer)
         return next((link for link in self._accepted if link.number == number), None)
 
@@ -386,6 +435,15 @@ class Links:
         probing = self._probing.get(peer)
         return probing is not None and peer in self._dialled and probing.probe.check(clock.boot_s())
 
+    def on_busy_heartbeat(self, link: PeerLink, term: int) -> None:
+        """Report a probe or an answer, unless it comes from a follower that is of no use to a leader.
+
+        A firewall may allow new connections in only one direction. The follower is alive then, but either
+        gets no entries or cannot acknowledge them. A leader that took it for busy would wait forever.
+        """
+        if term or (link.dialled and self._sending_link(link.peer) is not None):
+            self.events.on_busy_heartbeat(link.peer, term)
+
     def send_busy_heartbeat(self) -> None:
         """Send a busy heartbeat to every peer that probes this node. A signal handler may call this."""
         frame = wire.busy_heartbeat(self.leads())
@@ -397,6 +455,10 @@ class Links:
     def online(self, peer: str) -> bool:
         """Return whether the peer can be reached."""
         return peer in self._dialled or peer in self._inbound
+
+    def has_dead_link(self) -> bool:
+        """Return whether a link of this node has recently carried no data."""
+        return any(target.startswith(DEAD_LINK) for target in self.failures.recent())
 
     def obstacle(self) -> str:
         """Return why a peer cannot be reached, unless it is simply down; empty if there is no such peer."""
@@ -471,8 +533,18 @@ class Links:
     def down(self, peer: str, link: _Dialled) -> None:
         if self._dialled.get(peer) is link:
             del self._dialled[peer]
+            if link.missed >= MISSED_IF_DEAD:
+                self._report_dead_link(peer)
             log.info("connection to %s lost%s", peer, f": {link.error}" if link.error else "")
             self.events.on_disconnect(peer)
+
+    def _report_dead_link(self, peer: str) -> None:
+        self.failures.add(
+            DEAD_LINK + peer,
+            f"the link from {self.node_id} to {peer} carries no data, although {peer} answers probes. Check "
+            "the MTU and the firewalls between the two machines",
+        )
+        self.events.on_dead_link(peer)
 
     @property
     def full(self) -> bool:
@@ -544,10 +616,12 @@ class Links:
 
     async def close(self) -> None:
         """Close all connections."""
-        dialers = [*self._dialers.values()]
-        for task in dialers:
+        tasks = [*self._dialers.values()]
+        if self._checker is not None:
+            tasks.append(self._checker)
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*dialers, return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)
         self._port.close()
         for dialled in [*self._dialled.values(), *self._probing.values()]:
             dialled.transport.close()
@@ -608,6 +682,8 @@ class PeerLink(asyncio.Protocol):
         """
         self.has_carried = False
         """Whether it carried messages. The loss of a connection with only probes is not reported."""
+        self.has_received = False
+        """Whether any bytes have arrived since this node last sent a probe or an answer on it."""
         self.error = ""
         """Why the connection was closed; empty while it is open, and after an orderly close."""
         self._has_hung_up = False
@@ -651,6 +727,12 @@ class PeerLink(asyncio.Protocol):
     def can_send(self) -> bool:
         return self.transport.get_write_buffer_size() < QUEUED_MAX
 
+    def send_probe(self) -> None:
+        """Send a probe, or the answer to one. Both are the same frame."""
+        self.has_received = False
+        if not self.transport.is_closing():
+            self.transport.write(wire.busy_heartbeat(self.links.leads()))
+
     def hang_up(self) -> None:
         """Close the connection, ignore its remaining data, and do not report the loss."""
         self._has_hung_up = True
@@ -660,6 +742,7 @@ class PeerLink(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._has_hung_up:
             return
+        self.has_received = True
         try:
             for body in self._frames.feed(data):
                 frame = wire.parse(body, self.peer, self.links.node_id)
@@ -838,7 +921,7 @@ class PeerLink(asyncio.Protocol):
 
     def _on_busy_heartbeat(self, term: int) -> None:
         """Handle a busy heartbeat: the peer reports which term it leads."""
-        self.links.events.on_busy_heartbeat(self.peer, term)
+        self.links.on_busy_heartbeat(self, term)
 
     def _stop_timer(self) -> None:
         if self._hello_timer is not None:
@@ -870,7 +953,7 @@ class _AcceptedLink(PeerLink):
     def _on_busy_heartbeat(self, term: int) -> None:
         self.probes = True
         super()._on_busy_heartbeat(term)
-        self.transport.write(wire.busy_heartbeat(self.links.leads()))
+        self.send_probe()
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
@@ -886,12 +969,22 @@ class _Dialled(PeerLink):
         super().__init__(links)
         self.wanted = wanted
         self._is_address_stale = is_address_stale
+        self.missed = 0
+        """Number of checks in a row at which an answer was due, but nothing had arrived."""
         self.closed: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         """Future that resolves when the connection is closed: True if the peer had answered."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self.transport.write(wire.hello(*self.mine[1:]))
+
+    def check(self, *, is_answer_due: bool) -> None:
+        """Count the last probe as missed if nothing has arrived since, and send the next one."""
+        if self.has_received:
+            self.missed = 0
+        elif is_answer_due:
+            self.missed += 1
+        self.send_probe()
 
     def _check_member(self, hello: wire.Hello) -> None:
         """Also require the known incarnation at an address that DNS has not confirmed.
@@ -915,6 +1008,7 @@ class _Dialled(PeerLink):
         self._prove()
 
     def _ready(self) -> None:
+        self.send_probe()  # so that the peer sends its busy heartbeats here, too
         self.links.up(self.peer, self)
 
     def connection_lost(self, exc: Exception | None) -> None:

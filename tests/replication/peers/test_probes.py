@@ -124,7 +124,7 @@ def test_a_busy_heartbeat_reaches_probing_peers() -> None:
         b = await End("b", ports).start()
         heard: list[int] = []
         b.links.events.on_busy_heartbeat = lambda peer, term: heard.append(term)
-        await until(lambda: a.links._probing and b.links._probing and heard, "both have probed")
+        await until(lambda: any(link.probes for link in a.links._accepted), "b has probed")
         a.links.leads = lambda: 7
         a.links.send_busy_heartbeat()
         await until(lambda: 7 in heard, "the busy heartbeat is heard")

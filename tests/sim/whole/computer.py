@@ -528,9 +528,7 @@ class Process(OpenNode):
         if other.process is None or {(self.computer.name, peer), (peer, self.computer.name)} & cuts:
             return False
         if other.running:
-            self.peer_events.on_busy_heartbeat(
-                peer, other.process.driver.core.term if other.process.leading else 0
-            )
+            self.peer_events.on_busy_heartbeat(peer, other.process.links.leads())
         return not other.running
 
     def on_first_message(self, sender: Computer) -> None:

@@ -1,0 +1,111 @@
+"""Delivery: tells a leader when it can no longer get its entries to a majority.
+
+CheckQuorum only asks whether the followers are alive. Heartbeats and probes are small, so they still get
+through a tunnel with a wrong MTU, while an entry of 3 kB never does. Such a leader would stay forever, and
+all writes would hang, although the other nodes could serve them. So the leader also judges each follower by
+what the follower stores:
+
+    the follower                                    counts toward the majority
+    has all entries, or stores more of them         yes
+    needs a snapshot                                yes, because a new leader would start the transfer again
+    is alive, but its replies are outstanding       yes: it is busy, or the entry is still on a slow link
+      and its connection breaks again and again     for `STORE_MS`, because each break loses that entry
+    answers heartbeats, but stores nothing          for `STORE_MS`
+    has a link that was found to carry no data      not for the next `DEAD_LINK_MS`
+
+Stepping down is always safe, so no guarantee depends on these rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+from ironkv.raft.log import Log
+from ironkv.raft.progress import Progress
+from ironkv.raft.reads import Rounds
+
+STORE_MS: Final = 8_000.0
+"""Time in ms for which a follower may store nothing although entries are waiting for it."""
+WRITTEN_PER_MS: Final = 16 << 10
+"""Bytes per ms that a slow but healthy disk writes. A large write gets extra time at this throughput."""
+DEAD_LINK_MS: Final = 6_000.0
+"""Time in ms for which a follower does not count after its link was found to carry no data.
+
+The next connection works until it gets the same data, and is found dead about five seconds later. A few
+entries may be committed in between, but that is no service.
+"""
+BREAKS_MAX: Final = 2
+"""Number of broken connections that a follower may have before it stores the next entry."""
+
+
+@dataclass(slots=True)
+class _Wait:
+    """The leader's wait for one follower to store an entry after `match`."""
+
+    match: int
+    round: int
+    """Newest round at the start of the wait. The link has no older backlog once a later one is answered."""
+    waited_ms: float = 0.0
+    breaks: int = 0
+
+
+class DeliveryWatch:
+    """One leader's record of how long each follower has stored nothing."""
+
+    def __init__(
+        self, log: Log, rounds: Rounds, followers: Mapping[str, Progress], timeout_ms: float, now: float
+    ) -> None:
+        self._log = log
+        self._rounds = rounds
+        self._followers = followers
+        self._timeout_ms = timeout_ms
+        self._waits: dict[str, _Wait] = {}
+        """Waits for the followers that are missing entries."""
+        self._dead_until: dict[str, float] = {}
+        self._checked = now
+
+    def on_break(self, peer: str) -> None:
+        """Count a broken connection to a follower."""
+        if peer in self._waits:
+            self._waits[peer].breaks += 1
+
+    def on_dead_link(self, peer: str, now: float) -> None:
+        """Record that the link to a follower has carried no data, although the follower is alive."""
+        self._dead_until[peer] = now + DEAD_LINK_MS
+
+    def restart(self) -> None:
+        """Give all followers the full time again."""
+        self._waits.clear()
+
+    def unreached(self, entry_bytes: int, now: float) -> list[str]:
+        """Return the followers that do not count. Call this at least once per election timeout.
+
+        `entry_bytes` is the size of the oldest uncommitted entry.
+        """
+        passed_ms = min(now - self._checked, self._timeout_ms)  # a pause of this node does not count
+        self._checked = now
+        limit_ms = STORE_MS + self._timeout_ms + entry_bytes / WRITTEN_PER_MS
+        found = []
+        for peer, progress in self._followers.items():
+            waited_ms = self._extend_wait(peer, progress, passed_ms, now)
+            if waited_ms > limit_ms or now < self._dead_until.get(peer, -inf):
+                found.append(peer)
+        return found
+
+    def _extend_wait(self, peer: str, progress: Progress, passed_ms: float, now: float) -> float:
+        """Add `passed_ms` to the wait for a follower unless it has an excuse, and return the total in ms."""
+        if progress.match == self._log.last_index or progress.next < self._log.first_index:
+            self._waits.pop(peer, None)
+            return 0.0
+        wait = self._waits.get(peer)
+        if wait is None or wait.match != progress.match:
+            wait = self._waits[peer] = _Wait(progress.match, self._rounds.number)
+        recently = now - self._timeout_ms
+        is_alive = max(progress.heard, progress.alive) > recently
+        owes_replies = progress.round <= wait.round or progress.heard < recently
+        if not (is_alive and owes_replies) or wait.breaks > BREAKS_MAX:
+            wait.waited_ms += passed_ms
+        return wait.waited_ms

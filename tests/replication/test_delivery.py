@@ -1,0 +1,177 @@
+"""A leader whose entries do not reach a majority steps down, and one that is only slow stays."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+
+import pytest
+
+from ironkv.raft.delivery import STORE_MS
+from tests.node.virtual import Cluster, Maker, VirtualNode
+
+LARGE = "x" * 3_000
+
+
+def drop_large_frames(cluster: Cluster, sender: VirtualNode, receivers: Iterable[VirtualNode]) -> None:
+    post = cluster.post
+    links = {(sender.id, each.id) for each in receivers}
+
+    def post_if_small(source: str, to: str, frame: bytes) -> None:
+        if len(frame) <= 1_400 or (source, to) not in links:
+            post(source, to, frame)
+
+    # A follower asks for a lost entry again at once. Without a delay, no virtual time would pass.
+    cluster.post = lambda *frame: cluster.at(1, lambda: post_if_small(*frame))  # type: ignore[method-assign]
+
+
+def answer_probes(cluster: Cluster, ms: int, each_second: Callable[[], None] = lambda: None) -> None:
+    """Let time pass, in which each node hears the busy heartbeats of all others."""
+    for passed_ms in range(0, ms, 100):
+        for node in cluster.nodes.values():
+            for other in cluster.nodes.values():
+                node.peer_events.on_busy_heartbeat(other.id, other.links.leads())
+        if passed_ms % 1_000 == 0:
+            each_second()
+        cluster.advance(100)
+
+
+def test_a_leader_whose_large_entries_are_lost_is_replaced(
+    make_cluster: Maker, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = make_cluster(on_follower_write="forward").boot()
+    leader = cluster.elect()
+    followers = cluster.followers()
+    drop_large_frames(cluster, leader, followers)
+    client = followers[0].confirmed_client().send(f"SET k {LARGE}")
+    with caplog.at_level(logging.WARNING):
+        cluster.advance(STORE_MS + 1_500)
+    assert cluster.leader() in followers
+    assert client.take() == [b"OK"]
+    assert f"do not reach {followers[0].id}, {followers[1].id}" in caplog.text
+
+
+def test_one_broken_link_causes_no_election(cluster: Cluster, leader: VirtualNode) -> None:
+    follower = cluster.followers()[0]
+    term = leader.core.term
+    drop_large_frames(cluster, leader, [follower])
+    client = leader.client().send(f"SET k {LARGE}")
+    leader.peer_events.on_dead_link(follower.id)
+    cluster.advance(STORE_MS + 1_500)
+    assert (client.take(), leader.leading, leader.core.term) == ([b"OK"], True, term)
+
+
+def test_dead_links_end_the_lease_and_the_others_stand_first(cluster: Cluster, leader: VirtualNode) -> None:
+    for _ in range(10):
+        former = cluster.leader()
+        for follower in cluster.followers():
+            former.peer_events.on_dead_link(follower.id)
+        cluster.advance(50)
+        assert not former.leading
+        assert not former.group.has_lease()
+        cluster.advance(1_400)
+        assert cluster.leader() is not former
+
+
+def test_the_former_leader_stands_again_if_no_other_node_can_win(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    down, follower = cluster.followers()
+    cluster.crash(down.id)
+    cluster.cut.add((leader.id, follower.id))
+    client = leader.client().send("SET k v")
+    leader.peer_events.on_dead_link(follower.id)
+    answer_probes(cluster, 100)
+    cluster.heal(lose=True)
+    cluster.advance(3_000)
+    assert leader.leading
+    assert leader.client().ask("GET k") == [b"v"]
+    assert len(client.take()) == 1
+
+
+@pytest.mark.parametrize(("breaks", "stays"), [(0, True), (2, True), (3, False)])
+def test_silent_followers_are_waited_for_unless_their_connections_keep_breaking(
+    cluster: Cluster, leader: VirtualNode, breaks: int, stays: bool
+) -> None:
+    """They are busy, or a large entry is on its way over a slow link."""
+    followers = cluster.followers()
+    cluster.cut |= {(leader.id, each.id) for each in followers}
+    leader.client().send("SET k v")
+    answer_probes(cluster, 500)
+    left = [breaks]
+
+    def break_connections() -> None:
+        left[0] -= 1
+        for follower in followers if left[0] >= 0 else ():
+            leader.peer_events.on_disconnect(follower.id)
+            leader.peer_events.on_connect(follower.id)
+
+    answer_probes(cluster, 15_000, break_connections)
+    assert leader.leading is stays
+
+
+def test_a_link_with_a_long_backlog_is_waited_for(cluster: Cluster, leader: VirtualNode) -> None:
+    """Replies arrive all the time, but to heartbeats that are ten seconds old."""
+    links = [(leader.id, each.id) for each in cluster.followers()]
+    cluster.cut.update(links)
+    answer_probes(cluster, 10_000)
+    client = leader.client().send("SET k v")
+    for _ in range(240):
+        for link in links:
+            cluster.deliver(*link, 1)
+        cluster.advance(50)
+        assert leader.leading
+    assert client.take() == [b"OK"]
+
+
+@pytest.mark.parametrize(("stalled_ms", "stays"), [(7_000, True), (9_000, False)])
+def test_followers_whose_disks_hang_are_given_up(
+    cluster: Cluster, leader: VirtualNode, stalled_ms: int, stays: bool
+) -> None:
+    cluster.automatic_disk = False
+    leader.client().ask("SET k v")
+    leader.finish()
+    answer_probes(cluster, stalled_ms)
+    assert leader.leading is stays
+
+
+def test_a_follower_that_cannot_store_the_term_does_not_pass_for_busy(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    successor, other = cluster.followers()
+    leader.finish = lambda: False  # type: ignore[method-assign]
+    cluster.elect(successor.id)
+    cluster.crash(other.id)
+    answer_probes(cluster, 1_000)
+    assert not successor.leading
+
+
+def test_a_pause_of_the_leader_does_not_count_against_the_followers(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    cluster.automatic_disk = False
+    client = leader.client()
+    client.ask("SET k v")
+    cluster.advance(100)
+    for node in cluster.nodes.values():
+        node.pause()
+    cluster.advance(20_000)
+    for node in cluster.nodes.values():
+        node.resume()
+    cluster.advance(200)
+    cluster.automatic_disk = True
+    cluster.settle()
+    assert leader.leading
+    assert client.take() == [b"OK"]
+
+
+def test_a_priority_does_not_hand_the_leadership_to_a_node_with_a_dead_link(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    preferred = cluster.followers()[0]
+    preferred.settings.raft.priority = 1
+    preferred.links._report_dead_link(leader.id)
+    cluster.advance(55_000)
+    assert leader.leading
+    cluster.advance(20_000)
+    assert preferred.leading
