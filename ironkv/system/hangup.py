@@ -98,6 +98,12 @@ def unacknowledged(sock: socket.socket) -> int:
     return int.from_bytes(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
 
 
+def in_send_buffer(transport: asyncio.BaseTransport) -> int:
+    """Return the bytes that the kernel still holds for the peer of a transport; 0 once it is closed."""
+    sock = transport.get_extra_info("socket")
+    return unacknowledged(sock) if sock is not None and sock.fileno() >= 0 else 0
+
+
 @singledispatch
 def is_delivering(transport: asyncio.WriteTransport) -> bool:
     """Return whether the process must keep running so that its output reaches the peer.
@@ -105,10 +111,7 @@ def is_delivering(transport: asyncio.WriteTransport) -> bool:
     The kernel's send buffer counts, too. It holds megabytes, which a reset would discard (`end_output`).
     A transport without a real socket registers its own answer.
     """
-    if transport.get_write_buffer_size():
-        return True
-    sock = transport.get_extra_info("socket")
-    return sock is not None and sock.fileno() >= 0 and unacknowledged(sock) > _FEW_BYTES
+    return transport.get_write_buffer_size() > 0 or in_send_buffer(transport) > _FEW_BYTES
 
 
 class ClosedTransport(asyncio.Transport):

@@ -4058,6 +4058,35 @@ PLANTS: Final = (
         "",
         (SHARDS,),
     ),
+    # -- a minority does not set the pace, and many readers do not stall a node
+    Plant(
+        "pace: publishers wait for a slow minority without a limit",
+        "replication/peers/backlog.py",
+        "if self._is_delaying and self._delayed_s >= DELAY_MAX_S:",
+        "if False:",
+        ("tests/replication/peers/test_backlog.py",),
+    ),
+    Plant(
+        "pace: a slow majority misses messages",
+        "replication/peers/backlog.py",
+        "self._is_delaying = has_backlog and majority_keeps_up",
+        "self._is_delaying = has_backlog",
+        ("tests/replication/peers/test_backlog.py",),
+    ),
+    Plant(
+        "pace: a node that misses messages counts toward the majority",
+        "replication/peers/backlog.py",
+        " and self._delayed_s < DELAY_MAX_S",
+        "",
+        ("tests/replication/peers/test_backlog.py",),
+    ),
+    Plant(
+        "pace: all readers of a stream are served in one turn",
+        "features/blocking/pacing.py",
+        " or clock.stopwatch_s() >= self._turn_ends_s",
+        "",
+        ("tests/features/blocking/test_many_waiters.py",),
+    ),
     # -- the first published message after a start
     Plant(
         "first message: the throttle does not check the links",
@@ -4069,8 +4098,8 @@ PLANTS: Final = (
     Plant(
         "first message: publishers do not wait for links that are connecting",
         "replication/peers/links.py",
-        "any(answers) or self._is_connecting()",
-        "any(answers)",
+        "len(self.peers)) or self._is_connecting()",
+        "len(self.peers))",
         ("tests/replication/peers/test_links.py",),
     ),
     Plant(

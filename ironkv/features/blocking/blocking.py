@@ -14,7 +14,7 @@ many they are. Redis, too, serves them all before it runs the next command.
 
 A client has at most one attempt in progress. With two, it could pop two elements, and one of them would be
 lost. XREAD does not write, so its attempts are not logged: it is a deferred reply, or is answered from the
-state once the entries are there. Readers of a large stream entry are served in portions (`pacing`). After
+state once the entries are there. Readers of large or many entries are served in portions (`pacing`). After
 READONLY, an XREAD may also wait at a follower, which serves it once it has applied the new entries.
 """
 
@@ -204,7 +204,7 @@ class Blocking(Feature, Observer):
             group.submit_item(waiter, waiter.item, admission.cost_on_draft, waiter.database)
 
     def _read_in_batch(self, waiter: Waiter) -> Reply:
-        if self._pacing.holds_back(waiter) and waiter.overdue is None:
+        if self._pacing.holds_back(waiter.keys) and waiter.overdue is None:
             return None
         try:
             found = self._new_entries(waiter)
@@ -470,6 +470,11 @@ class Blocking(Feature, Observer):
 
     def _serve_queue(self, queue: WaiterQueue) -> None:
         """Retry as many waiters of a queue as its key can serve."""
+        # With 8,000 consumer groups, counting the entries of each one again in every turn would take longer
+        # than serving a portion.
+        if queue.is_postponed and self._pacing.holds_back([queue.key[1]]):
+            self._ready[queue] = None
+            return
         queue.is_postponed = False
         queue.may_follow = True
         left = None
@@ -479,7 +484,7 @@ class Blocking(Feature, Observer):
                     left = queue.available(self.keyspace)
                 if left <= 0:
                     return
-                if waiter.type_name == b"stream" and self._pacing.holds_back(waiter):
+                if waiter.type_name == b"stream" and self._pacing.holds_back(waiter.keys):
                     queue.is_postponed = True
                     queue.may_follow = False
                     self._ready[queue] = None
@@ -559,7 +564,7 @@ class Blocking(Feature, Observer):
                 continue
             if earlier is not None and not waiter.wants_as(earlier):
                 return
-            if is_stream and self._pacing.holds_back(waiter):
+            if is_stream and self._pacing.holds_back(waiter.keys):
                 break
             self._attempt(waiter, follows=True)
             if not waiter.pending:

@@ -1,18 +1,27 @@
-"""Pacing: hands a large stream entry to its waiting readers in portions.
+"""Pacing: hands new stream entries to their waiting readers in portions.
 
-Each reader gets its own copy. All copies at once could exhaust the memory, and `maxmemory-clients` would then
-close clients that had no chance to read. So the next readers are served when earlier ones have read.
+Each reader gets its own copy of the entries, which costs both CPU time and memory:
+
+- Building the replies of 8,000 readers with 100 entries each takes seconds, in which the node would serve
+  nobody else. So after `TURN_S`, the next readers wait for a later turn of the event loop.
+- All copies of a large entry together could exhaust the memory, and `maxmemory-clients` would then close
+  clients that had no chance to read. So after a full portion, the next readers wait until earlier ones have
+  read their replies.
 """
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.limits.client_memory import ClientMemory
+from ironkv.system import clock
 
-SMALL: Final = 4 << 10
-"""Size in bytes up to which a reply is too small to need pacing."""
+SMALL: Final = 128
+"""Size in bytes up to which a reply is not paced, because it costs less than waking its reader does."""
+TURN_S: Final = 0.1
+"""Seconds for which readers are served between two checks. Encoding their replies may take as long again."""
 PORTION_MAX: Final = 64 << 20
 PORTIONS: Final = 4
 """Number of portions that fit into `maxmemory-clients`."""
@@ -27,7 +36,7 @@ Many readers may have stalled together, and a full wait for each portion would h
 
 
 class Pacing:
-    """Large replies to blocked readers, from their attempt until their clients have read them."""
+    """Replies to blocked readers, from their attempt until their clients have read them."""
 
     def __init__(self, memory: ClientMemory) -> None:
         self._memory = memory
@@ -36,15 +45,24 @@ class Pacing:
         """Approximate bytes of the reply, by reader."""
         self._bytes = 0
         """Sum of the sizes in `_unread`."""
+        self._turn_ends_s = inf
+        """Stopwatch time from which readers wait for the next check. The first reply of a turn sets it."""
         self._keys: set[bytes] = set()
         """Keys that the readers in `_unread` wait for. Readers of other streams need not wait."""
         self._added_ms = 0.0
         """Monotonic time of the newest reply."""
         self._patience_ms = PATIENCE_MS
 
-    def holds_back(self, waiter: Waiter) -> bool:
-        """Return whether a reader must wait for the next portion. The Raft group is woken for it."""
-        return bool(self._keys) and self._is_full and not self._keys.isdisjoint(waiter.keys)
+    def holds_back(self, keys: list[bytes]) -> bool:
+        """Return whether a reader of these streams must wait for the next portion.
+
+        The Raft group is woken when that portion is due.
+        """
+        return bool(self._keys) and self._must_pause and not self._keys.isdisjoint(keys)
+
+    @property
+    def _must_pause(self) -> bool:
+        return self._is_full or clock.stopwatch_s() >= self._turn_ends_s
 
     @property
     def _is_full(self) -> bool:
@@ -59,10 +77,13 @@ class Pacing:
         self._bytes += size - self._unread.get(waiter, 0)
         self._unread[waiter] = size
         self._keys.update(waiter.keys)
+        self._turn_ends_s = min(self._turn_ends_s, clock.stopwatch_s() + TURN_S)
         self._added_ms = self._group.scheduler.monotonic_ms()
 
     def _check(self) -> None:
         was_full = self._is_full
+        was_paused = self._must_pause
+        self._turn_ends_s = inf
         now_ms = self._group.scheduler.monotonic_ms()
         for waiter in [each for each in self._unread if not (each.pending or each.client.buffer_sizes()[1])]:
             del self._unread[waiter]
@@ -79,5 +100,5 @@ class Pacing:
         self._keys = {key for waiter in self._unread for key in waiter.keys}
         if self._unread:
             self._group.scheduler.call_later(CHECK_MS / 1000, self._check)
-        if was_full:
+        if was_paused:
             self._group.wake()

@@ -1,29 +1,57 @@
-"""Backlog: tells a node that is slow to take published messages from one that has stalled.
+"""Backlog: decides whether publishers wait for a node that is behind, or that node misses their messages.
 
-Nobody sends a published message again. So publishers wait for a slow node (`features.pubsub.throttle`). But
-they must not wait for a frozen one, whose connection stays open while nothing is read from it.
+Nobody sends a published message again. So publishers wait while a link has a backlog
+(`features.pubsub.throttle`), and a burst arrives whole. But there are two nodes that they stop waiting for:
 
-Nor must they wait for Raft's own messages on the same link. While a follower catches up over a slow network,
-megabytes of entries are unsent for minutes.
+- A node that has stalled. The connection of a frozen process stays open while nothing is read from it.
+- A node that is slower than the majority. If one of three nodes has a link of 4 Mbit/s, all subscribers of
+  the cluster would otherwise get only 0.5 MB/s. Such a node may delay the publishers for `DELAY_MAX_S` in a
+  minute. Only the time counts in which a majority has nothing left to receive, so nodes that are equally slow
+  are waited for without a limit.
+
+The messages for such a node are dropped until its link has caught up. The node then notices the gap, and
+closes its subscribers (`features.pubsub.exchange`).
+
+Publishers never wait for Raft's own messages on the same link. While a follower catches up over a slow
+network, megabytes of entries are unsent for minutes.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from typing import Final
 
 from ironkv.system import clock
+from ironkv.system.hangup import in_send_buffer
 
 BACKLOG_BYTES: Final = 2 << 20
 """Unsent bytes of published messages from which a link has a backlog. Raft messages wait behind them."""
+CAUGHT_UP_BYTES: Final = 128 << 10
+"""Unsent bytes of published messages below which a link has caught up."""
 STALLED_S: Final = 3.0
 """Seconds for which a backlog may fail to shrink before the other node counts as stalled."""
+DELAY_MAX_S: Final = 3.0
+"""Seconds for which one link may delay the publishers within `DELAY_PERIOD_S`, while a majority keeps up."""
+DELAY_PERIOD_S: Final = 60.0
 STEP_MAX_S: Final = 0.1
 """Maximum seconds that count between two checks. During a pause of this node, nothing can be sent."""
 
 
+def must_publishers_wait(backlogs: Collection[LinkBacklog], peers: int) -> bool:
+    """Check the links to the connected nodes, and return whether publishers must wait for one of them.
+
+    `peers` is the number of all nodes that should get the messages, including those that are down.
+    """
+    keeping_up = 1 + sum(backlog.keeps_up() for backlog in backlogs)  # this node has all messages
+    majority_keeps_up = 2 * keeping_up > 1 + peers
+    # Ask every link, so that the time is counted for all of them at once.
+    answers = [backlog.holds_up_publishers(majority_keeps_up) for backlog in backlogs]
+    return any(answers)
+
+
 class LinkBacklog:
-    """Unsent bytes of one connection, and the time for which they have not shrunk."""
+    """Unsent bytes of one connection, and the time for which they have held up the publishers."""
 
     def __init__(self, transport: asyncio.WriteTransport) -> None:
         self._transport = transport
@@ -33,28 +61,60 @@ class LinkBacklog:
         """Estimated bytes of published messages among those."""
         self._asked_s = 0.0
         self._stuck_s = 0.0
+        """Seconds for which the backlog has not shrunk."""
+        self._is_delaying = False
+        """Whether the last check has found a backlog here while a majority kept up."""
+        self._delayed_s = 0.0
+        """Seconds for which that was so in the period that ends at `_period_ends_s`."""
+        self._period_ends_s = 0.0
+        self._is_dropping = False
+        """Whether messages are dropped until the link has caught up."""
 
     def write(self, frame: bytes) -> bool:
-        """Send a frame of published messages. Return False if it is dropped because the node has stalled."""
+        """Send a frame of published messages. Return False if it is dropped."""
         self._measure()
-        if self._stuck_s >= STALLED_S:
+        if self._is_dropping:
             return False
         self._transport.write(frame)
         self._unsent = self._transport.get_write_buffer_size()
         self._published = min(self._published + len(frame), self._unsent)
         return True
 
-    def holds_up_publishers(self) -> bool:
-        """Return whether there is a backlog, and the other node has not stalled.
+    def keeps_up(self) -> bool:
+        """Return whether the link could carry more messages, and is not one that was left behind.
 
-        Only these calls count the time of a stall, because the event loop can send between two of them. It
-        cannot between the writes of one turn, however long these take.
+        The kernel's send buffer counts, too. When two links share a saturated network card, one of them may
+        be a few megabytes ahead. It would look idle, and the other link would be blamed for the delay.
+        """
+        self._measure()
+        is_idle = self._published + in_send_buffer(self._transport) < CAUGHT_UP_BYTES
+        return is_idle and self._delayed_s < DELAY_MAX_S
+
+    def holds_up_publishers(self, majority_keeps_up: bool) -> bool:
+        """Return whether there is a backlog for which publishers must wait. Otherwise, begin to drop.
+
+        Only these calls count the time, because the event loop can send between two of them. It cannot
+        between the writes of one turn, however long these take.
         """
         now_s = clock.boot_s()
-        self._stuck_s += min(now_s - self._asked_s, STEP_MAX_S)
+        step_s = min(now_s - self._asked_s, STEP_MAX_S)
         self._asked_s = now_s
+        self._stuck_s += step_s
+        if now_s >= self._period_ends_s or not self._delayed_s:  # a period begins with its first delay
+            self._period_ends_s = now_s + DELAY_PERIOD_S
+            self._delayed_s = 0.0
+        if self._is_delaying:
+            self._delayed_s += step_s
         self._measure()
-        return self._published >= BACKLOG_BYTES and self._stuck_s < STALLED_S
+        has_backlog = self._published >= BACKLOG_BYTES
+        self._is_delaying = has_backlog and majority_keeps_up
+        if self._is_delaying and self._delayed_s >= DELAY_MAX_S:
+            self._is_dropping = True
+            # A link that stays too slow must not stop the publishers again every minute.
+            self._period_ends_s = now_s + DELAY_PERIOD_S
+        if has_backlog and self._stuck_s >= STALLED_S:
+            self._is_dropping = True
+        return has_backlog and not self._is_dropping
 
     def _measure(self) -> None:
         unsent = self._transport.get_write_buffer_size()
@@ -63,3 +123,5 @@ class LinkBacklog:
         if unsent < self._unsent:  # assume that published messages had their share of what was sent
             self._published = self._published * unsent // self._unsent
         self._unsent = unsent
+        if self._published < CAUGHT_UP_BYTES:
+            self._is_dropping = False

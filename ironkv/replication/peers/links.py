@@ -30,7 +30,7 @@ from typing import Any, Final, NamedTuple, Protocol, cast
 
 from ironkv.raft.messages import Message
 from ironkv.replication.peers import wire
-from ironkv.replication.peers.backlog import LinkBacklog
+from ironkv.replication.peers.backlog import LinkBacklog, must_publishers_wait
 from ironkv.replication.peers.certificates import check_certificate
 from ironkv.replication.peers.events import LinkEvents
 from ironkv.replication.peers.probes import PeerProber
@@ -211,7 +211,7 @@ class Links:
         self._published_on: dict[str, int] = {}
         self._forwarded_on: dict[str, int] = {}
         self.missed = 0
-        """Number of published messages that were not sent to a peer because it had stalled."""
+        """Number of published messages that were not sent to a peer that had stalled or was too slow."""
         self._log_missed_at = 0.0
 
     def accept_shards(self, shards: OtherShards) -> None:
@@ -395,8 +395,8 @@ class Links:
     def publish(self, published: wire.Published) -> None:
         """Send messages that clients have published to every peer, in order.
 
-        A peer that cannot be reached or has stalled misses them. If there are no messages, only their count
-        so far is sent. The caller must limit what it sends by `has_backlog`.
+        A peer that cannot be reached, has stalled or is too slow misses them. If there are no messages, only
+        their count so far is sent. The caller must limit what it sends by `has_backlog`.
         """
         messages, origin, before = published
         for some in _of_size(messages, PUBLISHED_FRAME) if messages else [messages]:
@@ -407,10 +407,9 @@ class Links:
                     self._missed(peer, len(some))
 
     def has_backlog(self) -> bool:
-        """Return whether publishers must wait for a peer that is connecting, or is behind but not stalled."""
-        # Ask every link, so that the time of a stall is counted for all of them at once.
-        answers = [link.backlog.holds_up_publishers() for link in self._dialled.values()]
-        return any(answers) or self._is_connecting()
+        """Return whether publishers must wait for a peer that is connecting, or is behind (`backlog`)."""
+        backlogs = [link.backlog for link in self._dialled.values()]
+        return must_publishers_wait(backlogs, len(self.peers)) or self._is_connecting()
 
     def _is_connecting(self) -> bool:
         """Return whether this node has just started, and has neither reached nor failed to reach a peer.
@@ -427,7 +426,10 @@ class Links:
         if count and now >= self._log_missed_at:
             self._log_missed_at = now + LOG_MISSED_S
             log.warning(
-                "%s has stalled: dropping the pub/sub messages for that node (%d so far)", peer, self.missed
+                "%s has stalled, or its link is too slow: dropping the pub/sub messages for that node (%d so "
+                "far), which will disconnect its subscribers",
+                peer,
+                self.missed,
             )
 
     def is_busy(self, peer: str) -> bool:

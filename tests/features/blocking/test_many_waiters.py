@@ -9,7 +9,10 @@ from unittest import mock
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.features.blocking import pacing
 from ironkv.features.blocking.blocking import Blocking
+from ironkv.features.blocking.waiter import Waiter
+from ironkv.features.blocking.waiter_queue import WaiterQueue
 from ironkv.replication import proposals
 from tests.node.virtual import Client, Maker, VirtualNode
 from tests.profiles import scaled
@@ -187,6 +190,50 @@ def test_a_pipeline_does_not_examine_each_group_for_each_write(
     with mock.patch.object(Blocking, "_follow_queue", autospec=True, side_effect=follow) as examined:
         writer.ask(*(f"XADD k 1-{number} f v" for number in range(1, 21)))
     assert examined.call_count == 20
+    assert replies(clients) == [ENTRY] * 20
+
+
+@pytest.mark.parametrize("at_follower", [False, True])
+def test_readers_of_many_entries_are_served_over_several_turns(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, at_follower: bool
+) -> None:
+    """Each reply is small, but the replies of thousands of readers would block the node for seconds."""
+    cluster = make_cluster().boot()
+    leader = cluster.elect()
+    node = cluster.followers()[0] if at_follower else leader
+    clients = [node.client() for _ in range(40)]
+    for client in clients:
+        assert client.ask("READONLY", "XREAD BLOCK 1000 STREAMS k $") == [b"OK"]
+    elsewhere = node.client()
+    elsewhere.ask("READONLY", "XREAD BLOCK 0 STREAMS other $")
+    read = Waiter.read
+
+    def read_for_20_ms(waiter: Waiter, keyspace: Any) -> Any:
+        cluster.clock.ns += 20_000_000
+        return read(waiter, keyspace)
+
+    monkeypatch.setattr(Waiter, "read", read_for_20_ms)
+    leader.client().ask("MULTI", *["XADD k * f v"] * 20, "XADD other 1-1 f v", "EXEC")
+    while not (first := [reply for client in clients for reply in client.take()]):
+        cluster.advance(1)
+    assert len(first) <= 10
+    assert elsewhere.take() == [[[b"other", [[b"1-1", [b"f", b"v"]]]]]]
+    assert [len(reply[0][1]) for reply in first + replies(clients[len(first) :])] == [20] * 40
+
+
+def test_postponed_consumer_groups_are_not_examined_in_every_turn(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pacing, "SMALL", 0)
+    monkeypatch.setattr(pacing, "TURN_S", 0)
+    writer = leader.client()
+    writer.ask(*(f"XGROUP CREATE k {group} $ MKSTREAM" for group in range(20)))
+    clients = block(leader, (consumer(group, "c") for group in range(20)))
+    writer.ask("XADD k 1-1 f v")
+    with mock.patch.object(WaiterQueue, "available", autospec=True) as available:
+        writer.ask("SET other v")
+    available.assert_not_called()
+    leader.cluster.advance(500)
     assert replies(clients) == [ENTRY] * 20
 
 

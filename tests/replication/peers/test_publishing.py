@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from itertools import count
 from typing import Any
 
 import pytest
 
 from ironkv.raft.messages import Vote
 from ironkv.replication.peers import backlog, wire
-from tests.node.virtual import Transport, VirtualClock
 from tests.replication.peers.test_links import before_b, ends, run, until
 
 pytestmark = pytest.mark.system
@@ -97,31 +95,6 @@ def test_peer_misses_messages_only_after_it_has_stalled(
             assert a.links.missed == stalls
 
     run(test)
-
-
-def test_slow_writes_within_one_turn_are_no_stall() -> None:
-    transport: Any = Transport()
-    transport.buffered = backlog.BACKLOG_BYTES
-    link = backlog.LinkBacklog(transport)
-    seconds = count()
-    with VirtualClock(lambda: 1000.0 * next(seconds)).applied():
-        assert all(link.write(bytes(backlog.BACKLOG_BYTES // 50)) for _ in range(100))
-        assert link.holds_up_publishers()
-
-
-def test_publishers_do_not_wait_until_a_follower_has_caught_up() -> None:
-    transport: Any = Transport()
-    window = 8 << 20
-    transport.buffered = window
-    link = backlog.LinkBacklog(transport)
-    link.write(b"small")
-    assert not link.holds_up_publishers()
-    link.write(bytes(backlog.BACKLOG_BYTES))
-    assert link.holds_up_publishers()
-    transport.buffered = window - (1 << 20)
-    assert not link.holds_up_publishers()
-    transport.buffered = window  # Raft has filled its window again
-    assert not link.holds_up_publishers()
 
 
 def test_messages_on_an_older_connection_are_dropped() -> None:

@@ -18,6 +18,7 @@ from collections.abc import Iterable
 from typing import Final, cast
 
 from ironkv.replication.peers import wire
+from ironkv.replication.peers.backlog import must_publishers_wait
 from ironkv.replication.peers.links import (
     HELLO_S,
     QUEUED_MAX,
@@ -74,8 +75,8 @@ class ShardLinks:
     def send(self, node: str, address: Address, data: bytes, *, is_published: bool = False) -> None:
         """Send a message to a node. It is dropped if the node cannot be reached, or is far behind.
 
-        With `is_published`, a node that is behind still gets it, unless that node has stalled. The caller
-        must then limit what it sends by `has_backlog`.
+        With `is_published`, a node that is behind still gets it, as long as publishers wait for that node.
+        The caller must then limit what it sends by `has_backlog`.
         """
         link = self._to.get((node, address))
         if link is None:
@@ -90,10 +91,10 @@ class ShardLinks:
         link.send(wire.shard_message(data), is_published=is_published)
 
     def has_backlog(self) -> bool:
-        """Return whether publishers must wait for a node that is behind, but has not stalled."""
-        # Ask every link, so that the time of a stall is counted for all of them at once.
-        answers = [link.holds_up_publishers() for link in self._to.values()]
-        return any(answers)
+        """Return whether publishers must wait for a node that is behind (`replication.peers.backlog`)."""
+        # A link that is still connecting holds nobody up, because its node may well be down.
+        backlogs = [link.backlog for link in self._to.values() if link.is_open]
+        return must_publishers_wait(backlogs, len(self._to))
 
     async def _dial(self, address: Address, link: _ToShard) -> None:
         try:
@@ -180,11 +181,10 @@ class _ToShard(PeerLink):
         elif self.can_send():
             self.transport.write(frame)
 
-    def holds_up_publishers(self) -> bool:
-        """Return whether there is a backlog. A handshake does not count: the node may well be down."""
-        return (
-            self._waiting is None and not self.transport.is_closing() and self.backlog.holds_up_publishers()
-        )
+    @property
+    def is_open(self) -> bool:
+        """Whether the handshake is complete, and the connection is not closing."""
+        return self._waiting is None and not self.transport.is_closing()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
