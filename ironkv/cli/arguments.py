@@ -10,6 +10,7 @@ import re
 import sys
 import textwrap
 from collections.abc import Callable, Iterable, Sequence
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
 
@@ -103,11 +104,22 @@ def commentary(options: argparse.Namespace) -> contextlib.AbstractContextManager
     return contextlib.redirect_stdout(sys.stderr if options.json else sys.stdout)
 
 
-def add_last_entry(parser: argparse.ArgumentParser) -> None:
-    """Add the options that choose how much of a directory's log is applied."""
+def add_replay_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that choose which commands of a directory's log are applied."""
+    parser.add_argument(
+        "--without",
+        type=log_position,
+        action="append",
+        default=[],
+        metavar="ENTRY[:N]",
+        help="replay the log without this command, numbered as by `ironkv dump --log`; may be repeated",
+    )
     up_to = parser.add_mutually_exclusive_group()
     up_to.add_argument(
-        "--at", type=index, metavar="INDEX", help="use the data as it was after this log entry"
+        "--at",
+        type=index_or_time,
+        metavar="INDEX|TIME",
+        help="use the data as it was after this log entry, or at this time",
     )
     up_to.add_argument(
         "--certain",
@@ -121,10 +133,16 @@ def add_quiet(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-q", "--quiet", action="store_true", help="do not show progress")
 
 
-def add_directory(parser: argparse.ArgumentParser) -> None:
+def add_directory(parser: argparse.ArgumentParser, *, or_backup: bool = False) -> None:
+    what = "data directory of a stopped node" + (", or a backup file" if or_backup else "")
+    parser.add_argument("directory", type=path, metavar="DIR", help=f"{what}; --dir DIR works too")
+
+
+def add_identities(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "directory", type=path, metavar="DIR", help="data directory of a stopped node; --dir DIR works too"
-    )
+        "-i", "--identity", type=path, action="append", default=[], metavar="FILE",
+        help="decrypt with the private key (age or SSH) in this file; may be repeated",
+    )  # fmt: skip
 
 
 def one_line(message: str) -> str:
@@ -156,6 +174,30 @@ def integer(lowest: int, highest: int) -> Callable[[str], int]:
 port: Final = integer(1, 65535)
 index: Final = integer(0, 1 << 62)
 """Type of a log index or a term."""
+
+
+class UnixMs(int):
+    """A time in Unix ms, in an argument that could also have been a log index."""
+
+
+def index_or_time(text: str) -> int:
+    """Parse a log index, or a time, which becomes a `UnixMs`. A number from 10^11 on is a time in ms."""
+    if text.isdecimal() and text.isascii():
+        return int(text) if int(text) < 10**11 else UnixMs(min(int(text), (1 << 62) - 1))
+    try:
+        since_epoch = datetime.fromisoformat(text).astimezone(UTC) - datetime.fromtimestamp(0, UTC)
+    except (ValueError, OverflowError):
+        raise argparse.ArgumentTypeError(
+            "must be a log index, or a time such as 2026-11-23T10:15:00Z"
+        ) from None
+    return UnixMs(since_epoch // timedelta(milliseconds=1))  # a float could lose a millisecond
+
+
+def log_position(text: str) -> tuple[int, int]:
+    """Parse `4711:2` into a log index and the position of a command in that entry. `4711` has position 0."""
+    if not (found := re.fullmatch(r"([0-9]{1,18})(?::([1-9][0-9]{0,9}))?", text)):
+        raise argparse.ArgumentTypeError("must be a log index such as 4711, or 4711:2 for its second command")
+    return int(found[1]), int(found[2] or 0)
 
 
 def seconds(text: str) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import pwd
 import re
 import sys
 from collections.abc import Callable, Iterator
@@ -48,6 +49,14 @@ def confirm(options: argparse.Namespace, question: str) -> None:
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
         raise Refused("not confirmed, so nothing was changed")
+
+
+def user_name() -> str:
+    """Return the name of the user who runs this process, or the user's id if it has no name."""
+    try:
+        return pwd.getpwuid(os.geteuid()).pw_name
+    except KeyError:
+        return str(os.geteuid())
 
 
 def guarded(program: str, run: Callable[[], int]) -> int:
@@ -96,6 +105,8 @@ def _describe(error: Exception) -> str:
         return f"{text}: check that the node runs, that this is its client port, and whether it needs --tls"
     if "WRONG_VERSION_NUMBER" in str(error):
         return "the server does not use TLS on this port"
+    if isinstance(error, PermissionError) and isinstance(error.filename, str | os.PathLike):
+        return f"{os.path.abspath(error.filename)}: {error.strerror} for the user {user_name()}"
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     if _is_other_server(str(error)):

@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from ironkv.cli.failure import Refused, WrongUsage
+from ironkv import exit_status
+from ironkv.cli.failure import Refused, WrongUsage, user_name
 from ironkv.storage.directory import replacing
 
 
@@ -50,12 +51,8 @@ class Destination:
                     "- would write binary data to the terminal: redirect the output, or give a file name"
                 )
             self._stdout = sys.stdout.buffer
-        elif not must_exist(path.parent).is_dir():
-            raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(path.parent))
-        elif path.exists() and not path.is_file():  # the new file would replace a device such as /dev/null
-            raise WrongUsage(f"{path} is not a regular file: give a file name, or - for standard output")
-        elif path.exists() and not force:
-            raise Refused(f"{path} already exists (--force replaces it)")
+        else:
+            _check_destination(path, force=force)
         self.written = 0
         """Number of bytes so far."""
 
@@ -82,14 +79,33 @@ class Destination:
         return contextlib.redirect_stdout(sys.stderr if self._path is None else sys.stdout)
 
 
+def _check_destination(path: Path, *, force: bool) -> None:
+    with contextlib.suppress(PermissionError):  # reported next, with the name of the file
+        if not must_exist(path.parent).is_dir():
+            raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(path.parent))
+        if path.exists() and not path.is_file():  # the new file would replace a device such as /dev/null
+            raise WrongUsage(f"{path} is not a regular file: give a file name, or - for standard output")
+    if not os.access(path.parent, os.W_OK | os.X_OK):
+        raise Refused(
+            f"cannot write {path.absolute()}: the user {user_name()} may not create files in that directory",
+            exit_status.NO_PERMISSION,
+        )
+    if path.exists() and not force:
+        raise Refused(f"{path} already exists (--force replaces it)")
+
+
 def disk_usage(path: Path) -> int:
     """Return the bytes that a file or a whole directory takes on the disk, as `du` counts them.
 
-    A missing path takes none.
+    A missing path takes none. If `path` itself is a symbolic link, its target is measured.
     """
+    return _allocated(Path(os.path.realpath(path)))
+
+
+def _allocated(path: Path) -> int:
     try:
         found = path.lstat()
         inner = [*path.iterdir()] if stat.S_ISDIR(found.st_mode) else []
     except (FileNotFoundError, PermissionError):  # for example, only root may read lost+found
         return 0
-    return 512 * found.st_blocks + sum(map(disk_usage, inner))
+    return 512 * found.st_blocks + sum(map(_allocated, inner))

@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from itertools import islice
 from typing import Final
 
@@ -30,6 +31,8 @@ PAGE_ROWS: Final = 1_000
 """Rows of a long table that are aligned and printed together."""
 COLUMN_MAX: Final = 80
 """Width of a column of such a table at most. A longer cell shifts only the rest of its own row."""
+YEAR_10000_MS: Final = 253_402_300_800_000
+"""Start of the year 10000 in Unix ms. `datetime` cannot represent this time or a later one."""
 
 
 def line(text: str) -> None:
@@ -157,6 +160,15 @@ def shown(data: bytes, maximum: int = 0) -> str:
         return f"{quoted(data[:maximum])}… ({len(data):,} bytes)"
     plain = data and all(0x21 <= byte < 0x7F and byte not in b"\"'\\" for byte in data)
     return data.decode() if plain else quoted(data)
+
+
+def utc_time(ms: int) -> str:
+    """Return a Unix time in ms as `2026-11-23T10:15:00.000Z`, or `-` for 0."""
+    if not ms:
+        return "-"
+    if not 0 < ms < YEAR_10000_MS:  # for example, after EXPIREAT was given milliseconds instead of seconds
+        return f"{ms} (Unix ms)"
+    return datetime.fromtimestamp(ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-3] + "Z"
 
 
 def note(text: str) -> None:

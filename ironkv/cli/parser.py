@@ -57,10 +57,16 @@ _OF_THE_CORE: Final = (
     ),
     Subcommand(Heading.MANAGE, "snapshot", "ironkv.cli.online.snapshot", "Take a snapshot now"),
     Subcommand(
-        Heading.REPAIR, "dump", "ironkv.cli.offline.dump", "Show the keys and the log in a data directory"
+        Heading.REPAIR,
+        "dump",
+        "ironkv.cli.offline.dump",
+        "Show the keys and the log in a data directory or backup",
     ),
     Subcommand(
-        Heading.REPAIR, "verify", "ironkv.cli.offline.verify", "Check data directories and compare them"
+        Heading.REPAIR,
+        "verify",
+        "ironkv.cli.offline.verify",
+        "Check data directories or backups, and compare them",
     ),
     Subcommand(Heading.REPAIR, "compact", "ironkv.cli.offline.compact", "Shrink a data directory"),
     Subcommand(

@@ -74,6 +74,8 @@ class Module(NamedTuple):
     """Tuples of `Subcommand`, for the program `ironkv`."""
     listings: Sequence[str] = ()
     """Instances of `StateListing`, for `ironkv dump`."""
+    backup_openers: Sequence[str] = ()
+    """Functions of the type `BackupOpener`, through which the offline tools read a backup."""
     recovery_steps: Sequence[str] = ()
     """Objects with the functions of `RecoveryStep`, for `ironkv recover`."""
 

@@ -1,4 +1,4 @@
-"""Undo point: keeps what `ironkv export --at` needs to undo a FLUSHALL or FLUSHDB.
+"""Undo point: keeps what `ironkv export --without` needs to undo a FLUSHALL or FLUSHDB.
 
 Suppose that entry 4711 flushes a database, and the newest snapshot is at entry 4000. The next snapshot would
 normally replace that one, and the journal would be trimmed. Instead, the node keeps snapshot 4000 and all
@@ -9,18 +9,21 @@ A node has one such point. A later flush takes its place only if it removes more
 flush does not shorten the time for the mistake that follows it, and a second FLUSHALL of the nearly empty
 database does not destroy the chance to undo the first.
 
-The point is a convenience, and is dropped before it can cause the refusal of a write. A file keeps it across
-restarts. If a crash comes before that file is written, the replay of the flush sets the point again.
+The point is a convenience, so it must not cost much more than the data that it protects. It is dropped once
+the journal is larger than it could have become without the flush, and before it can cause the refusal of a
+write. A file keeps the point across restarts. If a crash comes before that file is written, the replay of the
+flush sets the point again.
 """
 
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
+
+from ironkv.storage.kept_flush import FILE, KeptFlush, read_kept_flush
 
 if TYPE_CHECKING:
     from ironkv.config.settings import SnapshotSection
@@ -28,20 +31,6 @@ if TYPE_CHECKING:
     from ironkv.storage.snapshots.store import Manifest
 
 log = logging.getLogger(__name__)
-
-FILE: Final = "undo-point"
-
-
-class KeptFlush(msgspec.Struct, frozen=True):
-    """A flush that can be undone. `FILE` has it as JSON."""
-
-    index: int
-    time_ms: int
-    """Unix time of the flush."""
-    keys: int
-    """Number of keys that it has removed."""
-    snapshot_bytes: int
-    """Size on the disk of the last snapshot before it."""
 
 
 class UndoPoint:
@@ -52,9 +41,7 @@ class UndoPoint:
         self._persistence = persistence
         self._snapshots = persistence.snapshots
         self._file = persistence.directory.path / FILE
-        self.flush: KeptFlush | None = None
-        with suppress(OSError, msgspec.DecodeError):
-            self.flush = msgspec.json.decode(self._file.read_bytes(), type=KeptFlush)
+        self.flush = read_kept_flush(persistence.directory.path)
         if self.flush is not None and self.flush.index > persistence.journal.last_index:
             self.flush = None  # a crash has lost the entry. The leader sends it again
 
@@ -72,6 +59,11 @@ class UndoPoint:
         snapshot = self._snapshot()
         return frozenset() if snapshot is None else frozenset({snapshot.index})
 
+    @property
+    def until_s(self) -> int:
+        """Unix time at which the point is dropped at the latest; 0 without a point."""
+        return 0 if self.flush is None else self.flush.time_ms // 1000 + self._settings.undo_flush_s
+
     def last_unneeded(self) -> int:
         """Return the last entry that the journal may drop as far as the undo point is concerned."""
         if self.flush is None:
@@ -79,7 +71,7 @@ class UndoPoint:
         return max(self.pinned, default=0)
 
     def run_periodic(self) -> None:
-        """Drop the point if its time is over, or if the disk needs the space. Call this before trimming."""
+        """Drop the point if its time is over, or if it takes too much space. Call this before trimming."""
         flush = self.flush
         if flush is None:
             return
@@ -95,6 +87,18 @@ class UndoPoint:
             self._drop(flush, "the snapshot or the journal from before the flush was replaced")
         elif not self._persistence.disk.has_room_for_history(flush.snapshot_bytes if self.pinned else 0):
             self._drop(flush, "the disk needs the space for the journal or the next snapshot")
+        elif self._prolongs_journal_too_much(flush):
+            self._drop(flush, "the writes since then have made the journal too long")
+
+    def _prolongs_journal_too_much(self, flush: KeptFlush) -> bool:
+        """Return whether the journal has outgrown the data from before the flush, because of this point."""
+        persistence = self._persistence
+        journal = persistence.journal
+        # If older entries are still on the disk, for example for an archive, the point is not the cause.
+        if journal.first_index <= self.last_unneeded() or journal.trimming:
+            return False
+        used = persistence.disk.usage.journal_used - journal.wal_bytes
+        return used > persistence.compaction.journal_max(flush.snapshot_bytes)
 
     def _snapshot(self) -> Manifest | None:
         """Return the last snapshot before the flush. Without one, the journal must begin at entry 1."""

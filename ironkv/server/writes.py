@@ -19,6 +19,7 @@ so only once, and the client sees the reply of the retry.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.replication.barriers import Barriers
@@ -35,9 +36,18 @@ from ironkv.server.states import Executor
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command, find
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from ironkv.state.machine.items import NeedsState, cost_of_size
 from ironkv.system import clock
+
+REPEATED_BY_UNDO: Final = OwnTrait("repeated_by_undo")
+"""Trait of a write that is logged even as a no-op while a flush can be undone. Examples: DEL, SREM.
+
+A logout deletes a session that a mistaken FLUSHALL has already removed. If the log lacked that DEL, the undo
+would bring the session back. LPOP does not have the trait, because an undo must not remove elements that no
+client has received.
+"""
 
 
 class FutureReceiver(ReplyReceiver):
@@ -253,6 +263,8 @@ class Writes:
             keyspace.counters.misses = misses
         count = len(answers)
         if not count:
+            return 0
+        if self._group.persistence.undo_point.flush is not None and REPEATED_BY_UNDO in command.own_traits:
             return 0
         command.usage.took(clock.stopwatch_ns() - began, count)
         # A session's recorder, the audit log and CLIENT REPLY must see the replies one by one.

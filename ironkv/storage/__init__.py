@@ -37,6 +37,7 @@ Reading order
     high_water            detects a journal that was truncated, or replaced by an older copy
     snapshots             a package of its own: how the state is captured, stored and sent to followers
     skips                 records which entries `ironkv skip` has removed from the log
+    kept_flush            records the FLUSHALL or FLUSHDB that can still be undone
     archive_marks         keeps entries in the log until the archives have them
     disk_space            the reserve of free disk space
     integrity_check       searches the files for corruption

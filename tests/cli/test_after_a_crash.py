@@ -122,6 +122,17 @@ def test_unconfirmed_entries_of_a_member_are_counted_and_can_be_left_out(
         assert main(["compact", str(path)]) == 0
 
 
+def test_unconfirmed_entries_without_a_write_are_not_mentioned(tmp_path: Path, capsys: Capture) -> None:
+    """Such entries remain when all nodes stop cleanly at the same time."""
+    builder = Builder(tmp_path / "n1", members=MEMBERS)
+    builder.write("SET a 1")
+    builder.write(commit=False)
+    path = builder.stop()
+    assert listed(capsys, path) == ({"a"}, "")
+    assert main(["verify", str(path)]) == 0
+    assert "note" not in capsys.readouterr().out
+
+
 def test_dump_stops_before_an_unconfirmed_entry_that_fails(builder: Builder, capsys: Capture) -> None:
     builder.write("SET a 1")
     builder.write("SET b 1", commit=False)

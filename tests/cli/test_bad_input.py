@@ -23,9 +23,11 @@ import pytest
 from ironkv import exit_status
 from ironkv.cli import output
 from ironkv.cli.__main__ import main
+from ironkv.cli.failure import user_name
 from ironkv.cli.parser import build_parser, subparsers
 from ironkv.state.rdb import file
 from tests.cli.conftest import Builder
+from tests.cluster.test_outside_files import launch
 from tests.profiles import in_turn
 
 Run = Callable[..., tuple[int, str]]
@@ -213,6 +215,9 @@ def test_a_server_that_is_no_node(reply: bytes, run: Run) -> None:
         ("migrate", 64, "name the source"),
         ("import rdb -u redis://127.0.0.1/3", 64, "must not name a database"),
         ("import junk", 70, "RDB"),
+        ("import rdb --flush", 1, "--flush needs an IronKV backup"),
+        ("import rdb --flush --db 0", 64, "cannot be combined with --keys or --db"),
+        ("dump junk", 70, "junk is not an IronKV backup"),
         ("backup junk", 1, "--force replaces it"),
         ("backup junk --verify", 70, "junk is not an IronKV backup"),
         ("backup missing/new", 66, "missing: No such file"),
@@ -239,6 +244,19 @@ def test_invalid_file_of_a_local_node(text: str, run: Run) -> None:
     Path("config/node1.toml").write_text(text, errors="surrogateescape")
     status, error = run("cluster", "status")
     assert (status, "node1.toml" in error) == (exit_status.USAGE, True)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("command", ["export ../data new.rdb", "dump ../junk"])
+def test_a_denied_permission_names_the_file_and_the_user(run: Run, tmp_path: Path, command: str) -> None:
+    Path("junk").chmod(0)
+    Path("folder").chmod(0o500)
+    words = [sys.executable, "-m", "ironkv.cli", *command.split()]
+    with launch(words, cwd="folder", stderr=subprocess.PIPE) as tool:
+        error = tool.communicate()[1].decode()
+    assert tool.returncode == exit_status.NO_PERMISSION
+    assert f"{tmp_path / ('junk' if 'junk' in command else 'folder/new.rdb')}: " in error
+    assert f"the user {user_name()}" in error
 
 
 def test_a_bug_is_one_line_too(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

@@ -17,7 +17,6 @@ import pytest
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import compact
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.cli.output import size
 from ironkv.errors import FatalError
 from ironkv.message_pack import pack
 from ironkv.state.keyspace import slot_codec
@@ -289,7 +288,7 @@ def test_copy_is_checked_without_a_second_state_in_memory(builder: Builder) -> N
 
 
 @pytest.mark.system
-def test_sizes_agree_with_du_and_growth_is_explained(
+def test_sizes_agree_with_du_also_through_a_link(
     builder: Builder, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def du() -> int:
@@ -303,9 +302,10 @@ def test_sizes_agree_with_du_and_growth_is_explained(
     assert main(["dump", str(path), "--format", "json"]) == 0
     before = du()
     assert json.loads(capsys.readouterr().out)["journal"]["bytes of the whole directory"] == before
-    assert main(["compact", str(path)]) == 0
-    after = du()
-    text = " ".join(capsys.readouterr().out.split())
-    assert f"{size(before)} before, {size(after)} after" in text
-    assert f"has grown by {size(after - before)}, because the new snapshot" in text
-    assert "the write-ahead log takes" in text
+    link = path.with_name("link")
+    link.symlink_to(path)
+    assert main(["compact", str(link), "--json"]) == 0
+    facts = json.loads(capsys.readouterr().out)
+    assert (facts["bytes_before"], facts["bytes_after"]) == (before, du())
+    assert main(["compact", str(link)]) == 0
+    assert capsys.readouterr().out == f"{link}: nothing to reclaim\n"

@@ -9,11 +9,13 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
+from random import Random
+from typing import Any
 
 import pytest
 
 from ironkv import exit_status
-from ironkv.admin.client.connection import info
+from ironkv.admin.client.connection import Argument, info
 from ironkv.storage import skips
 from ironkv.testing import TIMEOUT, Cluster, Node, Server, wait_for
 from tests.guides.by_hand import move_away
@@ -70,7 +72,8 @@ def wait_for_snapshot(node: Node, index: int) -> None:
 )
 def test_undo_a_flush(cluster: Cluster, state: str) -> None:
     section = Section("repair.md", "Undo a FLUSHALL", cluster.directory)
-    cluster.write("SET", "rewritten", "old")
+    cluster.write("MSET", "rewritten", "old", "deleted", "old")
+    cluster.write("RPUSH", "orders", *range(1, 101))
     # These settings stand for an hour without writes, and for a load that makes snapshots due in seconds.
     settings = {"quiet": ("snapshot.interval_s", 1), "saturated": ("snapshot.after_work_ms", 100)}
     for node in cluster.nodes if state in settings else ():
@@ -80,6 +83,9 @@ def test_undo_a_flush(cluster: Cluster, state: str) -> None:
     with saturating(cluster.wait_for_leader()) if state == "saturated" else nullcontext():
         cluster.write("FLUSHALL")
         cluster.write("SET", "rewritten", "new")
+        cluster.write("DEL", "deleted")
+        cluster.write("RPUSH", "orders", 101)
+        cluster.write("RPUSH", "orders", 102)
         for node in cluster.nodes:
             flush = logged_flush(node)
             if state == "old":
@@ -90,20 +96,72 @@ def test_undo_a_flush(cluster: Cluster, state: str) -> None:
     cluster.wait_until_level()
     leader = cluster.wait_for_leader()
     follower = cluster.followers(leader)[0]
+    assert f"entry {flush} has deleted" in shell(f"ironkv doctor -p {leader.port} || true", cluster.directory)
     follower.stop()
 
     directory = {"data/node2": follower.data_dir}
-    assert re.match(rf"{flush}\b", section.run("ironkv dump", directory))
-    export = section.command("ironkv export", {**directory, "4710": flush - 1})
-    assert f"`{export}`" in follower.log_tail(1_000)
-    shell(export, cluster.directory)
+    place = section.run("ironkv dump", directory).split()[0]
+    assert re.fullmatch(rf"{flush}(:\d+)?", place)
+    assert "db0 orders" in section.run("ironkv export", {**directory, "4711": place})
     follower.start()
-    section.run("ironkv import", options=f"--port {leader.port}", status=1)
+    section.run("ironkv import", options=f"--port {leader.port}")
     cluster.start()
     assert_has_all_data(cluster)
-    assert cluster.write("GET", "rewritten") == b"new"
-    section.run("ironkv import", options=f"--port {leader.port} {section.command('--replace')}")
-    assert cluster.write("GET", "rewritten") == b"old"
+    assert cluster.write("MGET", "rewritten", "deleted") == [b"new", None]
+    assert cluster.write("LRANGE", "orders", 0, -1) == [b"%d" % number for number in range(1, 103)]
+
+
+def load_of_a_shop(chance: Random, count: int) -> list[list[Argument]]:
+    """Return writes of several types. None depends on a reply, so any server can repeat them."""
+    commands: list[list[Argument]] = []
+    for number in range(count):
+        name = chance.randrange(40)
+        choices: list[list[list[Argument]]] = [
+            [["RPUSH", f"list:{name}", number]],
+            [["LPOP", f"list:{name}"]],
+            [["HINCRBY", f"hash:{name}", number % 5, 1]],
+            [["SETNX", f"string:{name}", number]],
+            [["DEL", f"{chance.choice(['list', 'hash', 'string'])}:{name}"]],
+            [["RENAME", f"string:{name}", f"string:{chance.randrange(40)}"]],
+            [["MULTI"], ["INCR", f"count:{name}"], ["ZADD", "ranks", number, name], ["EXEC"]],
+            [["EVAL", "return redis.call('APPEND', KEYS[1], 'x')", 1, f"text:{name}"]],
+        ]
+        commands += chance.choice(choices)
+    return commands
+
+
+def contents(node: Node) -> dict[bytes, object]:
+    with node.connect(TIMEOUT) as client:
+        keys: Any = client.call("KEYS", "*:*")
+        return {key: client.call("DUMP", key) for key in [*keys, b"ranks"]}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mistake", ["FLUSHALL", "RENAME ranks by:mistake"])
+def test_an_undo_after_a_load_equals_a_server_that_never_got_the_mistake(
+    cluster: Cluster, tmp_path: Path, mistake: str
+) -> None:
+    section = Section("repair.md", "Undo a FLUSHALL", cluster.directory)
+    chance = Random(1)
+    before = load_of_a_shop(chance, 1_000)
+    after = load_of_a_shop(chance, 300)
+    with Server(parent=tmp_path) as control, control.connect(TIMEOUT) as client:
+        client.pipeline([*before, *after])
+        expected = contents(control)
+    leader = cluster.wait_for_leader()
+    follower = cluster.followers(leader)[0]
+    with follower.connect(TIMEOUT) as client:
+        client.pipeline([*before, mistake.split(), *after])
+    assert contents(leader) != expected
+    cluster.wait_until_level()
+    follower.stop()
+
+    listing = shell(f"ironkv dump {follower.data_dir} --log --key ranks | grep -v ZADD", cluster.directory)
+    (line,) = listing.splitlines()
+    section.run("ironkv export", {"data/node2": follower.data_dir, "4711": line.split()[0]})
+    follower.start()
+    section.run("ironkv import", options=f"--port {leader.port}")
+    assert contents(leader) == expected
 
 
 def test_a_node_that_was_left_out_of_a_skip_stops_until_it_is_replaced(cluster: Cluster) -> None:

@@ -8,9 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from ironkv.admin.diagnosis.findings import Finding, Level
+from ironkv.cli.__main__ import main
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.replication import undo_point
-from ironkv.storage import disk_space
+from ironkv.modules.migration.state.switch import SCAN_MARK
+from ironkv.node.http.findings import verdict_of
+from ironkv.storage import disk_space, kept_flush
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
 NO_TAIL = {"trailing_log_bytes": 0, "trailing_log_entries": 0}
@@ -68,7 +71,7 @@ def test_the_replay_of_a_flush_restores_a_point_that_a_crash_has_lost(make_clust
     node = cluster.elect()
     save(node)
     index = flush(node, 3)
-    (node.persistence.directory.path / undo_point.FILE).unlink()
+    (node.persistence.directory.path / kept_flush.FILE).unlink()
     node = restart(cluster)
     save(node)
     assert can_undo(node, index)
@@ -102,7 +105,7 @@ def test_the_point_ends(make_cluster: Maker, end: str) -> None:
     cluster.advance(500)
     assert not can_undo(node, index)
     assert len(node.persistence.snapshots.manifests) == 1
-    assert not (node.persistence.directory.path / undo_point.FILE).exists()
+    assert not (node.persistence.directory.path / kept_flush.FILE).exists()
 
 
 def test_of_many_flushes_the_largest_is_the_point(make_cluster: Maker) -> None:
@@ -114,6 +117,107 @@ def test_of_many_flushes_the_largest_is_the_point(make_cluster: Maker) -> None:
     save(node)
     assert [can_undo(node, index) for index in indexes] == [False, False, True, True, True]
     assert len(node.persistence.snapshots.manifests) == 2
+
+
+@pytest.mark.parametrize(("data_bytes", "kept_bytes"), [(0, 4 << 20), (5 << 20, 10 << 20)])
+def test_the_journal_stays_within_the_bound_of_the_data_before_the_flush(
+    make_cluster: Maker, data_bytes: int, kept_bytes: int
+) -> None:
+    cluster = make_cluster(1, snapshot={**NO_TAIL, "after_journal_bytes": 4 << 20}).boot()
+    node = cluster.elect()
+    client = node.client()
+    client.call(b"SET", b"data", os.urandom(data_bytes))
+    save(node)
+    index = flush(node, 3)
+    save(node)
+    written = 0
+    while node.persistence.undo_point.flush is not None and written < 2 * kept_bytes:
+        client.call(b"SET", b"k", b"v" * 600_000)
+        written += 600_000
+        cluster.advance(300)
+    assert 0.8 * kept_bytes < written < 1.2 * kept_bytes
+    cluster.advance(300)
+    assert not can_undo(node, index)
+
+
+def test_a_journal_that_is_long_for_another_reason_does_not_end_the_point(make_cluster: Maker) -> None:
+    node = make_cluster(1, snapshot={**NO_TAIL, "after_journal_bytes": 1 << 20}).boot().elect()
+    node.persistence.limit_trimming(lambda: 0)  # as an archive does while its store is down
+    node.client().call(b"SET", b"k", b"v" * 2_000_000)
+    save(node)
+    flush(node, 3)
+    save(node)
+    assert node.persistence.undo_point.flush is not None
+
+
+def test_a_deletion_of_a_flushed_key_is_logged_but_a_pop_is_not(make_cluster: Maker) -> None:
+    node = make_cluster(1).boot().elect()
+    client = node.client()
+
+    def is_logged(request: str) -> bool:
+        before = node.state_machine.applied
+        client.ask(request)
+        return node.state_machine.applied > before
+
+    assert not is_logged("DEL k0")
+    flush(node, 3)
+    assert [*map(is_logged, ["DEL k0", "EXPIRE k1 5", "LPOP k2"])] == [True, True, False]
+
+
+def findings_about_flushes(node: VirtualNode) -> list[Finding]:
+    found: list[Finding] = []
+    node.features.facts.gather(lambda facts: found.extend(verdict_of(facts).findings))
+    node.cluster.advance(1_500)
+    return [each for each in found if each.subject == "flush"]
+
+
+def test_the_health_checks_mention_the_flush_once_and_as_advice(make_cluster: Maker) -> None:
+    cluster = make_cluster(3).boot()
+    node = cluster.elect()
+    index = flush(node, 3)
+    flushed_s = node.persistence.wall_ms() / 1000
+    cluster.advance(500)
+    (finding,) = findings_about_flushes(node)
+    assert finding.level is Level.ADVICE
+    assert f"entry {index} has deleted 3 keys" in finding.text
+    assert "from node1, node2, node3 until {since}" in finding.text
+    assert finding.since == pytest.approx(flushed_s + 3_600, abs=2)
+
+
+@pytest.mark.parametrize("mode", ["replication", "scan"])
+def test_a_flush_by_a_migration_is_not_taken_for_a_mistake(
+    make_cluster: Maker, mode: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO")
+    node = make_cluster(1).boot().elect()
+    client = node.client()
+    if mode == "scan":  # as `ironkv migrate --abort` does
+        client.ask(f"SET {SCAN_MARK.decode()} source:6379", "SET copied v", "FLUSHALL")
+    else:
+        assert client.ask("IRONKV FOLLOW source.invalid 6379") == [b"OK"]
+        node.state_machine.keyspace.database(0).restore(b"copied", b"v", None)
+        assert client.ask("IRONKV FOLLOW NO ONE DISCARD") == [b"OK"]
+    assert client.ask("DBSIZE") == [0]
+    assert findings_about_flushes(node) == []
+    assert "has flushed" not in caplog.text
+
+
+@pytest.mark.system
+def test_compaction_refuses_to_delete_the_data_from_before_a_flush(
+    make_cluster: Maker, capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    cluster = make_cluster(1, snapshot=NO_TAIL).boot()
+    node = cluster.elect()
+    index = flush(node, 3)
+    save(node)
+    path = str(node.persistence.directory.path)
+    cluster.crash("node1")
+    for words in ([], ["--dry-run"], ["--into", str(tmp_path / "larger")]):
+        assert main(["compact", path, *words]) == 1
+        assert f"3 keys that a FLUSHALL or FLUSHDB has deleted in entry {index}" in capsys.readouterr().err
+    assert main(["dump", path, "--without", str(index), "--key", "k2"]) == 0
+    assert main(["compact", path, "--force"]) == 0
+    assert main(["compact", path]) == 0
 
 
 @pytest.mark.slow

@@ -43,7 +43,7 @@ class Finding(NamedTuple):
     text: str
     """The observation, its consequence, and what to do. `SINCE` stands for the time `since`."""
     since: int | None = None
-    """Unix time in seconds at which the problem began; None if it is unknown."""
+    """Unix time in seconds that the text mentions, usually the start of the problem; None without one."""
     node: str = ""
     """Id of the node that the finding is about; empty if it is not about one node."""
     shard: str = ""

@@ -35,7 +35,7 @@ CHECKS: Final[list[HealthChecks]] = [
             connection_checks.judge,
             host_checks.judge,
         ],
-        of_loaded_nodes=[cpu_checks.judge],
+        of_loaded_nodes=[cpu_checks.judge, node_checks.judge_flushes],
         across_shards=[setting_checks.judge_shards, connection_checks.judge_shards],
         of_whole_cluster=[proxy_checks.judge, cpu_checks.judge_proxies],
     ),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from ironkv.admin.diagnosis.findings import WARM_UP, Finding, fine, trouble, warning
+from ironkv.admin.diagnosis.findings import SINCE, WARM_UP, Finding, Level, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import LEADER, RECENTLY, NodeStatus, fields
 from ironkv.system.progress import progress_of
 from ironkv.system.units import duration, size
@@ -40,6 +40,23 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         for check in checks:
             for finding in check(node):
                 yield finding if finding.node else finding.about(node.id)
+
+
+def judge_flushes(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Mention the flush that the nodes can still undo. It may have been intended, so it is no warning."""
+    keepers = [node for node in nodes if node.number("ironkv_undo_flush_index") > 0]
+    if not keepers:
+        return
+    last = max(keepers, key=lambda node: node.number("ironkv_undo_flush_until"))
+    index = last.number("ironkv_undo_flush_index")
+    keys = last.number("ironkv_undo_flush_keys")
+    names = ", ".join(node.id for node in keepers if node.number("ironkv_undo_flush_index") == index)
+    text = (
+        f"a FLUSHALL or FLUSHDB in log entry {index} has deleted {keys:,} {'key' if keys == 1 else 'keys'}. "
+        f"If that was a mistake, you can undo it from {names} until {SINCE}, or for a shorter time if "
+        "clients write much. See docs/guides/repair.md#undo-a-flushall"
+    )
+    yield Finding(Level.ADVICE, "flush", text, last.number("ironkv_undo_flush_until"))
 
 
 def _difference(node: NodeStatus) -> str:

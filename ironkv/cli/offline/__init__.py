@@ -10,7 +10,9 @@ with the same state machine. For example:
 Read `data_dir` first. docs/guides/offline-tools.md shows the tools from the outside.
 
     data_dir       opens and locks a directory, and rebuilds its state
-    dump           `ironkv dump`, with the helpers `key_listing`, `state_listing` and `one_key`
+    data_source    what a directory and a backup have in common, for dump, verify and export
+    dump           `ironkv dump`, with the helpers `key_listing`, `log_listing`, `state_listing` and `one_key`
+    undo           the option `--without`: replays the log without a mistaken command
     verify         `ironkv verify`: checks directories, and compares them
     compact        `ironkv compact`: replaces old entries with a snapshot, and shrinks the files
     create         writes the directories of a new cluster, for recover, restore and import

@@ -47,6 +47,7 @@ from ironkv.storage.directory import ARRIVING, MOVED, locked, release
 from ironkv.storage.disk_space import is_full
 from ironkv.storage.flush import flush, sync_directory, sync_own_name
 from ironkv.storage.journal import WAL_FILE, Journal
+from ironkv.storage.kept_flush import UNDO_GUIDE, read_kept_flush
 
 TEMPORARY: Final = "compact.new"
 DATA: Final = "data.mdb"
@@ -80,6 +81,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--dry-run", action="store_true", help="show what would be done, without changing anything"
     )
+    parser.add_argument(
+        "--force", action="store_true", help="compact even if a FLUSHALL or FLUSHDB could still be undone"
+    )
     arguments.add_json(parser)
     arguments.add_quiet(parser)
 
@@ -98,6 +102,8 @@ def run(options: argparse.Namespace) -> int:
         _check_target(path, into)
     result = path if options.dry_run or into is None else into
     with OfflineNode(path) as node, output.progress(options.quiet) as report:
+        if not options.force:
+            _refuse_if_flush_is_kept(node)
         before = disk_usage(path)
         free = _free(node)
         backlog = _backlog(node)
@@ -108,8 +114,10 @@ def run(options: argparse.Namespace) -> int:
         elif not options.dry_run and node.committed:
             digest = compact(node, report)
         compacted = node.committed
+        replaced = compacted + 1 - backlog - node.journal.first_index
     after = disk_usage(result)
     wal = disk_usage(result / "journal" / WAL_FILE)
+    has_shrunk = after < before and size(after) != size(before)
     rest = counted(kept, "entry", "entries")
     if options.json:
         facts = {
@@ -126,14 +134,11 @@ def run(options: argparse.Namespace) -> int:
         line(f"{path}: {size(before)}, of which {size(free)} is unused")
         line(f"would replace the log up to entry {compacted:,} with a snapshot, and keep {rest} in the log")
     else:
-        line(f"{path}: {size(before)} before, {size(after)} after")
-        line(f"compacted up to entry {compacted:,}, kept {rest} in the log; data digest {digest}")
-        if after > before:
-            line(
-                f"the directory has grown by {size(after - before)}, because the new snapshot is larger "
-                "than the log entries that it replaces. This is normal if the log was short"
-            )
-    if wal and compacted and not options.json:
+        sizes = f"{size(before)} before, {size(after)} after"
+        line(f"{path}: {sizes if has_shrunk else 'nothing to reclaim'}")
+        if replaced > 0:
+            line(f"compacted up to entry {compacted:,}, kept {rest} in the log; data digest {digest}")
+    if wal and (has_shrunk or options.dry_run) and compacted and not options.json:
         line(f"the write-ahead log takes {size(wal)} of this total, and compaction does not shrink it")
     if backlog and not options.json:
         line(
@@ -143,6 +148,17 @@ def run(options: argparse.Namespace) -> int:
     if into is not None and not options.json:
         line(f"would move the node to {into}" if options.dry_run else _next_step(path, into))
     return 0
+
+
+def _refuse_if_flush_is_kept(node: OfflineNode) -> None:
+    """Raise Refused if compaction would delete the data from before a flush."""
+    flush = read_kept_flush(node.path)
+    if flush is not None and node.reach[0] < flush.index <= node.committed:
+        raise Refused(
+            f"{node.path} still has the {counted(flush.keys, 'key')} that a FLUSHALL or FLUSHDB has deleted "
+            f"in entry {flush.index}, and compaction would remove that data for good. To undo the flush, see "
+            f"{UNDO_GUIDE}. If the flush was intended, add --force"
+        )
 
 
 def _next_step(old: Path, new: Path) -> str:

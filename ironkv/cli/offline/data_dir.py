@@ -17,28 +17,27 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
 from itertools import groupby, islice
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
 
 from ironkv import exit_status
 from ironkv.cli.failure import Refused
-from ironkv.cli.files import must_exist
+from ironkv.cli.files import disk_usage, must_exist
+from ironkv.cli.offline.data_source import DataSource, silent
+from ironkv.cli.offline.log_listing import lines_of
 from ironkv.cli.offline.one_key import NeedsAllKeys, apply_to_key
 from ironkv.cli.output import Report, note, warn
 from ironkv.errors import FatalError
+from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.advice import after_damage
 from ironkv.storage.directory import FORMAT, REFETCH_FILE, first_of, locked, refuse_if_moved, release
 from ironkv.storage.integrity_check import check_files
-from ironkv.storage.journal import Journal
+from ironkv.storage.journal import WAL_FILE, Journal
 from ironkv.storage.origins import Ancestry, read_origins, shown_id
 from ironkv.storage.snapshots.journal_check import find_mismatch
 from ironkv.storage.snapshots.store import Damaged, Manifest, SnapshotStore
-
-
-def silent(doing: str, done: float | None) -> None:
-    """Ignore a progress report. This is the default `Report`."""
 
 
 class CannotApply(FatalError):
@@ -49,7 +48,7 @@ class CannotApply(FatalError):
         self.index = index
 
 
-class OfflineNode:
+class OfflineNode(DataSource):
     """The journal, the snapshots and the identity of a stopped node. Use it as a context manager.
 
     The constructor raises Refused if the path is not a data directory or is in use, and FatalError if the
@@ -83,12 +82,6 @@ class OfflineNode:
         if self.loss is not None and not accept_loss:
             self.close()
             raise FatalError(f"{self.loss}. Acknowledged writes may be missing. {after_damage(path)}")
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def close(self) -> None:
         self._opened.close()
@@ -133,8 +126,11 @@ class OfflineNode:
 
     @property
     def manifests(self) -> list[Manifest]:
-        """Manifests of all complete snapshots, oldest first."""
         return self.snapshots.manifests if self.snapshots is not None else []
+
+    @property
+    def first_entry(self) -> int:
+        return self.journal.first_index
 
     @property
     def committed(self) -> int:
@@ -163,27 +159,10 @@ class OfflineNode:
 
     @property
     def reach(self) -> tuple[int, int]:
-        """Lowest and highest entry index as of which the state can be rebuilt from this directory."""
         joined = [manifest.index for manifest in self.manifests if self._joins(manifest)]
         if not joined or self.journal.first_index == 1:  # replay can begin with an empty state
             return self.journal.first_index - 1, self.last
         return min(joined), self.last
-
-    def chosen_index(self, at: int | None, *, certain: bool) -> int:
-        """Return the index of the last entry to apply, given the options `--at` and `--certain`.
-
-        Without either option, that is the last entry of the log. Raises Refused if the state as of entry `at`
-        cannot be rebuilt.
-        """
-        if at is None:
-            return self.committed if certain else self.last
-        first, last = self.reach
-        if not first <= at <= last and all(each.index != at for each in self.manifests):
-            raise Refused(
-                f"--at {at} is out of reach: {self.path} can only rebuild the data as of entries {first} to "
-                f"{last}"
-            )
-        return at
 
     @property
     def is_recovering(self) -> bool:
@@ -199,16 +178,27 @@ class OfflineNode:
                 "docs/guides/repair.md#the-only-copy-is-damaged"
             )
 
+    def has_unconfirmed_writes(self, last: int) -> bool:
+        """Return whether an unconfirmed entry up to `last` has a command of a client.
+
+        Other entries are often unconfirmed even after a clean stop. For example, if all nodes stop together,
+        the leader hands over to a node that logs a NOOP, and then exits too.
+        """
+        try:
+            entries = self.entries(self.committed + 1, last)
+            return any(line.write for entry in entries for line in lines_of(entry)[1])
+        except FatalError:  # an unreadable entry may hold anything
+            return True
+
     def warn_of_doubts(self, shown: StateMachine) -> None:
-        """Print to stderr each reason why the cluster's real data may differ from the state `shown`."""
-        unconfirmed = shown.applied - self.committed
         # A single server commits its whole log when it starts, so none of its entries is in doubt.
-        if unconfirmed > 0 and (self.first.voters or shown.membership[1].voters):
+        if (self.first.voters or shown.membership[1].voters) and self.has_unconfirmed_writes(shown.applied):
+            unconfirmed = shown.applied - self.committed
             entries = "entry is" if unconfirmed == 1 else f"{unconfirmed:,} entries are"
             note(
-                f"the last {entries} unconfirmed (not known to be committed), which is normal after a "
-                "crash. A write whose client got OK will take effect, but the cluster may discard the "
-                "others. Use --certain to leave out unconfirmed entries"
+                f"the last {entries} unconfirmed (not known to be committed), which is normal if the node "
+                "stopped while clients were writing. A write whose client got OK will take effect, but the "
+                "cluster may discard the others. Use --certain to leave out unconfirmed entries"
             )
         if self.is_recovering:
             warn(
@@ -220,6 +210,33 @@ class OfflineNode:
                 f"the data in {self.path} may be wrong: it did not match the data of the other nodes. Use "
                 "the directory of another node if you can"
             )
+
+    def describe(self, machine: StateMachine) -> dict[str, dict[str, Any]]:
+        journal = self.journal
+        view = journal.view()
+        return {
+            "node": {
+                "node": self.identity.get("node"),
+                "cluster": self.identity.get("cluster"),
+                "members": _members(machine.membership[1]),
+                "term": journal.term_at_open,
+                "voted for": journal.voted_for or "none",
+                "recovering": "yes: it does not vote yet" if self.is_recovering else "no",
+            },
+            "journal": {
+                "first entry": journal.first_index,
+                "last entry": self.last,
+                "last term": self.last_term,
+                "committed up to": self.committed,
+                "states available": f"{self.reach[0]} to {self.reach[1]}",
+                "bytes": int(view["bytes_used"]),
+                "bytes free": int(view["bytes_free"]),
+                "bytes of the write-ahead log": disk_usage(journal.path / WAL_FILE),
+                "bytes of snapshots": self.snapshots.view()["bytes_used"] if self.snapshots else 0,
+                "bytes free in snapshots": self.snapshots.view()["bytes_free"] if self.snapshots else 0,
+                "bytes of the whole directory": disk_usage(self.path),
+            },
+        }
 
     def must_be_owner(self) -> None:
         """Raise Refused if the tool runs as root, but the directory belongs to another user.
@@ -347,10 +364,22 @@ class OfflineNode:
         return None
 
 
+def _members(configuration: Configuration) -> str:
+    """Return the members as text, such as `node1, node2, node3 (learner)`."""
+    leaving = configuration.outgoing - configuration.voters
+    kinds = dict.fromkeys(configuration.learners, "learner") | dict.fromkeys(
+        configuration.standbys, "standby"
+    )
+    shown = [*sorted(configuration.voters), *(f"{each} ({kinds[each]})" for each in sorted(kinds))]
+    return ", ".join([*shown, *(f"{each} (leaving)" for each in sorted(leaving))]) or "alone"
+
+
 def _identity(file: Path) -> dict[str, Any]:
     """Read and check an identity file. Raises FatalError."""
     try:
         found = json.loads(file.read_bytes())
+    except PermissionError:
+        raise
     except (OSError, ValueError) as error:
         raise FatalError(f"{file} cannot be read: {error}") from error
     if not isinstance(found, dict) or "node" not in found:
@@ -369,5 +398,7 @@ def _taken(path: Path) -> list[int]:
         return locked(path, make=False)
     except BlockingIOError as error:
         raise Refused(f"{path} is in use: stop the node first", exit_status.UNAVAILABLE) from error
+    except PermissionError:
+        raise
     except OSError as error:
         raise FatalError(f"{path}: {error.strerror}") from error

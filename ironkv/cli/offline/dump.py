@@ -1,8 +1,7 @@
-"""`ironkv dump`: show the log or the keys in a stopped node's data directory.
+"""`ironkv dump`: show the log or the keys in a stopped node's data directory, or the keys in a backup.
 
 `--log` only decodes the journal's entries. All other modes first rebuild the state as of one entry
-(`OfflineNode.state`), and then print an overview, a list of keys, one key, or commands that recreate the
-keys.
+(`DataSource.state`), and then print an overview, a list of keys, one key, or commands that recreate the keys.
 """
 
 from __future__ import annotations
@@ -12,91 +11,109 @@ import csv
 import heapq
 import json
 import sys
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from datetime import UTC, datetime
 from functools import partial
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ironkv.admin.client.connection import encode
 from ironkv.cli import arguments, output
+from ironkv.cli.arguments import UnixMs
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.cli.files import disk_usage
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import CannotApply, OfflineNode
+from ironkv.cli.offline.data_source import DataSource, open_backup
 from ironkv.cli.offline.key_listing import Key
+from ironkv.cli.offline.log_listing import LISTINGS, KeyHistory, lines_of
 from ironkv.cli.offline.salvage import SalvagedNode, open_node
-from ironkv.cli.offline.state_listing import StateListing
-from ironkv.cli.output import as_json, counted, out, quoted, shown, styled, table
+from ironkv.cli.offline.undo import replay_without
+from ironkv.cli.output import as_json, counted, out, quoted, shown, styled, table, utc_time
 from ironkv.errors import FatalError
-from ironkv.modules.registry import provided
-from ironkv.raft.configuration import Configuration
-from ironkv.raft.messages import Entry, EntryKind
-from ironkv.state.commands.admin.slowlog import without_secrets
-from ironkv.state.commands.scripting.effects import EFFECTS, FEATURE_LEVEL, as_redis_commands
+from ironkv.raft.messages import Entry
+from ironkv.state.commands.scripting.effects import EVICTIONS
 from ironkv.state.keyspace.keyspace import DATABASES
-from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.registry import TABLES
-from ironkv.storage.journal import WAL_FILE
 
 NO_LIMIT = 1 << 62
 BIGGEST = 10
 """Number of biggest keys in the overview."""
 VALUE_SHOWN = 200
 """Number of bytes or elements after which a value is truncated, unless --full is given."""
-YEAR_10000_MS = 253_402_300_800_000
-"""Start of the year 10000 in Unix ms. `datetime` cannot represent this time or a later one."""
 
 EPILOG = """\
 examples:
   ironkv dump data/node1                        # overview: node, journal, snapshots, keys
   ironkv dump data/node1 --log --from 1000      # commands from entry 1000 on, one per line
+  ironkv dump data/node1 --log --key user:7     # commands that wrote this key
   ironkv dump data/node1 --keys 'user:*'        # keys with type, size and expiry time
   ironkv dump data/node1 --key user:7 --at 900  # the key as of entry 900
+  ironkv dump monday.backup --key user:7        # the key in a backup
   ironkv dump data/node1 --format resp | redis-cli -p 6390 --pipe    # copy everything into another server
 
 The node must be stopped, and the tool changes nothing. By default, the tool applies the whole log, so the
 keys include every write that this node has acknowledged. In the output of --log, `?` marks an unconfirmed
-entry: this node has not recorded whether the entry was committed."""
+entry: this node has not recorded whether the entry was committed. If an entry has several commands, `4711:2`
+is the second command of entry 4711. A time without a time zone is local time."""
 
-_LISTINGS: Final[list[StateListing]] = provided(lambda module: module.listings)
-_NOT_FOR_OTHERS: Final = {name for each in _LISTINGS for name in each.own_names}
+_NOT_FOR_OTHERS: Final = {name for each in LISTINGS for name in each.own_names}
 """Names of commands that only IronKV understands, which `--log --format resp` leaves out."""
+
+
+class _SelectedEntry(NamedTuple):
+    """A log entry with the lines that `--log` shows."""
+
+    number: int
+    term: int
+    stamp_ms: int
+    commands: int
+    """Number of commands in the whole entry."""
+    lines: list[tuple[int, int | None, list[bytes]]]
+    """For each line: the position of its command in the entry (0 for other lines), database and words."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
-    arguments.add_directory(parser)
+    arguments.add_directory(parser, or_backup=True)
     parser.add_argument(
         "--accept-loss",
         action="store_true",
         help="read a damaged directory, and show the data that is still intact",
     )
+    parser.add_argument(
+        "--log",
+        action="store_true",
+        help="list the log entries, one command per line; with --key or --keys, the writes of these keys",
+    )
     what = parser.add_mutually_exclusive_group()
-    what.add_argument("--log", action="store_true", help="list the log entries, one command per line")
     what.add_argument("--keys", metavar="PATTERN", help="list the keys that match a glob pattern")
     what.add_argument(
         "--key", metavar="KEY", help="show one key with its type, encoding, expiry time and value"
     )
     parser.add_argument(
         "--from",
-        type=arguments.index,
+        type=arguments.index_or_time,
         default=0,
         dest="first",
-        metavar="I",
-        help="first entry to list with --log",
+        metavar="INDEX|TIME",
+        help="first entry or time to list with --log",
     )
     parser.add_argument(
         "--to",
-        type=arguments.index,
+        type=arguments.index_or_time,
         default=NO_LIMIT,
         dest="last",
-        metavar="J",
-        help="last entry to list with --log",
+        metavar="INDEX|TIME",
+        help="last entry or time to list with --log",
     )
-    arguments.add_last_entry(parser)
+    parser.add_argument(
+        "--tail",
+        type=arguments.integer(1, NO_LIMIT),
+        metavar="N",
+        help="with --log: list only the last N of the selected entries",
+    )
+    arguments.add_replay_options(parser)
     parser.add_argument(
         "--db", type=arguments.integer(0, DATABASES - 1), metavar="N", help="show only this database"
     )
@@ -110,6 +127,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--json", action="store_const", const="json", dest="format", help="the same as --format json"
     )
+    arguments.add_identities(parser)
     arguments.add_quiet(parser)
 
 
@@ -117,16 +135,25 @@ def run(options: argparse.Namespace) -> int:
     """Run `ironkv dump`, and return the exit status."""
     if options.log and options.at is not None:
         raise WrongUsage("--at cannot be combined with --log: use --from and --to to select entries")
-    if not options.log and (options.first, options.last) != (0, NO_LIMIT):
-        raise WrongUsage("--from and --to need --log")
-    if options.first > options.last:
+    if options.log and options.without:
+        raise WrongUsage("--without cannot be combined with --log")
+    if not options.log and (options.first, options.last, options.tail) != (0, NO_LIMIT, None):
+        raise WrongUsage("--from, --to and --tail need --log")
+    if type(options.first) is type(options.last) and options.first > options.last:
         raise WrongUsage("--from must not be greater than --to")
-    with open_node(options.directory, accept_loss=options.accept_loss) as node:
-        if options.log:
-            _log(node, options)
+    path = options.directory
+    with open_backup(path, options.identity) or open_node(path, accept_loss=options.accept_loss) as source:
+        if not options.log:
+            _state(source, options)
+        elif isinstance(source, OfflineNode):
+            _log(source, options)
         else:
-            _state(node, options)
+            raise Refused(f"{path} is a backup, which has keys but no log: --log needs a data directory")
     return 0
+
+
+def _as_bytes(argument: str) -> bytes:
+    return argument.encode("utf-8", "surrogateescape")
 
 
 # -- the log
@@ -134,144 +161,114 @@ def run(options: argparse.Namespace) -> int:
 
 def _log(node: OfflineNode, options: argparse.Namespace) -> None:
     """Print the entries that the options select, with one line or record for each command."""
-    writer = csv.writer(sys.stdout) if options.format == "csv" else None
-    last = min(options.last, node.committed) if options.certain else options.last
+    first = options.first
+    if isinstance(first, UnixMs):
+        first = node.last_index_until(first - 1) + 1
+    last = node.last_index_until(options.last) if isinstance(options.last, UnixMs) else options.last
+    if options.certain:
+        last = min(last, node.committed)
+    is_filtered = (options.key, options.keys, options.db) != (None, None, None)
+    if options.tail and not is_filtered:
+        first = max(first, min(last, node.last) + 1 - options.tail)
     read = node.intact_entries if isinstance(node, SalvagedNode) else node.entries
-    for entry in read(options.first, last):
-        sure = entry.index <= node.committed
+    history = None
+    if (name := options.keys if options.key is None else options.key) is not None:
+        begins_empty = max(first, node.first_entry) == 1
+        history = KeyHistory(
+            _as_bytes(name), options.db, is_pattern=options.key is None, begins_empty=begins_empty
+        )
+    selected: Iterable[_SelectedEntry] = _select(read(first, last), history, options.db)
+    if options.tail and is_filtered:
+        selected = deque(selected, options.tail)
+    for entry in selected:
+        _print_entry(entry, options.format, is_committed=entry.number <= node.committed)
+
+
+def _select(
+    entries: Iterable[Entry], history: KeyHistory | None, database: int | None
+) -> Iterator[_SelectedEntry]:
+    """Yield the entries that have lines to show, each with only these lines."""
+    for entry in entries if history is None else filter(history.may_concern, entries):
         stamp_ms, lines = lines_of(entry)
-        for database, words in lines:
-            if options.db is not None and database not in (options.db, None):
-                continue
-            if options.format == "json":
-                record = {
-                    "index": entry.index, "term": entry.term, "stamp_ms": stamp_ms, "committed": sure,
-                    "db": database, "command": [shown(word) for word in words],
-                }  # fmt: skip
-                print(json.dumps(record))
-            elif options.format == "resp":
-                if database is not None and words[0] not in _NOT_FOR_OTHERS:
-                    sys.stdout.buffer.write(encode([b"SELECT", b"%d" % database]) + encode(words))
-            elif writer is not None:
-                writer.writerow([entry.index, entry.term, stamp_ms, int(sure), database, *map(shown, words)])
+        selected = []
+        count = 0
+        for line in lines:
+            count += line.write is not None
+            if history is not None:
+                words = history.selected(line)
             else:
-                text = " ".join([words[0].decode("ascii", "replace"), *map(quoted, words[1:])])
-                mark = " " if sure else "?"
-                print(f"{entry.index}{mark} t{entry.term} {_time(stamp_ms)} {_db(database)} {text}")
+                words = line.words if database is None or line.database in (database, None) else None
+            if words is not None:
+                selected.append((count if line.write else 0, line.database, words))
+        if selected:
+            yield _SelectedEntry(entry.index, entry.term, stamp_ms, count, selected)
 
 
-def lines_of(entry: Entry) -> tuple[int, list[tuple[int | None, list[bytes]]]]:
-    """Return the entry's time in Unix ms (0 if it has none), and a (database, command) pair for each line.
-
-    An internal line has None as its database, and a pseudo-command: MEMBERS for a membership change, NOOP for
-    the first entry of a leader or a skipped entry, and TICK for an entry that only advances the time.
-    `commands_in` and the modules add further ones.
-    """
-    if entry.kind is EntryKind.CONFIG:
-        return 0, [(None, [b"MEMBERS", entry.data])]
-    if entry.kind is not EntryKind.BATCH:
-        return 0, [(None, [b"NOOP", entry.data] if entry.data else [b"NOOP"])]
-    stamp_ms, items = entry_codec.decode(entry.data)
-    return stamp_ms, list(commands_in(items)) or [(None, [b"TICK"])]
-
-
-def commands_in(items: Iterable[Any]) -> Iterator[tuple[int | None, list[bytes]]]:
-    """Yield (database, command) for the decoded items of an entry (see `state.machine.items`).
-
-    An integer item selects the database for the following items. A transaction is shown between MULTI and
-    EXEC. The database is None for an internal line that is not a command.
-    """
-    database = 0
-    for item in items:
-        if isinstance(item, int):
-            database = item
-        elif words := next(filter(None, (each.words_for(item) for each in _LISTINGS)), None):
-            yield None if item[0] == EFFECTS else database, words
-        elif item[0] == EFFECTS and len(item) == 2:
-            yield from _commands_of_effects(item[1], database)
-        elif item[0] == b"EXEC" and len(item) == 3 and isinstance(item[2], list):
-            yield database, [b"MULTI"]
-            yield from commands_in([database, *item[2]])
-            yield database, [b"EXEC"]
-        elif item[0] == b"IRONKV":
-            yield database, without_secrets(item)
-        else:
-            yield database, item
-
-
-def _commands_of_effects(effects: list[Any], database: int) -> Iterator[tuple[int | None, list[bytes]]]:
-    """Yield (database, command) for the effects of a script, or for effects that the leader has logged.
-
-    Several commands are wrapped in MULTI and EXEC, because they were applied atomically. Internal effects
-    have no Redis command, so they are shown by name, with None as the database.
-    """
-    if not effects:  # this is `effects.CHECK`
-        yield None, [b"COMPARE-REPLICAS"]
-        return
-    commands = list(as_redis_commands(effects))
-    count = sum(type(each) is list for each in commands)
-    if count == 0:
-        for effect in effects:
-            if isinstance(effect, int):
-                continue
-            if effect[0] == FEATURE_LEVEL:
-                yield None, [FEATURE_LEVEL, b"%d" % effect[1]]
-            else:  # no arguments, because the id of a session is a secret
-                yield None, [effect[0]]
-    elif count == 1:
-        yield from commands_in([database, *commands])
+def _print_entry(entry: _SelectedEntry, form: str, *, is_committed: bool) -> None:
+    index, term, stamp_ms, count, lines = entry
+    if form == "json":
+        for position, database, words in lines:
+            record = {
+                "index": index, "position": position or None, "term": term, "stamp_ms": stamp_ms,
+                "committed": is_committed, "db": database, "command": [shown(word) for word in words],
+            }  # fmt: skip
+            print(json.dumps(record))
+    elif form == "resp":
+        for _, database, words in lines:
+            if database is not None and words[0] not in _NOT_FOR_OTHERS:
+                command = [b"DEL", *words[1:]] if words[0] in EVICTIONS else words
+                sys.stdout.buffer.write(encode([b"SELECT", b"%d" % database]) + encode(command))
+    elif form == "csv":
+        head = index, term, stamp_ms, int(is_committed)
+        csv.writer(sys.stdout).writerows([*head, db, *map(shown, words)] for _, db, words in lines)
     else:
-        yield database, [b"MULTI"]
-        yield from commands_in([database, *commands])
-        yield database, [b"EXEC"]
-
-
-def _db(database: int | None) -> str:
-    return "-" if database is None else f"db{database}"
-
-
-def _time(ms: int) -> str:
-    if not ms:
-        return "-"
-    if ms >= YEAR_10000_MS:  # for example, after EXPIREAT was given milliseconds instead of seconds
-        return f"{ms} (Unix ms)"
-    return datetime.fromtimestamp(ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-3] + "Z"
+        after_place = f"{' ' if is_committed else '?'} t{term} {utc_time(stamp_ms)}"
+        for position, database, words in lines:
+            place = f"{index}:{position}" if position and count > 1 else index
+            text = " ".join([words[0].decode("ascii", "replace"), *map(quoted, words[1:])])
+            print(f"{place}{after_place} {'-' if database is None else f'db{database}'} {text}")
 
 
 # -- the state
 
 
-def _chosen_state(node: OfflineNode, key: bytes | None, options: argparse.Namespace) -> StateMachine:
+def _chosen_state(source: DataSource, key: bytes | None, options: argparse.Namespace) -> StateMachine:
     """Rebuild the state that the options ask for. Raises FatalError and Refused.
 
     If an unconfirmed entry cannot be applied and --at was not given, print a warning and return the state
     before that entry.
     """
+    index = source.chosen_index(options.at, certain=options.certain)
+    if options.without:
+        with output.progress(options.quiet) as report:
+            undone = replay_without(source, options.without, index, report)
+        undone.explain()
+        return undone.machine
     state_at: Callable[[int, output.Report], StateMachine]
-    state_at = node.state if key is None else partial(node.state_of_key, key)
+    state_at = source.state if key is None else partial(source.state_of_key, key)
     with output.progress(options.quiet) as report:
         try:
-            return state_at(node.chosen_index(options.at, certain=options.certain), report)
+            return state_at(index, report)
         except CannotApply as failure:
             before = failure.index - 1
-            if options.at is not None or failure.index <= node.committed:
+            if options.at is not None or failure.index <= source.committed:
                 raise FatalError(f"{failure}. Use --at {before} to see the data before it") from failure
             output.warn(
                 f"{failure}. The dump shows the data before it, although the log continues to entry "
-                f"{node.last}"
+                f"{source.last}"
             )
         # Rebuild from the snapshot, because the failed entry may have been partly applied.
         return state_at(before, report)
 
 
-def _state(node: OfflineNode, options: argparse.Namespace) -> None:
+def _state(source: DataSource, options: argparse.Namespace) -> None:
     """Rebuild the state, and print one key, commands for another server, a key list or the overview."""
     if options.format == "resp" and options.key is None:
-        node.must_be_complete()  # an export must not silently omit acknowledged writes
-    name = None if options.key is None else options.key.encode("utf-8", "surrogateescape")
-    machine = _chosen_state(node, name, options)
-    node.warn_of_doubts(machine)
-    pattern = b"*" if options.keys is None else options.keys.encode("utf-8", "surrogateescape")
+        source.must_be_complete()  # an export must not silently omit acknowledged writes
+    name = None if options.key is None else _as_bytes(options.key)
+    machine = _chosen_state(source, name, options)
+    source.warn_of_doubts(machine)
+    pattern = b"*" if options.keys is None else _as_bytes(options.keys)
     if name is not None:
         found = [*key_listing.named(machine.keyspace, name, options.db)]
         if not found:
@@ -286,7 +283,7 @@ def _state(node: OfflineNode, options: argparse.Namespace) -> None:
     elif options.keys is not None or options.format == "csv":
         _keys(key_listing.keys(machine.keyspace, options.db, pattern), options)
     else:
-        _overview(node, machine, options)
+        _overview(source, machine, options)
 
 
 def _as_commands(keys: Iterable[Key]) -> None:
@@ -329,7 +326,7 @@ def _keys(keys: Iterable[Key], options: argparse.Namespace) -> None:
 
 def _cells(key: Key) -> tuple[str, ...]:
     sizes = f"{key.elements:,}", f"{key.bytes:,}"
-    return str(key.database), shown(key.name), key.type, key.encoding, *sizes, _time(key.deadline_ms or 0)
+    return str(key.database), shown(key.name), key.type, key.encoding, *sizes, utc_time(key.deadline_ms or 0)
 
 
 def _values(keys: Sequence[Key], options: argparse.Namespace) -> None:
@@ -348,11 +345,11 @@ def _values(keys: Sequence[Key], options: argparse.Namespace) -> None:
     for key in keys:
         where = f"  db{key.database}  {key.type} ({key.encoding})"
         out.print(styled(shown(key.name), where, "bold"), soft_wrap=True)
-        expires = f", expires {_time(key.deadline_ms)}" if key.deadline_ms else ""
+        expires = f", expires {utc_time(key.deadline_ms)}" if key.deadline_ms else ""
         out.print(counted(key.elements, key.unit.removesuffix("s")) + expires)
         _value(key_listing.plain(key.value), 0 if options.full else VALUE_SHOWN)
         for field, deadline_ms in _field_deadlines(key).get("field_deadlines_ms", {}).items():
-            print(f"  {field} expires {_time(deadline_ms)}")
+            print(f"  {field} expires {utc_time(deadline_ms)}")
 
 
 def _field_deadlines(key: Key) -> dict[str, dict[str, int]]:
@@ -386,12 +383,12 @@ def _parts(value: Any, maximum: int) -> Iterator[list[str]]:
 # -- the overview
 
 
-def _overview(node: OfflineNode, machine: StateMachine, options: argparse.Namespace) -> None:
-    facts = overview(node, machine)
+def _overview(source: DataSource, machine: StateMachine, options: argparse.Namespace) -> None:
+    facts = overview(source, machine)
     if options.format == "json":
         as_json(facts)
         return
-    for name in filter(facts.__contains__, ("node", "shard", "change feeds", "journal")):
+    for name in filter(facts.__contains__, ("node", "backup", "shard", "change feeds", "journal")):
         rows = table(name, "", "")
         for key, value in facts[name].items():
             output.row(rows, key, output.size(value) if key.startswith("bytes") else str(value))
@@ -400,12 +397,12 @@ def _overview(node: OfflineNode, machine: StateMachine, options: argparse.Namesp
     for each in facts["snapshots"]:
         output.row(
             rows,
-            f"{each['index']:,}", str(each["term"]), _time(each["taken_ms"]), f"{each['keys']:,}",
+            f"{each['index']:,}", str(each["term"]), utc_time(each["taken_ms"]), f"{each['keys']:,}",
             output.size(each["bytes_written"]), each["digest"],
         )  # fmt: skip
     out.print(rows, "")
     state = facts["state"]
-    where = f" at entry {state['index']:,}, {_time(state['stamp_ms'])}: {state['keys']:,} keys"
+    where = f" at entry {state['index']:,}, {utc_time(state['stamp_ms'])}: {state['keys']:,} keys"
     out.print(styled("state", where, "bold"))
     out.print(f"{state['with_deadline']:,} with a TTL, {state['dead']:,} expired but not deleted yet\n")
     rows = table("keys by type", "db", "type", ">keys", ">elements", ">bytes")
@@ -432,50 +429,17 @@ def _overview(node: OfflineNode, machine: StateMachine, options: argparse.Namesp
     out.print(rows)
 
 
-def _members(configuration: Configuration) -> str:
-    """Return the members as text, such as `node1, node2, node3 (learner)`."""
-    leaving = configuration.outgoing - configuration.voters
-    kinds = dict.fromkeys(configuration.learners, "learner") | dict.fromkeys(
-        configuration.standbys, "standby"
-    )
-    shown = [*sorted(configuration.voters), *(f"{each} ({kinds[each]})" for each in sorted(kinds))]
-    return ", ".join([*shown, *(f"{each} (leaving)" for each in sorted(leaving))]) or "alone"
-
-
-def overview(node: OfflineNode, machine: StateMachine) -> dict[str, Any]:
-    """Return the sections of the overview (node, journal, snapshots and state), ready for JSON."""
-    journal = node.journal
-    view = journal.view()
-    hard = journal.hard
+def overview(source: DataSource, machine: StateMachine) -> dict[str, Any]:
+    """Return the sections of the overview (the files, the snapshots and the state), ready for JSON."""
     return {
-        "node": {
-            "node": node.identity.get("node"),
-            "cluster": node.identity.get("cluster"),
-            "members": _members(machine.membership[1]),
-            "term": journal.term_at_open,
-            "voted for": journal.voted_for or "none",
-            "recovering": "yes: it does not vote yet" if hard is not None and hard.recovering else "no",
-        },
-        **{title: facts for each in _LISTINGS for title, facts in each.overview(machine.keyspace).items()},
-        "journal": {
-            "first entry": journal.first_index,
-            "last entry": node.last,
-            "last term": node.last_term,
-            "committed up to": node.committed,
-            "states available": f"{node.reach[0]} to {node.reach[1]}",
-            "bytes": int(view["bytes_used"]),
-            "bytes free": int(view["bytes_free"]),
-            "bytes of the write-ahead log": disk_usage(journal.path / WAL_FILE),
-            "bytes of snapshots": node.snapshots.view()["bytes_used"] if node.snapshots else 0,
-            "bytes free in snapshots": node.snapshots.view()["bytes_free"] if node.snapshots else 0,
-            "bytes of the whole directory": disk_usage(node.path),
-        },
+        **source.describe(machine),
+        **{title: facts for each in LISTINGS for title, facts in each.overview(machine.keyspace).items()},
         "snapshots": [
             {
                 "index": each.index, "term": each.term, "taken_ms": each.taken_ms, "keys": each.keys,
                 "bytes_written": each.bytes_written, "digest": each.digest.hex(),
             }
-            for each in node.manifests
+            for each in source.manifests
         ],
         "state": _census(machine),
     }  # fmt: skip

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import compress
 from math import isfinite
-from typing import Any
+from typing import Any, Final, NamedTuple
 
-from ironkv.cli.output import quoted
+from ironkv.cli.output import quoted, shown
 from ironkv.resp.doubles import format_float
 from ironkv.state.commands.patterns import matcher
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -16,6 +17,28 @@ from ironkv.state.rdb import payload
 from ironkv.state.slots import slot_of
 from ironkv.state.types.value_types import type_of
 from ironkv.state.types.values import Value, encoding, type_name
+
+NAMES_MAX: Final = 100
+"""Maximum number of keys that a message lists."""
+
+
+class KeyName(NamedTuple):
+    """A key that a message names."""
+
+    database: int
+    name: bytes
+
+    def as_json(self) -> dict[str, object]:
+        return {"db": self.database, "key": shown(self.name)}
+
+
+def print_names(names: Sequence[KeyName]) -> None:
+    """List keys on stderr, one on each line."""
+    for database, name in names[:NAMES_MAX]:
+        print(f"  db{database} {shown(name)}", file=sys.stderr)
+    if len(names) > NAMES_MAX:
+        rest = len(names) - NAMES_MAX
+        print(f"  … and {rest:,} more, which export and import list with --json", file=sys.stderr)
 
 
 @dataclass(frozen=True, slots=True)

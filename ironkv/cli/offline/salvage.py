@@ -23,7 +23,8 @@ from typing import Final
 import lmdb
 
 from ironkv.cli.failure import Refused
-from ironkv.cli.offline.data_dir import CannotApply, OfflineNode, silent
+from ironkv.cli.offline.data_dir import CannotApply, OfflineNode
+from ironkv.cli.offline.data_source import silent
 from ironkv.cli.output import Report, warn
 from ironkv.errors import DamagedEntry, FatalError
 from ironkv.raft.messages import Entry

@@ -28,7 +28,7 @@ from typing import Any, Final
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.cli.offline.dump import commands_in
+from ironkv.cli.offline.log_listing import commands_in
 from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.machine import entry_codec
@@ -309,7 +309,7 @@ def _contents(entry: Entry, only: int) -> list[str]:
             continue
         number += 1
         if only in (0, number):
-            commands += ((number, *each) for each in commands_in([selected, item]))
+            commands += ((number, each.database, each.words) for each in commands_in([selected, item]))
     shown = [
         f"item {number}: db{database or 0} {' '.join(output.shown(word, SHOWN_BYTES) for word in words)}"
         for number, database, words in commands[:SHOWN]

@@ -1,4 +1,4 @@
-"""`ironkv verify`: check the data directories of stopped nodes, and compare them with each other.
+"""`ironkv verify`: check the data directories of stopped nodes or backups, and compare them with each other.
 
 Each directory is first checked alone: the checksums and terms of all journal entries, and the digest of each
 snapshot. Directories without problems are then compared in pairs, entry by entry where both journals have the
@@ -20,6 +20,7 @@ from rich.text import Text
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import WrongUsage
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.offline.data_source import DataSource, open_backup
 from ironkv.cli.offline.skip import skipped_checksum
 from ironkv.cli.output import Report, as_json, counted, out, styled
 from ironkv.errors import FatalError
@@ -30,6 +31,7 @@ EPILOG = """\
 examples:
   ironkv verify data/node1                          # check checksums, log order, snapshots and data
   ironkv verify data/node1 data/node2 data/node3    # also check that the three agree
+  ironkv verify monday.backup                       # check a backup
 
 The nodes must be stopped. The tool reads every record and changes nothing. It compares each pair of
 directories up to the last log entry that both know to be committed, and reports the first entry that
@@ -46,6 +48,7 @@ class Findings:
     notes: list[str] = field(default_factory=list)
     cluster: str = ""
     node: str = ""
+    """Id of the node; empty for a backup."""
     committed: int = 0
     last: int = 0
     digest: str = ""
@@ -59,8 +62,13 @@ class Findings:
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
     parser.add_argument(
-        "directories", type=arguments.path, nargs="+", metavar="DIR", help="data directory of a stopped node"
+        "directories",
+        type=arguments.path,
+        nargs="+",
+        metavar="DIR",
+        help="data directory of a stopped node, or a backup file",
     )
+    arguments.add_identities(parser)
     arguments.add_json(parser)
     arguments.add_quiet(parser)
 
@@ -70,13 +78,13 @@ def run(options: argparse.Namespace) -> int:
     directories: list[Path] = options.directories
     if len({os.path.realpath(each) for each in directories}) < len(directories):
         raise WrongUsage("a directory is named twice")
-    committed = [*map(_committed, directories)] if len(directories) > 1 else []
+    committed = [_committed(each, options.identity) for each in directories] if len(directories) > 1 else []
     differences: list[str] = []
     behind: list[str] = []
     with output.progress(options.quiet) as report:
-        found = [check(directory, report, committed) for directory in directories]
+        found = [check(directory, report, committed, options.identity) for directory in directories]
         if len(found) > 1 and not any(each.problems for each in found):
-            differences = compare(found)
+            differences = compare(found, options.identity)
             behind = _too_far_behind(found)
     ok = not differences and not behind and not any(each.problems for each in found)
     if options.json:
@@ -94,7 +102,10 @@ def _print(found: Sequence[Findings], differences: Sequence[str], behind: Sequen
         of = f"  node {each.node}, cluster {each.cluster}, {entries}, "
         snapshots = counted(each.checked_snapshots, "snapshot")
         upto = f"{snapshots}, committed up to entry {each.committed:,} of {each.last:,}"
-        out.print(Text.assemble(f"{each.directory}: ", verdict, of + upto), soft_wrap=True)
+        details = of + upto if each.node else ""
+        if each.cluster and not each.node:
+            details = f"  backup of cluster {each.cluster} at entry {each.last:,}"
+        out.print(Text.assemble(f"{each.directory}: ", verdict, details), soft_wrap=True)
         if each.digest:
             out.print(f"  data digest at entry {each.committed:,}: {each.digest}")
         for problem in each.problems:
@@ -115,45 +126,54 @@ def _print(found: Sequence[Findings], differences: Sequence[str], behind: Sequen
             out.print(styled("the directories agree", f" up to entry {common:,}", "green"))
 
 
-def _committed(directory: Path) -> int:
+def _open(path: Path, key_files: Sequence[Path]) -> DataSource:
+    return open_backup(path, key_files) or OfflineNode(path, accept_loss=True)
+
+
+def _committed(directory: Path, key_files: Sequence[Path]) -> int:
     """Return the index of the last entry known to be committed, or -1 if the directory is damaged."""
-    with suppress(FatalError), OfflineNode(directory, accept_loss=True) as node:
-        return node.committed
+    with suppress(FatalError), _open(directory, key_files) as source:
+        return source.committed
     return -1
 
 
-def check(directory: Path, report: Report, compared_at: Iterable[int] = ()) -> Findings:
-    """Read and check a whole directory. Raises Refused if it is in use or is not a data directory.
+def check(
+    directory: Path, report: Report, compared_at: Iterable[int] = (), key_files: Sequence[Path] = ()
+) -> Findings:
+    """Read and check a whole directory or backup. Raises Refused if it is in use, or is neither of these.
 
     `compared_at` has the commit indexes of the directories that this one will be compared with. The result
     includes the digest of the state at each of these indexes, if this directory knows the entry to be
-    committed and can rebuild that state.
+    committed and can rebuild that state. `key_files` decrypt a backup.
     """
     found = Findings(str(directory))
     try:
-        node = OfflineNode(directory, accept_loss=True)
+        source = _open(directory, key_files)
     except FatalError as fault:
         found.problems.append(str(fault))
         return found
-    with node:
-        found.cluster, found.node = str(node.identity.get("cluster")), str(node.identity["node"])
-        found.committed = node.committed
-        found.last = node.last
-        _check_journal(node, found, report)
-        _check_older_snapshots(node, found, report)
-        _check_states(node, found, report, compared_at)
+    with source:
+        found.cluster = str(source.identity.get("cluster"))
+        found.node = str(source.identity.get("node", ""))
+        found.committed = source.committed
+        found.last = source.last
+        if isinstance(source, OfflineNode):
+            _check_journal(source, found, report)
+            _check_older_snapshots(source, found, report)
+        _check_states(source, found, report, compared_at)
     return found
 
 
-def _check_states(node: OfflineNode, found: Findings, report: Report, compared_at: Iterable[int]) -> None:
+def _check_states(source: DataSource, found: Findings, report: Report, compared_at: Iterable[int]) -> None:
     """Check the newest snapshot against its digest. If all is intact, compute the further digests."""
-    expected = {manifest.index: manifest.digest for manifest in node.manifests[-1:]}
+    expected = {manifest.index: manifest.digest for manifest in source.manifests[-1:]}
     indexes = {*expected}
     if not found.problems:
-        indexes.add(node.committed)
-        indexes.update(index for index in compared_at if node.reach[0] <= index < node.committed)
+        indexes.add(source.committed)
+        indexes.update(index for index in compared_at if source.reach[0] <= index < source.committed)
+    name = found.node or found.cluster
     try:
-        for machine in node.states(indexes, lambda doing, done: report(f"{doing} of {found.node}", done)):
+        for machine in source.states(indexes, lambda doing, done: report(f"{doing} of {name}", done)):
             index = machine.applied
             digest = slot_codec.digest_of_keyspace(machine.keyspace)
             found.digests[index] = digest.hex()
@@ -164,7 +184,7 @@ def _check_states(node: OfflineNode, found: Findings, report: Report, compared_a
     except FatalError as fault:
         found.problems.append(str(fault))
     if not found.problems:
-        found.digest = found.digests[node.committed]
+        found.digest = found.digests[source.committed]
 
 
 def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
@@ -202,9 +222,10 @@ def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
         found.notes.append(
             "recovering: the node started with an empty directory, and does not vote until it has caught up"
         )
-    if journal.last_index > node.committed:
+    if node.has_unconfirmed_writes(node.last):
         found.notes.append(
-            f"entries after {node.committed} may not have been committed, which is normal after a crash"
+            f"entries after {node.committed} may not have been committed, which is normal if the node "
+            "stopped while clients were writing"
         )
     if node.loss is not None:
         found.problems.append(node.loss)
@@ -241,14 +262,14 @@ def _check_older_snapshots(node: OfflineNode, found: Findings, report: Report) -
 # -- several directories
 
 
-def compare(found: Sequence[Findings]) -> list[str]:
+def compare(found: Sequence[Findings], key_files: Sequence[Path]) -> list[str]:
     """Return a description of the first difference for each pair of directories that differ."""
     clusters = {each.cluster for each in found}
     if len(clusters) > 1:
         return [f"they belong to different clusters: {', '.join(sorted(clusters))}"]
     differences: list[str] = []
     for first, other in combinations(found, 2):
-        if (difference := _first_difference(first, other)) is not None:
+        if (difference := _first_difference(first, other, key_files)) is not None:
             differences.append(f"{first.directory} and {other.directory}: {difference}")
     return differences
 
@@ -269,10 +290,10 @@ def _too_far_behind(found: Sequence[Findings]) -> list[str]:
     return behind
 
 
-def _first_difference(first: Findings, second: Findings) -> str | None:
+def _first_difference(first: Findings, second: Findings, key_files: Sequence[Path]) -> str | None:
     common = min(first.committed, second.committed)
-    with OfflineNode(Path(first.directory)) as one, OfflineNode(Path(second.directory)) as other:
-        low = max(one.journal.first_index, other.journal.first_index)
+    with _open(Path(first.directory), key_files) as one, _open(Path(second.directory), key_files) as other:
+        low = max(one.first_entry, other.first_entry)
         for mine, its in zip(one.entries(low, common), other.entries(low, common), strict=False):
             if (mine.index, mine.term, mine.kind, mine.data) != (its.index, its.term, its.kind, its.data):
                 return f"entry {mine.index} differs (terms {mine.term} and {its.term})"

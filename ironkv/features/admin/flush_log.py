@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import logging
-import shlex
 from math import inf
 from typing import Final
 
 from ironkv.replication.group import Group
 from ironkv.state.keyspace.observers import Cause, Observer, Replacement
+from ironkv.state.slots import slot_of
+from ironkv.storage.kept_flush import UNDO_GUIDE
 from ironkv.system import clock
 
 log = logging.getLogger(__name__)
@@ -25,10 +26,15 @@ class FlushLog(Observer):
         self._group = group
         self._period_end_s = -inf
         self._lines = 0
+        self._migration_marks: list[bytes] = []
         group.keyspace.observers.add(self)
 
+    def add_migration_mark(self, key: bytes) -> None:
+        """Register a key that exists in database 0 only while a tool is copying keys from another server."""
+        self._migration_marks.append(key)
+
     def keys_replaced(self, replacement: Replacement) -> None:
-        if replacement.cause is not Cause.FLUSH:
+        if replacement.cause is not Cause.FLUSH or self._is_of_migration(replacement):
             return
         group = self._group
         counts = {number: sum(map(len, slots)) for number, slots in (replacement.keys_before or {}).items()}
@@ -42,6 +48,13 @@ class FlushLog(Observer):
         if not group.loading:
             self._log([f"db{number}" for number, count in counts.items() if count])
 
+    def _is_of_migration(self, flush: Replacement) -> bool:
+        """Return whether the flushed keys were only a copy of another server's, so that nothing is lost."""
+        if self._group.keyspace.upstream is not None:
+            return True
+        slots = (flush.keys_before or {}).get(0)
+        return slots is not None and any(key in slots[slot_of(key)] for key in self._migration_marks)
+
     def _log(self, emptied: list[str]) -> None:
         now_s = clock.boot_s()
         if now_s >= self._period_end_s:
@@ -50,15 +63,10 @@ class FlushLog(Observer):
         if self._lines == LINES_MAX:
             return
         self._lines += 1
-        index = self._group.machine.applied
-        directory = shlex.quote(str(self._group.persistence.directory.path.absolute()))
         log.info(
-            "entry %d has flushed %s. To undo the flush, stop this node, run `ironkv export %s before.rdb "
-            "--at %d`, start the node, and run `ironkv import before.rdb` with this node's --host and "
-            "--port%s",
-            index,
+            "entry %d has flushed %s. If that was a mistake, see %s%s",
+            self._group.machine.applied,
             ", ".join(emptied),
-            directory,
-            index - 1,
+            UNDO_GUIDE,
             ". Further flushes in this minute are not logged" if self._lines == LINES_MAX else "",
         )

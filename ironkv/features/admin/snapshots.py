@@ -150,6 +150,10 @@ class Snapshots(Feature):
         yield "ironkv_snapshot_last_bytes_written", snapshot.last_bytes_written
         yield "ironkv_snapshot_longest_slice_ms", snapshot.longest_slice_ms
         yield "ironkv_snapshot_steps", snapshot.steps
+        if (flush := persistence.undo_point.flush) is not None:
+            yield "ironkv_undo_flush_index", flush.index
+            yield "ironkv_undo_flush_keys", flush.keys
+            yield "ironkv_undo_flush_until", persistence.undo_point.until_s
         yield "ironkv_last_scrub_time", snapshot.scrubbed_s
         yield "ironkv_damage_found", snapshot.damage_count
         yield "ironkv_damage_seconds_ago", persistence.scrubber.damage_age_s

@@ -12,5 +12,6 @@ MODULE = Module(
     parts=["node.part:ArchivePart"],
     metrics=["node.metrics:metrics"],
     checks=["checks:CHECKS"],
+    backup_openers=["cli.backup_source:open_backup"],
     subcommands=["cli:SUBCOMMANDS"],
 )

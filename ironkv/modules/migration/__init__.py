@@ -8,7 +8,7 @@ from ironkv.modules.module import Module
 
 MODULE = Module(
     __name__,
-    needs=["json", "search", "feeds", "shards"],
+    needs=["json", "search", "feeds", "shards", "archive"],
     tables=["state.migration:MIGRATION", "state.switch:SWITCH"],
     commands=["commands.follow"],
     write_guards=["commands.follow:GUARD"],

@@ -117,7 +117,7 @@ def hsetnx(db: Database, args: Args, now_ms: int) -> Reply:
     "HDEL",
     -3,
     Route.WRITE,
-    "write fast @hash +deletes +heavy +counts_changes +plain",
+    "write fast @hash +deletes +heavy +counts_changes +plain +repeated_by_undo",
     keys=ONE_KEY,
     key_flags="RW delete",
 )

@@ -117,7 +117,14 @@ class SnapshotPolicy:
         The threshold grows with the data. Otherwise rewriting a large state would cost more than the clients'
         writes themselves.
         """
-        return max(self._settings.after_journal_bytes, SIZE_FACTOR * self._size)
+        return self._enough_for(self._size)
+
+    def _enough_for(self, size: int) -> int:
+        return max(self._settings.after_journal_bytes, SIZE_FACTOR * size)
+
+    def journal_max(self, size: int) -> int:
+        """Return the bytes within which the journal normally stays, if a snapshot takes `size` bytes."""
+        return self._enough_for(size) + self._settings.trailing_log_bytes
 
     @property
     def behind(self) -> bool:

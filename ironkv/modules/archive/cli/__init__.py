@@ -1,9 +1,10 @@
 """The subcommands that write backups and archives, and that restore them.
 
-backups   what they share: URLs, keys, and opening a backup file
-backup    write a backup, or verify one
-archive   back up continuously; the module's `store` does the work
-restore   new directories from a backup or an archive (`restore_steps`; `restore_shards` divides slots)
+backups         what they share: URLs, keys, and opening a backup file
+backup          write a backup, or verify one
+backup_source   a backup file as the input of dump, verify, export and import
+archive         back up continuously; the module's `store` does the work
+restore         new directories from a backup or an archive (`restore_steps`; `restore_shards` divides slots)
 """
 
 from ironkv.cli.subcommand import Heading, Subcommand

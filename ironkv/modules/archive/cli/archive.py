@@ -116,7 +116,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="verify only from the second newest snapshot on, which is faster",
     )
     for each in (listing, verifying, deleting, accepting):
-        backups.add_identities(each)
+        arguments.add_identities(each)
     arguments.add_quiet(verifying)
     backups.add_history(verifying, "verify only this history (default: all)")
     for each in (deleting, accepting):

@@ -69,7 +69,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--verify", action="store_true", help="read and check FILE instead of writing it")
     parser.add_argument("--force", action="store_true", help="replace FILE if it exists")
     backups.add_recipients(parser)
-    backups.add_identities(parser)
+    arguments.add_identities(parser)
     arguments.add_json(parser)
     arguments.add_quiet(parser)
     add_options(parser)

@@ -44,13 +44,6 @@ def add_recipients(parser: argparse.ArgumentParser) -> None:
     )  # fmt: skip
 
 
-def add_identities(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "-i", "--identity", type=arguments.path, action="append", default=[], metavar="FILE",
-        help="decrypt with the private key (age or SSH) in this file; may be repeated",
-    )  # fmt: skip
-
-
 def recipients(options: argparse.Namespace) -> Keys:
     """Return the public keys that the options name. Raises WrongUsage, OSError."""
     given = [("--recipient", key) for key in options.recipient]
@@ -59,10 +52,15 @@ def recipients(options: argparse.Namespace) -> Keys:
 
 def identities(options: argparse.Namespace) -> Keys:
     """Return the private keys that the options name. Raises WrongUsage, OSError."""
-    return _parsed(encryption.identities, _texts(options.identity))
+    return identities_in(options.identity)
 
 
-def _texts(files: list[Path]) -> list[tuple[str, str]]:
+def identities_in(files: Sequence[Path]) -> Keys:
+    """Return the private keys in these files. Raises WrongUsage, OSError."""
+    return _parsed(encryption.identities, _texts(files))
+
+
+def _texts(files: Sequence[Path]) -> list[tuple[str, str]]:
     return [(str(file), file.read_text(errors="replace")) for file in files]
 
 

@@ -12,7 +12,6 @@ import shlex
 import sys
 from collections.abc import Mapping
 from contextlib import ExitStack, nullcontext
-from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 
@@ -35,7 +34,6 @@ from ironkv.modules.archive.cli.restore_steps import (
     with_journal,
     write_shards,
 )
-from ironkv.modules.archive.store.catalog import UNLIMITED
 from ironkv.modules.shards.cli import one_shard
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.views import NO_EXPIRY_MS
@@ -112,7 +110,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="with a URL: the history to restore, if several are possible; may be repeated for other shards",
     )  # fmt: skip
     reset_time.add_option(parser)
-    backups.add_identities(parser)
+    arguments.add_identities(parser)
     arguments.add_json(parser)
     arguments.add_quiet(parser)
     one_shard.add_options(parser)
@@ -213,13 +211,5 @@ def _next_step(cluster: str, nodes: Mapping[str, Path], joinable: bool) -> str:
 
 
 def _limit(at: str) -> Limit:
-    """Parse --at. A number below 10^11 is an index, and a larger one is a time in ms."""
-    if at.isdecimal() and at.isascii():
-        return Limit(entry=int(at)) if int(at) < 10**11 else Limit(time_ms=min(int(at), UNLIMITED - 1))
-    try:
-        since_epoch = datetime.fromisoformat(at).astimezone(UTC) - datetime.fromtimestamp(0, UTC)
-    except (ValueError, OverflowError):
-        raise argparse.ArgumentTypeError(
-            "must be a log index, or a time such as 2026-11-23T10:15:00Z"
-        ) from None
-    return Limit(time_ms=since_epoch // timedelta(milliseconds=1))  # a float could lose a millisecond
+    point = arguments.index_or_time(at)
+    return Limit(time_ms=int(point)) if isinstance(point, arguments.UnixMs) else Limit(entry=point)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
@@ -29,7 +30,7 @@ from ironkv.errors import FatalError
 from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.modules.shards.state.sharding import SHARDING, Sharding
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.keyspace.slot_codec import GROUPS, table_in
+from ironkv.state.keyspace.slot_codec import GROUPS, KeyLoader, SlotLoader, table_in
 from ironkv.storage.origins import Ancestry
 from ironkv.storage.snapshots.store import (
     EXTRAS,
@@ -50,6 +51,8 @@ Report: TypeAlias = Callable[[str, float | None], None]
 MAGIC: Final = b"IRONKV BACKUP 1\n"
 _HEAD: Final = Struct(">II")
 FRAME_MAX: Final = 1 << 30
+PART_BYTES: Final = 1 << 20
+"""Bytes of the file that `load_in_parts` decodes together, unless a single slot group is larger."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +122,8 @@ class Reader:
         length, crc = _HEAD.unpack(head)
         body = self._file.read(length) if length <= FRAME_MAX else b""
         self.offset += _HEAD.size + len(body)
+        if len(body) < length <= FRAME_MAX:
+            raise FatalError(f"{self.name} is truncated at byte {self.offset}: the backup is incomplete")
         if len(body) < length or crc32(body) != crc:
             raise FatalError(f"{self.name} is corrupt at byte {at} (checksum mismatch)")
         try:
@@ -231,21 +236,63 @@ def read_sharding(reader: Reader) -> Sharding | None:
     return sharding_of(Path(reader.name), [*filter(_is_extra, records)])
 
 
-def load(reader: Reader, keyspace: Keyspace, report: Report) -> None:
-    """Fill an empty keyspace from a backup, and check its digest. Raises FatalError."""
+def load(reader: Reader, keyspace: Keyspace, report: Report, key: bytes | None = None) -> None:
+    """Fill an empty keyspace from a backup, and check its digest. Raises FatalError.
+
+    With a `key`, the whole file is checked, but only the keys of that name and the tables are loaded.
+    """
     manifest = reader.header.manifest
-    path = Path(reader.name)
-    images = groupby(chain.from_iterable(reader.records()), lambda record: SnapshotStore.group_of(record[0]))
-    held = (_whole(path, group, list(records)) for group, records in images)
-    for done in loading(path, manifest, held, keyspace, {}):
-        report("verifying", min(0.99, done / (GROUPS * max(len(keyspace.used()), 1))))
-    if (keys := sum(map(len, keyspace.used()))) != manifest.keys:
+    make_loader = SlotLoader if key is None else partial(KeyLoader, key)
+    for done in loading(Path(reader.name), manifest, _images(reader), keyspace, {}, make_loader=make_loader):
+        report("reading the backup", min(0.99, done / (GROUPS * max(len(keyspace.used()), 1))))
+    if key is None:
+        _check_count(reader, sum(map(len, keyspace.used())))
+
+
+def load_in_parts(reader: Reader) -> Iterator[Keyspace]:
+    """Yield keyspaces that together hold a backup, so that little of it is in memory at a time.
+
+    Each keyspace is closed when the next one is requested. The last one has the tables. Raises FatalError, at
+    the latest after the last keyspace, if the backup is damaged.
+    """
+    manifest = reader.header.manifest
+    digests: dict[SlotGroup, bytes] = {}
+    keys = 0
+    for images, is_last in _parts(reader):
+        with closing(Keyspace()) as keyspace:
+            for _ in loading(Path(reader.name), manifest, images, keyspace, digests, is_partial=not is_last):
+                pass
+            keys += sum(map(len, keyspace.used()))
+            yield keyspace
+    _check_count(reader, keys)
+
+
+def _parts(reader: Reader) -> Iterator[tuple[list[list[Record]], bool]]:
+    """Yield the images in lists of about `PART_BYTES`, each with whether it is the last list."""
+    images: list[list[Record]] = []
+    size = 0
+    for image in _images(reader):
+        if size >= PART_BYTES:
+            yield images, False
+            images = []
+            size = 0
+        images.append(image)
+        size += sum(len(record) for _, record in image)
+    yield images, True
+
+
+def _images(reader: Reader) -> Iterator[list[Record]]:
+    """Yield the records of each slot group."""
+    records = chain.from_iterable(reader.records())
+    for group, of_group in groupby(records, lambda record: SnapshotStore.group_of(record[0])):
+        image = list(of_group)
+        check_whole(Path(reader.name), group, image)
+        yield image
+
+
+def _check_count(reader: Reader, keys: int) -> None:
+    if keys != reader.header.manifest.keys:
         raise FatalError(
-            f"{reader.name} contains {keys} keys, but its header says {manifest.keys}, so the backup is "
-            "corrupt: use another backup"
+            f"{reader.name} contains {keys} keys, but its header says {reader.header.manifest.keys}, so the "
+            "backup is corrupt: use another backup"
         )
-
-
-def _whole(path: Path, group: SlotGroup, records: list[Record]) -> list[Record]:
-    check_whole(path, group, records)
-    return records

@@ -3,7 +3,8 @@
 migrate      take over a running Redis (`migration_steps`, `scan_source`, `source_fence`,
              `source_replicas`, `migration_lock`, `redis_cluster`, `sentinel_source`, `comparison`,
              `transfer_estimate`)
-import_rdb   send the keys of a Redis file to the cluster (`import_target`, `index_copy`, `append_only`)
+import_rdb   send the keys of a Redis file or a backup to the cluster (`import_target`, `index_copy`,
+             `append_only`, `backup_import`)
 export_rdb   write a file for Redis
 """
 
@@ -14,13 +15,13 @@ SUBCOMMANDS = (
         Heading.MOVE,
         "import",
         f"{__name__}.import_rdb",
-        "Load an RDB or append-only file of Redis or Valkey",
+        "Load a backup, or a file of Redis or Valkey, into a cluster",
     ),
     Subcommand(
         Heading.MOVE,
         "export",
         f"{__name__}.export_rdb",
-        "Write a stopped node's data as an RDB file",
+        "Write a stopped node's data or a backup as an RDB file",
     ),
     Subcommand(
         Heading.MOVE,

@@ -1,4 +1,4 @@
-"""`ironkv export DIR dump.rdb`: write the state in a stopped node's data directory as an RDB file.
+"""`ironkv export DIR dump.rdb`: write the state in a stopped node's directory or a backup as an RDB file.
 
 A node records its commit index only now and then. So by default the tool exports all entries of the
 directory. These include every write that the node has acknowledged. The last ones may be writes with unknown
@@ -12,12 +12,15 @@ import re
 import sys
 import time
 from collections.abc import Iterator
+from itertools import chain
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused
 from ironkv.cli.files import Destination
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.offline.data_source import open_backup
+from ironkv.cli.offline.undo import replay_without
 from ironkv.cli.output import Report
 from ironkv.modules.feeds.state.change_feeds import FEEDS
 from ironkv.modules.migration.state.migration import MIGRATION
@@ -40,19 +43,21 @@ def items(keyspace: Keyspace) -> Iterator[RdbKey]:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Write the data of a stopped node as an RDB file that Redis or Valkey can load."
+    parser.description = (
+        "Write the data of a stopped node or a backup as an RDB file that Redis or Valkey can load."
+    )
     parser.epilog = (
         "The data directory is not changed. Export from the node that was the leader last, because a "
         "follower may be missing the latest writes."
     )
-    arguments.add_directory(parser)
+    arguments.add_directory(parser, or_backup=True)
     parser.add_argument(
         "file",
         type=arguments.path_or_stream,
         metavar="FILE",
         help="file to write, such as dump.rdb; - for standard output",
     )
-    arguments.add_last_entry(parser)
+    arguments.add_replay_options(parser)
     parser.add_argument("--force", action="store_true", help="replace the file if it exists")
     target = parser.add_mutually_exclusive_group()
     target.add_argument(
@@ -70,6 +75,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="write exactly this RDB version. Version 11 is for Redis 7.2 and later and for Valkey, and adds "
         "the last active time of stream consumers",
     )
+    arguments.add_identities(parser)
     arguments.add_json(parser)
     arguments.add_quiet(parser)
 
@@ -106,12 +112,16 @@ def run(options: argparse.Namespace) -> int:
     """Export the state, and return the exit status. Raises FatalError, Refused, OSError."""
     began = time.monotonic()
     destination = Destination(options.file, force=options.force)
-    with OfflineNode(options.directory) as node, output.progress(options.quiet) as report:
-        node.must_be_complete()
-        machine = node.state(node.chosen_index(options.at, certain=options.certain), report)
-        node.warn_of_doubts(machine)
+    source = open_backup(options.directory, options.identity) or OfflineNode(options.directory)
+    with source, output.progress(options.quiet) as report:
+        source.must_be_complete()
+        index = source.chosen_index(options.at, certain=options.certain)
+        undone = replay_without(source, options.without, index, report)
+        undone.explain()
+        machine = undone.machine
+        source.warn_of_doubts(machine)
         aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": str(int(time.time()))}
-        aux |= {"ironkv-node": str(node.identity["node"]), "ironkv-index": str(machine.applied)}
+        aux |= {"ironkv-node": str(source.identity.get("node", "")), "ironkv-index": str(machine.applied)}
         libraries = [library.text for library in machine.keyspace.tables.libraries]
         version = _version(machine.keyspace, options)
         if (sharding := SHARDING.of(machine.keyspace)) is not None:
@@ -132,15 +142,26 @@ def run(options: argparse.Namespace) -> int:
         catalog = INDEXES.of(machine.keyspace)
         _warn_of_indexes(catalog)
         with destination.open() as stream:
-            keys = _reported(machine.keyspace, report)
-            count = file.write(stream, keys, aux=aux, libraries=libraries, version=version)
+            # The import deletes a key whose expiry time has passed, and Redis does not load such a key.
+            deletions = [RdbKey(database, name, b"", 1) for database, name in undone.surplus]
+            keys = chain(_reported(machine.keyspace, report), deletions)
+            count = file.write(stream, keys, aux=aux, libraries=libraries, version=version) - len(deletions)
+    if deletions:
+        output.note(
+            f"`ironkv import --replace` will delete {output.counted(len(deletions), 'key')} that would not "
+            "exist without the mistake:"
+        )
+        key_listing.print_names(undone.surplus)
     seconds = time.monotonic() - began
     with destination.report():
         output.result(
             options,
-            f"{count:,} keys at entry {machine.applied:,} written to {destination.name} in {seconds:.1f} s",
+            f"{output.counted(count, 'key')} at entry {machine.applied:,} written to {destination.name} "
+            f"in {seconds:.1f} s",
             keys=count, index=machine.applied, bytes=destination.written, rdb_version=version,
             indexes_left_out=[quoted(name)[1:-1] for name in catalog.definitions], seconds=round(seconds, 3),
+            results_differ=[each.as_json() for each in undone.differing],
+            to_delete=[each.as_json() for each in undone.surplus],
         )  # fmt: skip
     return 0
 

@@ -1,9 +1,10 @@
-"""`ironkv import dump.rdb`: imports a file of Redis or Valkey into a running cluster.
+"""`ironkv import dump.rdb`: imports a file of Redis or Valkey, or a backup, into a running cluster.
 
 The file may also be an append-only file or directory. The import sends one RESTORE per key, in pipelines, and
 splits large values into parts. It holds one batch in memory at a time, but append-only files completely. It
 understands the replies of all modes of `server.on_follower_write`, and continues after a change of leader
-(`import_target`). After an interruption, the same command continues.
+(`import_target`). After an interruption, the same command continues. `backup_import` has what is specific to
+backups.
 
 The import cannot read the definitions of search indexes from an RDB file. It names these indexes, or takes
 them from the running server that `--indexes-from` names.
@@ -13,6 +14,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import io
 import json
 import sys
 import time
@@ -21,22 +23,28 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Final, TypeAlias
 
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import reading
 from ironkv.cli.offline.create import build, founders, load_libraries
+from ironkv.cli.offline.key_listing import print_names
 from ironkv.cli.online import connection_options
 from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.output import Report
 from ironkv.errors import CommandError
+from ironkv.modules.archive.cli.backup_source import BackupSource, refuse_folder
 from ironkv.modules.json.state.large_documents import LargeDocuments
-from ironkv.modules.migration.cli import index_copy
+from ironkv.modules.migration.cli import backup_import, index_copy
 from ironkv.modules.migration.cli.append_only import AppendOnlyReading, is_append_only
+from ironkv.modules.migration.cli.backup_import import MAGICS, BackupReading
 from ironkv.modules.migration.cli.evictions import EvictionWatch
 from ironkv.modules.migration.cli.import_target import BATCH_KEYS, Import, check_is_node, client_for_import
-from ironkv.modules.migration.cli.migrate import PASSWORD, source_login
+from ironkv.modules.migration.cli.migrate import PASSWORD, interruptible_by_signals, source_login
 from ironkv.modules.search.state.indexes import INDEXES, IndexCatalog
 from ironkv.resp.quoting import quoted
+from ironkv.state.commands.patterns import matcher
+from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.rdb import file
 from ironkv.state.rdb.formats.corrupt import Corrupt, Unsupported
@@ -45,13 +53,13 @@ from ironkv.state.types.write_limits import WriteLimits
 SHOWN_MAX: Final = 100
 """Maximum skipped keys that are listed. All are counted."""
 
-Contents: TypeAlias = file.RdbReader | AppendOnlyReading
+Contents: TypeAlias = file.RdbReader | AppendOnlyReading | BackupReading
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Load an RDB file or an append-only file of Redis (up to 8.10) or Valkey (up to 9.1) into a running "
-        "cluster, or into new data directories."
+        "cluster, or into new data directories. With --flush, restore a backup into a running cluster."
     )
     parser.epilog = (
         "The import finds the leader, and continues after a failover. If the import is interrupted, run the "
@@ -62,7 +70,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "file",
         type=arguments.path_or_stream,
         metavar="FILE",
-        help="RDB file, append-only file or directory; - for an RDB file on standard input",
+        help="backup, RDB file, append-only file or directory; - for an RDB file on standard input",
     )
     parser.add_argument(
         "--into",
@@ -80,6 +88,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--replace", action="store_true", help="overwrite existing keys and search indexes")
     parser.add_argument(
+        "--flush",
+        action="store_true",
+        help="with a backup: first delete the cluster's keys, functions, search indexes and change feeds",
+    )
+    parser.add_argument("-y", "--yes", action="store_true", help="with --flush: do not ask for confirmation")
+    parser.add_argument("--keys", metavar="PATTERN", help="import only the keys that match a glob pattern")
+    parser.add_argument(
+        "--db",
+        type=arguments.integer(0, DATABASES - 1),
+        metavar="N",
+        help="import only the keys of this database",
+    )
+    parser.add_argument(
         "--skip-unknown",
         action="store_true",
         help="skip keys of types that IronKV does not have (arrays, modules), and list them",
@@ -91,6 +112,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="also copy the search index definitions from this running Redis server, because they cannot be "
         f"read from an RDB file. {PASSWORD} may hold the server's password",
     )
+    arguments.add_identities(parser)
     arguments.add_json(parser)
     arguments.add_quiet(parser)
     add_options(parser)
@@ -113,13 +135,24 @@ class Skipped:
 
 @contextlib.contextmanager
 def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> Iterator[Contents]:
-    """Check the checksum of a file, then open it. A pipe is checked as it is read. Raises Corrupt."""
+    """Check the checksum of a file, then open it. A pipe is checked as it is read.
+
+    Raises Corrupt, and FatalError for a damaged backup.
+    """
     on_unsupported = skipped.add if options.skip_unknown else None
     path: Path | None = options.file
+    if path is not None and path.is_dir():
+        refuse_folder(path)
     if path is not None and not path.is_fifo() and is_append_only(path):
         yield AppendOnlyReading(path, on_unsupported, report)
         return
     with reading(path) as stream:
+        if isinstance(stream, io.BufferedReader) and stream.peek().startswith(MAGICS):
+            if options.into:
+                raise WrongUsage("--into needs a file of Redis: use `ironkv restore` for a backup")
+            backup = BackupSource(stream, path or Path("standard input"), options.identity)
+            yield BackupReading(backup, report)
+            return
         if path is not None and path.is_file():
             report("checking the file", None)
             file.verify(stream)
@@ -127,21 +160,28 @@ def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> It
         yield file.read(stream, on_unsupported)
 
 
+def _is_partial(options: argparse.Namespace) -> bool:
+    """Return whether only some keys are imported. Functions, indexes and change feeds are then left out."""
+    return options.keys is not None or options.db is not None
+
+
 def _items(
     options: argparse.Namespace, contents: Contents, report: Report, keys: Callable[[], int]
 ) -> Iterator[file.RdbKey]:
-    """Yield the keys and show the progress. `keys` returns how many are in."""
+    """Yield the keys that the options select, and show the progress. `keys` returns how many are in."""
     size = 0 if options.file is None else options.file.stat().st_size
+    matches = None if options.keys is None else matcher(options.keys.encode("utf-8", "surrogateescape"))
     for number, item in enumerate(contents):
         if number == 0:
             _check_whole(contents)
-        yield item
+        if options.db in (None, item.db) and (matches is None or matches(item.key)):
+            yield item
         if number % BATCH_KEYS == 0:
             share: float | None
-            if isinstance(contents, AppendOnlyReading):
-                share = number / max(contents.keys, 1)
-            else:
+            if isinstance(contents, file.RdbReader):
                 share = contents.offset / size if size else None
+            else:
+                share = number / max(contents.keys, 1)
             report(f"importing: {keys():,} keys", share)
     _check_whole(contents)  # there may be no key in front of the commands
 
@@ -160,7 +200,9 @@ def _catalog(options: argparse.Namespace, contents: Contents) -> IndexCatalog:
         login = source_login(options, url.user, url.password, tls=url.tls)
         with login.connect(url.host, url.port) as source:
             return index_copy.catalog_at(source)
-    return contents.catalog if isinstance(contents, AppendOnlyReading) else IndexCatalog()
+    if isinstance(contents, file.RdbReader) or _is_partial(options):
+        return IndexCatalog()
+    return contents.catalog
 
 
 def _with_saved_aliases(catalog: IndexCatalog, contents: Contents) -> IndexCatalog:
@@ -168,7 +210,7 @@ def _with_saved_aliases(catalog: IndexCatalog, contents: Contents) -> IndexCatal
 
     Commands behind the RDB file of an append-only file may have changed them, so those are not taken.
     """
-    if isinstance(contents, AppendOnlyReading):
+    if not isinstance(contents, file.RdbReader):
         return catalog
     saved = contents.indexes.aliases_by_name
     aliases = {alias: name for name in catalog.definitions for alias in saved.get(name, ())}
@@ -176,53 +218,80 @@ def _with_saved_aliases(catalog: IndexCatalog, contents: Contents) -> IndexCatal
 
 
 def _into_cluster(options: argparse.Namespace) -> int:
-    began = time.monotonic()
-    cluster = client_for_import(access_from(options))
     skipped = Skipped()
-    todo = Import(cluster, replace=options.replace)
-    try:
-        with (
-            output.progress(options.quiet) as report,
-            _opened(options, skipped, report) as contents,
-        ):
-            catalog = _catalog(options, contents)
-            index_copy.check_target(cluster, catalog)
-            items = _items(options, contents, report, lambda: todo.keys)
-            first = [*islice(items, 1)]  # a wrong file shows before any connection
+    with client_for_import(access_from(options)) as cluster, contextlib.ExitStack() as stack:
+        with output.progress(options.quiet) as report:
+            contents = stack.enter_context(_opened(options, skipped, report))
+        catalog = _catalog(options, contents)
+        index_copy.check_target(cluster, catalog)
+        if options.flush:
+            if not isinstance(contents, BackupReading):
+                raise Refused(f"--flush needs an IronKV backup, but {options.file or 'the input'} is none")
             check_is_node(cluster)
-            evictions = EvictionWatch(cluster)
-            for item in chain(first, items):
-                todo.add(item)
-            todo.flush()
-            if todo.too_large.count:
-                raise Refused(str(todo.too_large))
-            todo.load(contents.libraries)
-            catalog = _with_saved_aliases(catalog, contents)
-            different = index_copy.create(cluster, catalog, replace=options.replace)
-            has_evicted = evictions.has_evicted()
-    except (KeyboardInterrupt, Refused):
-        if todo.keys:
-            print(
-                f"{todo.keys:,} keys are in the cluster. Run the same command again to resume",
-                file=sys.stderr,
-            )
-        raise
-    finally:
-        cluster.close()
+            backup_import.prepare_flush(cluster, contents, options)
+        elif isinstance(contents, BackupReading) and contents.sharding is not None:
+            output.warn(f"the backup has only the keys of the shard {contents.sharding.name}")
+        began = time.monotonic()
+        todo = Import(cluster, replace=options.replace or options.flush)
+        try:
+            with interruptible_by_signals(), output.progress(options.quiet) as report:
+                catalog, problems = _send(options, cluster, todo, contents, catalog, report)
+        except BaseException:
+            if options.flush:
+                print(
+                    "the restore was interrupted, so the cluster may have only a part of its data. Keep the "
+                    "clients stopped, and run the same command again",
+                    file=sys.stderr,
+                )
+            elif todo.keys:
+                print(
+                    f"{todo.keys:,} keys are in the cluster. Run the same command again to resume",
+                    file=sys.stderr,
+                )
+            raise
     _report(options, todo, contents, catalog, skipped, time.monotonic() - began)
-    if different:
+    for problem in problems:
+        print(problem, file=sys.stderr)
+    return 1 if todo.different or problems else 0
+
+
+def _send(
+    options: argparse.Namespace,
+    cluster: ClusterClient,
+    todo: Import,
+    contents: Contents,
+    catalog: IndexCatalog,
+    report: Report,
+) -> tuple[IndexCatalog, list[str]]:
+    """Write the file's contents to the cluster. Return the indexes, and messages about what has failed."""
+    items = _items(options, contents, report, lambda: todo.keys)
+    first = [*islice(items, 1)]  # a wrong file shows before any connection
+    check_is_node(cluster)
+    if options.flush:
+        backup_import.flush(cluster)
+    evictions = EvictionWatch(cluster)
+    for item in chain(first, items):
+        todo.add(item)
+    todo.flush()
+    if todo.too_large.count:
+        raise Refused(str(todo.too_large))
+    problems = []
+    if not _is_partial(options):
+        todo.load(contents.libraries)
+        if isinstance(contents, BackupReading):
+            problems += backup_import.create_feeds(cluster, contents.feeds)
+    catalog = _with_saved_aliases(catalog, contents)
+    if different := index_copy.create(cluster, catalog, replace=options.replace):
         names = index_copy.listed(different)
-        print(
-            f"these search indexes already exist with other definitions: {names} (--replace overwrites them)",
-            file=sys.stderr,
+        problems.append(
+            f"these search indexes already exist with other definitions: {names} (--replace overwrites them)"
         )
-    if has_evicted:
-        print(
+    if evictions.has_evicted():
+        problems.append(
             "the cluster has evicted keys during the import, so some keys of the file may be missing: raise "
-            "maxmemory, and repeat the command",
-            file=sys.stderr,
+            "maxmemory, and repeat the command"
         )
-    return 1 if todo.different or different or has_evicted else 0
+    return catalog, problems
 
 
 def _into_directories(options: argparse.Namespace) -> int:
@@ -246,7 +315,7 @@ def _into_directories(options: argparse.Namespace) -> int:
     if large.count:  # the new nodes have no settings yet, and load a document of any size
         print(f"warning: {large}, or these documents cannot grow", file=sys.stderr)
     try:
-        load_libraries(machine, contents.libraries)
+        load_libraries(machine, () if _is_partial(options) else contents.libraries)
     except CommandError as error:
         raise Refused(f"a function library cannot be loaded: {error}") from None
     catalog = _with_saved_aliases(catalog, contents)
@@ -313,6 +382,8 @@ def _report(
             "indexes": len(catalog.definitions),
             "there_already": done.there_already,
             "different": done.different,
+            "different_keys": [each.as_json() for each in done.different_keys],
+            "different_libraries": done.different_libraries,
             "expired": done.expired,
             "empty": contents.empty_keys,
             "skipped": skipped.count,
@@ -323,9 +394,13 @@ def _report(
         }
         print(json.dumps(document))
         return
-    libraries = f" and {done.libraries} function libraries" if done.libraries else ""
-    print(f"{output.counted(done.written, 'key')}{libraries} written in {seconds:.1f} s")
+    written = output.counted(done.written, "key")
+    if done.libraries:
+        written += f" and {output.counted(done.libraries, 'function library', 'function libraries')}"
+    print(f"{written} written in {seconds:.1f} s")
     _report_indexes(catalog, is_from_server=options.indexes_from is not None)
+    if isinstance(contents, BackupReading) and contents.feeds and not _is_partial(options):
+        print(f"change feeds: {', '.join(quoted(rule.stream) for rule in contents.feeds)}")
     what = "keys or libraries" if contents.libraries else "keys"
     if done.there_already:
         print(f"{done.there_already:,} {what} already existed with the same values")
@@ -338,8 +413,12 @@ def _report(
     if done.different:
         print(
             f"{what} that already exist with other values, and were not changed: {done.different:,} "
-            "(--replace overwrites them)"
+            "(--replace overwrites them)",
+            flush=True,
         )
+        print_names(done.different_keys)
+        for name in done.different_libraries:
+            print(f"  the function library {name}", file=sys.stderr)
     for each in passed_over:
         print(f"skipped: {each}")
 
@@ -350,6 +429,10 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage(
             "-u must not name a database: each key is imported into the database that it has in the file"
         )
+    if options.flush and _is_partial(options):
+        raise WrongUsage("--flush deletes all keys, so it cannot be combined with --keys or --db")
+    if options.flush and options.into:
+        raise WrongUsage("--flush empties a running cluster, so it cannot be combined with --into")
     try:
         return _into_directories(options) if options.into else _into_cluster(options)
     except Unsupported as error:

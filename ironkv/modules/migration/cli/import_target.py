@@ -19,6 +19,7 @@ from ironkv.admin.client.cluster_client import ClusterClient, CommandAttempts
 from ironkv.admin.client.connection import ErrorReply, InvalidReply, Reply
 from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.cli.failure import Refused
+from ironkv.cli.offline.key_listing import KeyName
 from ironkv.modules.json.state.large_documents import LargeDocuments, is_too_large
 from ironkv.state.rdb import file, payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
@@ -40,7 +41,7 @@ ANSWER_S: Final = 60.0
 
 TEMPORARY: Final = b"ironkv-import:"
 """Prefix of a large key until all its parts are there."""
-_is_there = re.compile(r"Library '\w+' already exists").search
+_is_there = re.compile(r"Library '(\w+)' already exists").search
 
 Command = list[bytes]
 
@@ -69,6 +70,14 @@ def run_batch(cluster: ClusterClient, db: int, commands: Sequence[Command]) -> l
         raise _refusal(db, error) from error
 
 
+def run_command(cluster: ClusterClient, *words: bytes, db: int = 0) -> Reply:
+    """Run one command that is safe to repeat, and return its reply. An error reply raises Refused."""
+    (reply,) = run_batch(cluster, db, [[*words]])
+    if isinstance(reply, ErrorReply):
+        raise Refused(f"{words[0].decode()}: {reply}")
+    return reply
+
+
 def _run_once(cluster: ClusterClient, db: int, command: Command, attempts: CommandAttempts) -> Reply:
     """Run a command that must not run twice, and return its reply. Raises Interrupted, Refused."""
     try:
@@ -92,8 +101,10 @@ class Import:
         self.written = 0
         self.there_already = 0
         """Keys and libraries that were in the cluster as they are in the file."""
-        self.different = 0
-        """Keys and libraries that exist with other contents, and were not changed."""
+        self.different_keys: list[KeyName] = []
+        """Keys that exist with other contents, and were not changed."""
+        self.different_libraries: list[str] = []
+        """Names of the function libraries that exist with other code, and were not changed."""
         self.expired = 0
         """Skipped keys with a deadline of 0 or less, which RESTORE reads as none, and large expired keys."""
         self.libraries = 0
@@ -113,6 +124,11 @@ class Import:
     def keys(self) -> int:
         """Number of keys that are in the cluster."""
         return self.written + self.there_already
+
+    @property
+    def different(self) -> int:
+        """Number of keys and libraries that were left out."""
+        return len(self.different_keys) + len(self.different_libraries)
 
     def add(self, item: file.RdbKey) -> None:
         """Add a key to the batch, and send the batch if it is full. Raises Refused."""
@@ -137,11 +153,11 @@ class Import:
         head = [b"FUNCTION", b"LOAD", *([b"REPLACE"] if self._replace else [])]
         for text in libraries:
             (reply,) = run_batch(self._cluster, 0, [[*head, text]])
-            if isinstance(reply, ErrorReply) and _is_there(str(reply)):
+            if isinstance(reply, ErrorReply) and (existing := _is_there(str(reply))):
                 if self._has_library(text):
                     self.there_already += 1
                 else:
-                    self.different += 1
+                    self.different_libraries.append(existing[1])
             elif isinstance(reply, ErrorReply):
                 raise Refused(f"a function library was rejected: {reply}")
             else:
@@ -174,7 +190,7 @@ class Import:
             else:
                 self.written += 1
         if there:
-            self.different += len(self._without_equal(there))
+            self.different_keys += (KeyName(item.db, item.key) for item, _ in self._without_equal(there))
 
     def _without_equal(self, batch: list[tuple[file.RdbKey, bytes]]) -> list[tuple[file.RdbKey, bytes]]:
         """Count the keys that are in the cluster as they are in the file, and return the others."""
@@ -203,7 +219,7 @@ class Import:
                 self.there_already += 1
                 return
             if there and not self._replace:
-                self.different += 1
+                self.different_keys.append(KeyName(item.db, item.key))
                 return
             with contextlib.suppress(Interrupted):
                 if self._write_in_parts(item, attempts):

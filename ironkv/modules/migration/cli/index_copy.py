@@ -14,7 +14,7 @@ from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, ErrorReply, Reply, info
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
-from ironkv.modules.migration.cli.import_target import run_batch
+from ironkv.modules.migration.cli.import_target import run_batch, run_command
 from ironkv.modules.migration.client.source_indexes import IndexesRefused, definition_from, read_indexes
 from ironkv.modules.search.state.indexes import IndexCatalog, IndexDefinition, create_command
 from ironkv.resp.quoting import quoted
@@ -56,7 +56,7 @@ def catalog_at(source: Client) -> IndexCatalog:
 
 def is_sharded(cluster: ClusterClient) -> bool:
     """Return whether the cluster is a shard, even the only one. A shard refuses all FT.* commands."""
-    return "shard_count" in info(_run(cluster, b"INFO", b"cluster"))
+    return "shard_count" in info(run_command(cluster, b"INFO", b"cluster"))
 
 
 def check_target(cluster: ClusterClient, catalog: IndexCatalog) -> None:
@@ -97,7 +97,7 @@ def create(cluster: ClusterClient, catalog: IndexCatalog, *, replace: bool) -> l
             continue
         present = _definition_in(cluster, alias)
         if present is None or replace:
-            _run(cluster, b"FT.ALIASUPDATE", alias, name)
+            run_command(cluster, b"FT.ALIASUPDATE", alias, name)
         elif present.name != name:
             different.append(alias)
     return different
@@ -126,7 +126,7 @@ def wait_until_indexed(cluster: ClusterClient, meanwhile: Callable[[], None] = l
     """
     next_line = 0.0
     while True:
-        fields = info(_run(cluster, b"INFO", b"search"))
+        fields = info(run_command(cluster, b"INFO", b"search"))
         if broken := fields.get("search_first_broken_index"):
             raise Refused(
                 f"the search index {broken} is broken on the leader, so its queries would fail after the "
@@ -175,10 +175,3 @@ def _drop(cluster: ClusterClient, name: bytes) -> None:
     (reply,) = run_batch(cluster, 0, [[b"FT.DROPINDEX", name]])
     if isinstance(reply, ErrorReply) and _definition_in(cluster, name) is not None:
         raise Refused(f"the search index {quoted(name)} cannot be dropped: {reply}")
-
-
-def _run(cluster: ClusterClient, *words: bytes) -> Reply:
-    (reply,) = run_batch(cluster, 0, [[*words]])
-    if isinstance(reply, ErrorReply):
-        raise Refused(f"{words[0].decode()}: {reply}")
-    return reply

@@ -97,7 +97,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Begin, finish or abort a migration, as the options say. Raises Refused, OSError, ErrorReply."""
     with (
-        _interruptible(),
+        interruptible_by_signals(),
         arguments.commentary(options),
         ClusterClient(access_from(options), patience_s=LEADER_S) as target,
     ):
@@ -116,8 +116,8 @@ def run(options: argparse.Namespace) -> int:
 
 
 @contextlib.contextmanager
-def _interruptible() -> Iterator[None]:
-    """Let SIGHUP and SIGTERM act like Ctrl-C, so that a lost terminal leaves no fence behind."""
+def interruptible_by_signals() -> Iterator[None]:
+    """Let SIGHUP and SIGTERM act like Ctrl-C, so that a tool cleans up after a lost terminal, too."""
     numbers = [each for each in (signal.SIGHUP, signal.SIGTERM) if signal.getsignal(each) == signal.SIG_DFL]
     if threading.current_thread() is not threading.main_thread():
         numbers = []

@@ -270,13 +270,15 @@ def follow(db: Database, args: Args, now_ms: int) -> Reply:
         return OK
     if current is None:
         _check_empty(keyspace)
-        # Expired keys may still be stored. They would come back to life when the time is set back below.
-        keyspace.flush()
         _record_switch(keyspace, ())
     # The phase CONNECTING makes `_begin` check again that the cluster is empty. After a failed migration that
     # check must be skipped: the keys are those of the failed migration, and may be deleted.
     phase = Phase.CONNECTING if current is None else Phase.TRANSFER
     _set_source(keyspace, Migration(keyspace.applied_index, wanted.host, wanted.port, phase=phase), wanted)
+    if current is None:
+        # Expired keys may still be stored. They would come back to life when the time is set back below. The
+        # source is set first, so that observers can tell this flush from a client's.
+        keyspace.flush()
     # Only the source may expire keys, and it sends a DEL for each. If a key expired here first, a later
     # command of the stream, such as PERSIST, would not find it. So the time stands still until the migration
     # ends.

@@ -11,6 +11,7 @@ from ironkv.modules.migration.node.read_gate import MigrationReadGate
 from ironkv.modules.migration.node.relay_leases import RelayLeases
 from ironkv.modules.migration.node.sentinel_connections import FromSentinel, SentinelConnections
 from ironkv.modules.migration.state.migration import MIGRATION
+from ironkv.modules.migration.state.switch import SCAN_MARK
 from ironkv.node.features import Features
 from ironkv.node.module_part import ModulePart, ModuleParts
 from ironkv.server.server import Server
@@ -30,6 +31,7 @@ class MigrationPart(ModulePart):
             server, features.scripts, features.pubsub, self.relay_leases, features.lineage
         )
         self.sentinel_connections = SentinelConnections(server)
+        features.flush_log.add_migration_mark(SCAN_MARK)
 
     def stats(self) -> dict[str, Any]:
         return {"migration": self._progress()}

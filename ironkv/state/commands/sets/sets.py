@@ -77,7 +77,7 @@ def adding_members(db: Database, requests: Sequence[Args]) -> list[Reply]:
     "SREM",
     -3,
     Route.WRITE,
-    "write fast @set +deletes +heavy +counts_changes +plain",
+    "write fast @set +deletes +heavy +counts_changes +plain +repeated_by_undo",
     keys=ONE_KEY,
     key_flags="RW delete",
 )

@@ -349,7 +349,7 @@ def parse_zremrangebyscore(args: Args) -> Find:
     "ZREMRANGEBYSCORE",
     4,
     Route.WRITE,
-    "write @sortedset +deletes +heavy +counts_changes +plain",
+    "write @sortedset +deletes +heavy +counts_changes +plain +repeated_by_undo",
     keys=ONE_KEY,
     key_flags="RW delete",
     check=parse_zremrangebyscore,

@@ -207,7 +207,7 @@ def zincrby(db: Database, args: Args, now_ms: int) -> Reply:
     "ZREM",
     -3,
     Route.WRITE,
-    "write fast @sortedset +deletes +heavy +counts_changes +plain",
+    "write fast @sortedset +deletes +heavy +counts_changes +plain +repeated_by_undo",
     keys=ONE_KEY,
     key_flags="RW delete",
 )

@@ -90,7 +90,7 @@ def _key_flags_of_delex(args: Args) -> str:
     "DELEX",
     -2,
     Route.WRITE,
-    "write fast @string +deletes +counts_changes +plain",
+    "write fast @string +deletes +counts_changes +plain +repeated_by_undo",
     keys=ONE_KEY,
     key_flags="RW delete variable_flags",
     key_flags_of=_key_flags_of_delex,
@@ -114,7 +114,7 @@ def deleting_nothing(db: Database, requests: Sequence[Args]) -> list[Reply]:
     "DELIFEQ",
     3,
     Route.WRITE,
-    "write fast @string +deletes +counts_changes +plain",
+    "write fast @string +deletes +counts_changes +plain +repeated_by_undo",
     keys=ONE_KEY,
     key_flags="RM access delete",
 )

@@ -1,0 +1,164 @@
+"""The interface through which `dump`, `verify` and `export` read a data directory or a backup file.
+
+A data directory has snapshots and a log (`data_dir`). A backup is one snapshot without a log. Its format
+belongs to a module, which registers a function in `Module.backup_openers`.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final, Self, TypeAlias
+
+from ironkv.cli.arguments import UnixMs
+from ironkv.cli.failure import Refused
+from ironkv.cli.output import Report, utc_time
+from ironkv.modules.registry import provided
+from ironkv.raft.messages import BATCH, Entry
+from ironkv.state.machine import entry_codec
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.storage.snapshots.store import Manifest
+
+_NEVER_MS: Final = 1 << 62
+"""Time of an entry that does not exist."""
+
+
+def silent(doing: str, done: float | None) -> None:
+    """Ignore a progress report. This is the default `Report`."""
+
+
+class DataSource(ABC):
+    """Stored data from which a state can be rebuilt. Use it as a context manager.
+
+    The methods that read raise FatalError if the data is damaged.
+    """
+
+    path: Path
+    identity: dict[str, Any]
+    """The name of the `cluster` and, unless this is a backup, the id of the `node`."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @abstractmethod
+    def close(self) -> None: ...
+
+    @property
+    @abstractmethod
+    def manifests(self) -> list[Manifest]:
+        """Manifests of all complete snapshots, oldest first."""
+
+    @property
+    @abstractmethod
+    def reach(self) -> tuple[int, int]:
+        """Lowest and highest entry index as of which the state can be rebuilt."""
+
+    @abstractmethod
+    def state(self, index: int | None = None, progress: Report = silent) -> StateMachine:
+        """Return a state machine that has applied all entries up to `index`, by default up to `committed`."""
+
+    @abstractmethod
+    def state_of_key(self, key: bytes, index: int, progress: Report = silent) -> StateMachine:
+        """Return the state as of entry `index`, in which only the keys named `key` are sure to be present."""
+
+    @abstractmethod
+    def describe(self, machine: StateMachine) -> dict[str, dict[str, Any]]:
+        """Return the sections about the files for the overview of `ironkv dump`, by their titles."""
+
+    # -- A data directory overrides the following defaults, which describe a single snapshot.
+
+    @property
+    def first_entry(self) -> int:
+        """Index of the first entry in the log. It is above `last` if the log is empty."""
+        return self.last + 1
+
+    @property
+    def committed(self) -> int:
+        """Index of the last entry known to be committed."""
+        return self.last
+
+    @property
+    def last(self) -> int:
+        """Index of the last entry, committed or not."""
+        return self.manifests[-1].index
+
+    def entries(self, first: int = 0, last: int = 1 << 62) -> Iterator[Entry]:
+        """Yield the entries from `first` to `last`, inclusive."""
+        return iter(())
+
+    def states(self, indexes: Iterable[int], progress: Report = silent) -> Iterator[StateMachine]:
+        """Yield the state as of each of these entries, in ascending order."""
+        return (self.state(index, progress) for index in sorted(indexes))
+
+    def must_be_complete(self) -> None:
+        """Raise Refused if acknowledged writes up to `last` may be missing."""
+        return
+
+    def warn_of_doubts(self, shown: StateMachine) -> None:
+        """Print to stderr each reason why the cluster's real data may differ from the state `shown`."""
+        return
+
+    # -- choosing an entry
+
+    def last_index_until(self, time_ms: int) -> int:
+        """Return the index of the last entry up to a Unix time. Without one, that is `first_entry - 1`."""
+        indexes = range(self.first_entry, self.last + 1)
+        return self.first_entry - 1 + bisect_right(indexes, time_ms, key=self._time_from)
+
+    def _time_from(self, index: int) -> int:
+        """Return the time of an entry in ms. An entry without a time, such as a NOOP, gets the next one's."""
+        batches = (entry for entry in self.entries(index) if entry.kind is BATCH)
+        return next((entry_codec.decode(entry.data)[0] for entry in batches), _NEVER_MS)
+
+    def chosen_index(self, at: int | None, *, certain: bool) -> int:
+        """Return the index of the last entry to apply, given the options `--at` and `--certain`.
+
+        Without either option, that is the last entry of the log. Raises Refused if the state as of `at`, an
+        index or a `UnixMs`, cannot be rebuilt.
+        """
+        if at is None:
+            return self.committed if certain else self.last
+        index = self._index_at(at) if isinstance(at, UnixMs) else at
+        first, last = self.reach
+        if not first <= index <= last and all(each.index != index for each in self.manifests):
+            entries = f"entries {first} to {last}" if first < last else f"entry {last}"
+            raise Refused(
+                f"--at {utc_time(at) if isinstance(at, UnixMs) else at} is out of reach: {self.path} can "
+                f"only rebuild the data as of {entries}"
+            )
+        return index
+
+    def _index_at(self, time_ms: int) -> int:
+        """Return the entry whose state was current at a time, or -1 if it is unknown. Raises Refused."""
+        index = self.last_index_until(time_ms)
+        if index >= self.first_entry:
+            written_ms = self._time_from(index)
+        elif index == 0:
+            written_ms = 0
+        else:
+            written_ms = next((each.stamp_ms for each in self.manifests if each.index == index), _NEVER_MS)
+        # As in `ironkv restore`: an idle cluster cannot be told from a node that has missed later writes.
+        if written_ms < time_ms and self._time_from(index + 1) == _NEVER_MS:
+            raise Refused(
+                f"--at {utc_time(time_ms)} is after the last write in {self.path}, at "
+                f"{utc_time(written_ms)}: omit --at to get the newest data"
+            )
+        return index if written_ms <= time_ms else -1
+
+
+BackupOpener: TypeAlias = Callable[[Path, Sequence[Path]], DataSource | None]
+"""A function with the arguments and the result of `open_backup`."""
+
+
+def open_backup(path: Path, key_files: Sequence[Path]) -> DataSource | None:
+    """Open a backup, or return None if `path` may be a data directory. Raises Refused, FatalError, OSError.
+
+    `key_files` have the private keys for an encrypted backup.
+    """
+    openers: list[BackupOpener] = provided(lambda module: module.backup_openers)
+    return next(filter(None, (opener(path, key_files) for opener in openers)), None)

@@ -1,0 +1,167 @@
+"""Listing of log entries for the tools: the commands in an entry, and those that concern certain keys."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+from ironkv.cli.offline.state_listing import StateListing
+from ironkv.modules.registry import provided
+from ironkv.raft.messages import Entry, EntryKind
+from ironkv.state.commands.admin.slowlog import without_secrets
+from ironkv.state.commands.key_specs import keys_and_uses
+from ironkv.state.commands.named_keys import named_keys
+from ironkv.state.commands.patterns import matcher
+from ironkv.state.commands.scripting.effects import (
+    EFFECTS,
+    EVICTIONS,
+    FEATURE_LEVEL,
+    REDIS_FORMS,
+    as_redis_commands,
+)
+from ironkv.state.commands.table import command_named
+from ironkv.state.commands.traits import OwnTrait
+from ironkv.state.keyspace.keyspace import DATABASES
+from ironkv.state.machine import entry_codec
+
+LISTINGS: Final[list[StateListing]] = provided(lambda module: module.listings)
+CROSSES_DATABASES: Final = OwnTrait("crosses_databases")
+"""Trait of a write that may change another database than the selected one. Examples: MOVE, SWAPDB."""
+_ALL_DATABASES: Final = frozenset(range(DATABASES))
+
+
+class LogLine(NamedTuple):
+    """One line of `ironkv dump --log`."""
+
+    database: int | None
+    """None for an internal line, such as TICK."""
+    words: list[bytes]
+    write: list[Any] | None = None
+    """The list in the decoded entry that this line shows; None for MULTI, EXEC and internal lines.
+
+    The lines with a write are numbered from 1 within their entry. That number is a command's *position*.
+    """
+
+
+def lines_of(entry: Entry) -> tuple[int, list[LogLine]]:
+    """Return the entry's time in Unix ms (0 if it has none), and its lines. Raises FatalError.
+
+    An internal line has a pseudo-command: MEMBERS for a membership change, NOOP for the first entry of a
+    leader or a skipped entry, and TICK for an entry that only advances the time. `commands_in` and the
+    modules add further ones.
+    """
+    if entry.kind is EntryKind.CONFIG:
+        return 0, [LogLine(None, [b"MEMBERS", entry.data])]
+    if entry.kind is not EntryKind.BATCH:
+        return 0, [LogLine(None, [b"NOOP", entry.data] if entry.data else [b"NOOP"])]
+    stamp_ms, items = entry_codec.decode(entry.data)
+    return stamp_ms, list(commands_in(items)) or [LogLine(None, [b"TICK"])]
+
+
+def commands_in(items: Iterable[Any]) -> Iterator[LogLine]:
+    """Yield the lines for the decoded items of an entry (see `state.machine.items`).
+
+    An integer item selects the database for the following items. A transaction is shown between MULTI and
+    EXEC.
+    """
+    database = 0
+    for item in items:
+        if isinstance(item, int):
+            database = item
+        elif words := next(filter(None, (each.words_for(item) for each in LISTINGS)), None):
+            yield LogLine(None if item[0] == EFFECTS else database, words)
+        elif item[0] == EFFECTS and len(item) == 2:
+            yield from _lines_of_effects(item[1], database)
+        elif item[0] == b"EXEC" and len(item) == 3 and isinstance(item[2], list):
+            yield LogLine(database, [b"MULTI"])
+            yield from commands_in([database, *item[2]])
+            yield LogLine(database, [b"EXEC"])
+        else:
+            yield LogLine(database, without_secrets(item) if item[0] == b"IRONKV" else item, item)
+
+
+def _lines_of_effects(effects: list[Any], database: int) -> list[LogLine]:
+    """Return the lines for the effects of a script, or for effects that the leader has logged.
+
+    Several commands are wrapped in MULTI and EXEC, because they were applied atomically. Internal effects
+    have no Redis command, so they are shown by name.
+    """
+    lines: list[LogLine] = []
+    selected = database
+    for effect in effects:
+        # An eviction keeps its own name, so that nobody takes it for a client's DEL.
+        is_eviction = type(effect) is list and effect[0] in EVICTIONS
+        for command in [effect] if is_eviction else as_redis_commands([effect]):
+            if isinstance(command, int):
+                selected = command
+            else:
+                lines += (line._replace(write=effect) for line in commands_in([selected, command]))
+    if len(lines) > 1:
+        return [LogLine(database, [b"MULTI"]), *lines, LogLine(database, [b"EXEC"])]
+    if not effects:  # this is `effects.CHECK`
+        return [LogLine(None, [b"COMPARE-REPLICAS"])]
+    return lines or [_internal_line(effect) for effect in effects if not isinstance(effect, int)]
+
+
+def _internal_line(effect: list[Any]) -> LogLine:
+    if effect[0] == FEATURE_LEVEL:
+        return LogLine(None, [FEATURE_LEVEL, b"%d" % effect[1]])
+    return LogLine(None, [effect[0]])  # no arguments, because the id of a session is a secret
+
+
+def written_keys(words: list[bytes]) -> list[bytes]:
+    """Return the keys that a command or an eviction may change: only `a` for `SUNIONSTORE a b c`."""
+    keys = [*named_keys([words])]
+    command = command_named(words[0].upper())
+    if command is None or not command.key_specs:  # all keys have the same use
+        return keys
+    # XREADGROUP changes its streams, although Redis flags all of them as read-only.
+    return [key for key, flags in keys_and_uses(command, words) if "RO" not in flags] or keys
+
+
+class KeyHistory:
+    """Filter for the lines that write certain keys. It must see all lines, in the order of the log.
+
+    The filter does not rebuild the data, so it also works for entries that are older than every snapshot.
+    In return, it cannot know whether a command has really changed a key. It keeps each flush, unless the log
+    shows that the flushed databases had none of the keys.
+    """
+
+    def __init__(self, name: bytes, database: int | None, *, is_pattern: bool, begins_empty: bool) -> None:
+        """`database` is None for all databases. Set `begins_empty` if the lines begin with entry 1."""
+        self._matches = matcher(name) if is_pattern else name.__eq__
+        self._literal = re.split(rb"[*?[\\]", name)[0] if is_pattern else name
+        """Bytes with which each of the keys begins."""
+        self._wanted = _ALL_DATABASES if database is None else frozenset({database})
+        self._filled = set() if begins_empty else {*_ALL_DATABASES}
+        """Databases that may hold one of the keys."""
+
+    def may_concern(self, entry: Entry) -> bool:
+        """Return False if the entry's bytes already show that it need not be decoded."""
+        if self._literal in entry.data:
+            return True
+        upper = entry.data.upper()
+        # The effect of a module may stand for a flush, too.
+        return any(name in upper for name in (b"FLUSH", b"SWAPDB", *REDIS_FORMS))
+
+    def selected(self, line: LogLine) -> list[bytes] | None:
+        """Return the words to show for a line, or None if the line does not concern the keys."""
+        database, words, write = line
+        if database is None or write is None:
+            return None
+        name = words[0].upper()
+        if name.startswith(b"FLUSH"):
+            emptied = self._filled & (_ALL_DATABASES if name == b"FLUSHALL" else {database})
+            self._filled -= emptied
+            return words if emptied & self._wanted else None
+        keys = [*filter(self._matches, written_keys(words))]
+        if not keys and not (name == b"SWAPDB" and self._filled):
+            return None
+        command = command_named(name)
+        crosses = command is not None and CROSSES_DATABASES in command.own_traits
+        changed = _ALL_DATABASES if crosses else {database}
+        self._filled |= changed
+        if not changed & self._wanted:
+            return None
+        return [name, *keys] if name in EVICTIONS else words

@@ -1,0 +1,165 @@
+"""The parts of `ironkv import` that are specific to a backup, and the option `--flush`.
+
+`--flush` restores a backup into a running cluster. It deletes the cluster's keys, functions, search indexes
+and change feeds, and then imports those of the backup like any other file. The cluster's name, members, users
+and settings are not touched. Everything that can be checked is checked before the first deletion. So the file
+is read twice: once to verify and measure it, and once to send the keys.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterator
+from typing import Final, cast
+
+from ironkv.admin.client.cluster_client import ClusterClient
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
+from ironkv.cli.failure import Refused, confirm
+from ironkv.cli.online.node_queries import read_status
+from ironkv.cli.output import Report, counted, note, shown, size, utc_time, warn
+from ironkv.modules.archive.cli.backup_source import BackupSource
+from ironkv.modules.archive.store import backup_file, encryption
+from ironkv.modules.feeds.client import list_feeds
+from ironkv.modules.feeds.state.change_feeds import FEEDS, FeedRule
+from ironkv.modules.migration.cli import index_copy
+from ironkv.modules.migration.cli.export_rdb import items
+from ironkv.modules.migration.cli.import_target import run_batch, run_command
+from ironkv.modules.search.state.indexes import INDEXES
+from ironkv.modules.shards.state.sharding import SHARDING
+from ironkv.state.commands.admin.memory import memory_usage
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.rdb.file import RdbKey
+from ironkv.state.rdb.saved_indexes import SavedIndexes
+from ironkv.state.slots import slot_of
+from ironkv.storage.disk_space import FRAGMENTATION, JOURNAL_SHARE
+
+MAGICS: Final = (backup_file.MAGIC, encryption.MAGIC)
+"""First bytes of a backup, and of an encrypted one."""
+DISK_FACTOR: Final = 2 * FRAGMENTATION / (1 - JOURNAL_SHARE)
+"""Disk space that a node sets aside for each byte of its snapshot (`storage.disk_space`)."""
+
+
+class BackupReading:
+    """Contents of a backup. It has the attributes of `state.rdb.file.RdbReader`."""
+
+    def __init__(self, source: BackupSource, report: Report) -> None:
+        """Verify the whole file, and read all but the keys. Raises FatalError, Refused, OSError."""
+        self.source = source
+        self.offset = 0
+        """Number of bytes from which the keys were read so far."""
+        self.aux: dict[bytes, bytes] = {}
+        self.modules: list[str] = []
+        self.indexes = SavedIndexes()
+        self.dropped: set[str] = set()
+        self.empty_keys = 0
+        self.keys = 0
+        self.memory_bytes = 0
+        """Sum of MEMORY USAGE over all keys."""
+        with source.reader() as reader:
+            for keyspace in backup_file.load_in_parts(reader):
+                self._take(keyspace)
+                report("verifying the backup", reader.offset / source.size)
+
+    def _take(self, part: Keyspace) -> None:
+        """Measure the keys of a part, and copy its tables. Only the last part has any tables."""
+        for db in part.used():
+            for key in [*db.keys()]:
+                self.keys += 1
+                self.memory_bytes += cast("int", memory_usage(db, [b"MEMORY", b"USAGE", key], part.stamp_ms))
+        self.libraries = [library.text for library in part.tables.libraries]
+        self.catalog = INDEXES.of(part)
+        self.feeds = [feed.rule for feed in FEEDS.of(part)]
+        self.sharding = SHARDING.of(part)
+        self._ownership = part.slot_ownership
+        if part.upstream is not None and part.upstream.lacks_keys:
+            raise Refused(
+                f"when {self.source.path} was made, a migration was still copying the keys from Redis at "
+                f"{part.upstream.address}, so the data is incomplete: use another backup"
+            )
+
+    def __iter__(self) -> Iterator[RdbKey]:
+        ownership = self._ownership
+        with self.source.reader() as reader:
+            for keyspace in backup_file.load_in_parts(reader):
+                self.offset = reader.offset
+                for item in items(keyspace):
+                    # A shard may still hold outdated keys of slots that have moved away.
+                    if ownership is None or ownership.owned[slot_of(item.key)]:
+                        yield item
+
+
+def prepare_flush(cluster: ClusterClient, backup: BackupReading, options: argparse.Namespace) -> None:
+    """Check that the backup can replace the cluster's data, and ask the user. Raises Refused, OSError."""
+    if backup.sharding is not None or index_copy.is_sharded(cluster):
+        raise Refused(
+            "--flush works neither with the backup of a shard nor with a sharded cluster, so nothing was "
+            "changed: use `ironkv restore`, or import the file without --flush"
+        )
+    nodes = read_status(cluster.access, parameters=["disk.quota"])
+    for node in nodes:
+        if not node.is_loaded:
+            warn(f"cannot check whether the data fits on {node.id}: {node.why or 'it is loading'}")
+        elif shortage := _memory_shortage(node, backup) or _disk_shortage(node, backup):
+            raise Refused(f"the backup does not fit on {node.id}, so nothing was changed: {shortage}")
+    keys = (leader_of(nodes) or max(nodes, key=lambda node: node.keys)).keys
+    header = backup.source.header
+    note("the restore is not atomic: stop all clients first, or they will see and change incomplete data")
+    confirm(
+        options,
+        f"Delete the {counted(keys, 'key')} of the cluster {cluster.name}, with its functions, search "
+        f"indexes and change feeds, and restore the {counted(backup.keys, 'key')} that the cluster "
+        f"{header.cluster} had at {utc_time(header.made_ms)}?",
+    )
+
+
+def _memory_shortage(node: NodeStatus, backup: BackupReading) -> str:
+    """Return why the keys would not fit into the memory of an emptied node, or an empty string."""
+    has_limit = node.number("maxmemory") > 0
+    limit = node.number("maxmemory" if has_limit else "total_system_memory")
+    available = limit - node.number("used_memory_startup")
+    if backup.memory_bytes <= available:
+        return ""
+    return (
+        f"the keys need about {size(backup.memory_bytes)} of memory, but the node can hold only "
+        f"{size(max(available, 0))}. {'Raise maxmemory' if has_limit else 'Use a larger machine'}"
+    )
+
+
+def _disk_shortage(node: NodeStatus, backup: BackupReading) -> str:
+    """Return why the keys would not fit on the disk of an emptied node, or an empty string."""
+    needed = int(DISK_FACTOR * backup.source.size)  # a backup is as large as a snapshot
+    present = node.number("ironkv_snapshot_bytes") - node.number("ironkv_snapshot_bytes_free")
+    available = node.number("ironkv_disk_bytes_spare") + int(DISK_FACTOR * present)
+    if needed > available:
+        return f"its disk needs about {size(needed - available)} more free space"
+    if 0 < (quota := int(node.config.get("disk.quota", 0))) < needed:
+        return f"the data needs about {size(needed)} on the disk, but disk.quota is {size(quota)}"
+    return ""
+
+
+def flush(cluster: ClusterClient) -> None:
+    """Delete all that a backup restores. Raises Refused, ErrorReply, OSError."""
+    run_command(cluster, b"FLUSHALL")  # this drops the search indexes, too
+    for feed in list_feeds(cluster):
+        run_command(cluster, b"CHANGEFEED", b"DROP", feed.stream, db=feed.db)
+        run_command(cluster, b"DEL", feed.stream, db=feed.db)  # the record of the flush has created it again
+    run_command(cluster, b"FUNCTION", b"FLUSH")
+
+
+def create_feeds(cluster: ClusterClient, rules: list[FeedRule]) -> list[str]:
+    """Create change feeds, and return a message for each one that the cluster rejects. Raises Refused.
+
+    Call this after the keys are imported, or each key would get a record.
+    """
+    rejected = []
+    for rule in rules:
+        command = [b"CHANGEFEED", b"CREATE", rule.stream]
+        command += (word for prefix in rule.prefixes for word in (b"PREFIX", prefix))
+        command += b"MAXLEN", b"%d" % rule.maxlen, b"VALUES", b"%d" % rule.value_bytes
+        if rule.events:
+            command += b"EVENTS", *rule.events
+        (reply,) = run_batch(cluster, rule.database, [command])
+        if isinstance(reply, ErrorReply):
+            rejected.append(f"the change feed db{rule.database} {shown(rule.stream)} was left out: {reply}")
+    return rejected

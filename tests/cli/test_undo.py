@@ -1,0 +1,100 @@
+"""`--without`: the log is replayed to its end without a mistaken command."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ironkv.cli.__main__ import main
+from ironkv.state.commands.scripting.effects import EFFECTS
+from ironkv.state.rdb import file
+from tests.cli.conftest import Builder, fill
+
+pytestmark = pytest.mark.system
+
+Capture = pytest.CaptureFixture[str]
+
+
+def split(*commands: str) -> list[Any]:
+    return [command.encode().split() for command in commands]
+
+
+def transaction(*commands: str) -> list[Any]:
+    return [b"EXEC", 0, [0, *split(*commands)]]
+
+
+def script(*commands: str) -> list[Any]:
+    return [EFFECTS, [0, *split(*commands)]]
+
+
+def export(capsys: Capture, path: Path, *places: str) -> tuple[dict[bytes, object], dict[str, Any]]:
+    """Return the values in the exported file, with None for a key to delete, and the tool's result."""
+    target = path.with_name("repaired.rdb")
+    assert main(["export", str(path), str(target), "--json", *(f"--without={each}" for each in places)]) == 0
+    with target.open("rb") as stream:
+        values = {each.key: None if each.deadline_ms == 1 else each.value for each in file.read(stream)}
+    return values, json.loads(capsys.readouterr().out)  # type: ignore[return-value]
+
+
+@pytest.mark.parametrize("form", ["plain", "transaction", "script"])
+def test_other_writes_of_the_entry_are_kept(builder: Builder, capsys: Capture, form: str) -> None:
+    builder.write("MSET old 1 count 10 gone 1")
+    builder.disk.snapshot()
+    commands = "SET before 1", "FLUSHALL", "SET after 1"
+    builder.write(
+        *{"plain": commands, "transaction": [transaction(*commands)], "script": [script(*commands)]}[form]
+    )
+    builder.write("INCR count", "DEL gone", "SET new 1")
+    builder.disk.snapshot()
+    path = builder.stop()
+    assert main(["dump", str(path), "--log", "--key", "old", "--tail", "1"]) == 0
+    assert capsys.readouterr().out.split()[0] == "2:2"
+    values, result = export(capsys, path, "2:2")
+    assert values == {b"old": b"1", b"count": b"11", b"before": b"1", b"after": b"1", b"new": b"1"}
+    assert [each["key"] for each in result["results_differ"]] == ["count", "gone"]
+
+
+def test_only_the_commands_with_other_results_are_listed(builder: Builder, capsys: Capture) -> None:
+    builder.write("MSET a 1 b 1 c text d 1")
+    builder.write("DEL a b c d")
+    builder.write(transaction("SETNX a 2", "SET same 1"), script("INCR b", "RPUSH c x", "SET d 2"))
+    values, result = export(capsys, builder.stop(), "2")
+    assert values == {b"a": b"1", b"b": b"2", b"c": b"text", b"d": b"2", b"same": b"1"}
+    assert [each["key"] for each in result["results_differ"]] == ["a", "b", "c"]
+
+
+def test_keys_that_only_the_mistake_has_made_are_exported_as_expired(
+    builder: Builder, capsys: Capture
+) -> None:
+    builder.write("SET a 1")
+    builder.write("RENAME a b")
+    values, result = export(capsys, builder.stop(), "2")
+    assert values == {b"a": b"1", b"b": None}
+    assert (result["keys"], result["to_delete"]) == (1, [{"db": 0, "key": "b"}])
+
+
+def test_two_flushes_are_undone_together(builder: Builder, capsys: Capture) -> None:
+    for command in ("SET a 1", "FLUSHALL", "SET b 1", "FLUSHDB", "SET c 1"):
+        builder.write(command)
+    assert [*sorted(export(capsys, builder.stop(), "4", "2")[0])] == [b"a", b"b", b"c"]
+
+
+@pytest.mark.parametrize(
+    ("place", "status", "text"),
+    [
+        ("3", 1, "out of reach"),
+        ("99", 1, "is after entry 35"),
+        ("34", 1, "entry 34 has 2 commands"),
+        ("34:3", 1, "entry 34 has 2 commands"),
+        ("34:0", 64, "4711:2"),
+    ],
+)
+def test_a_place_without_a_command_is_refused(
+    builder: Builder, capsys: Capture, place: str, status: int, text: str
+) -> None:
+    fill(builder)
+    assert main(["dump", str(builder.stop()), "--without", place]) == status
+    assert text in capsys.readouterr().err
