@@ -41,9 +41,10 @@ SLOTS_NS: Final = 1_000_000
 @dry_run_when("SET", minimum=5)
 def _compares_digest(args: Args) -> bool:
     """Return whether SET hashes the present value."""
-    if len(args) == 5 and len(args[3]) != 5:  # most often EX or PX
+    options = args[3:-1]  # a digest must follow IFDEQ or IFDNE
+    if 5 not in map(len, options):  # as with EX, or with the NX PX of a lock
         return False
-    return any(len(word) == 5 and word.upper() in (b"IFDEQ", b"IFDNE") for word in args[3:])
+    return any(len(word) == 5 and word.upper() in (b"IFDEQ", b"IFDNE") for word in options)
 
 
 @dry_run_when("XADD", "XTRIM", minimum=5)
