@@ -4157,6 +4157,20 @@ PLANTS: Final = (
         "",
         ("tests/features/blocking/test_many_waiters.py",),
     ),
+    Plant(
+        "pace, idle: a link with a full send buffer keeps up",
+        "replication/peers/backlog.py",
+        " + in_send_buffer(self._transport)",
+        "",
+        ("tests/replication/peers/test_backlog.py",),
+    ),
+    Plant(
+        "pace, idle: postponed consumer groups are examined in every turn",
+        "features/blocking/blocking.py",
+        "if queue.is_postponed and self._pacing.holds_back([queue.key[1]]):",
+        "if False:",
+        ("tests/features/blocking/test_many_waiters.py",),
+    ),
     # -- the first published message after a start
     Plant(
         "first message: the throttle does not check the links",
