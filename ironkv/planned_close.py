@@ -14,12 +14,18 @@ the next one as soon as it has its replies. A planned close therefore has three 
 A blocking command may never get a reply. If it is the first request of its pipeline, the connection closes in
 place of that reply (`ironkv.refusals`), and the client can safely send it again. Behind another request, it
 times out after `BLOCKED_MAX_S`. Applications do not expect that of `BLPOP jobs 0`, so it is the exception.
+
+**An outage** needs the same care. Libraries wait for a server that closes its connections, but take an error
+such as CLUSTERDOWN for a bug in the application, and their workers exit. So a request that has found no
+leader within the failover timeout gets a close in place of that error. The library then sends the pipeline
+again, which is safe only if no write of the pipeline has been answered. `RecentWriters` knows the clients
+for which that is in doubt, and these get the error.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Protocol
 
 LOOK_EVERY_S: Final = 0.05
 """Seconds between two looks at a client's input.
@@ -34,6 +40,8 @@ GATHERED_BYTES: Final = 8 << 20
 """Bytes after which no more input is gathered. More requests could hardly run before the process exits."""
 BLOCKED_MAX_S: Final = 1.0
 """Seconds after the gathering for which the blocking commands within a pipeline may still wait."""
+SILENT_S: Final = SILENT_LOOKS * LOOK_EVERY_S
+"""Seconds between two calls of `RecentWriters.look`."""
 
 
 class PipelineEnd:
@@ -69,3 +77,33 @@ class PipelineEnd:
             self._done()
         else:
             self._call_later(LOOK_EVERY_S, self._look)
+
+
+class PipelineSender(Protocol):
+    """What `RecentWriters` needs to know of a client."""
+
+    def idle_mark(self) -> float | None:
+        """Return a number that changes with each further request, or None while requests are in progress.
+
+        A blocking command that is first in its pipeline does not count as in progress. A worker often sends
+        its BLPOP right after the reply to a write, and must survive an outage that begins hours later.
+        """
+
+
+class RecentWriters(dict[PipelineSender, float | None]):
+    """Clients that have got the reply to a write, and may still be in the pipeline of that write.
+
+    For example, redis-py sends a pipeline of 1,000 INCRs in several pieces. The first piece may be answered
+    before the second one arrives, which then looks like a new pipeline. So a client stays here until it has
+    been idle from one look to the next. The value is the client's `idle_mark` at the last look, and whoever
+    delivers the reply to a write sets it to None.
+    """
+
+    def look(self) -> None:
+        """Remove the clients that have been idle since the last call."""
+        for client, before in [*self.items()]:
+            mark = client.idle_mark()
+            if mark is not None and mark == before:
+                del self[client]
+            else:
+                self[client] = mark

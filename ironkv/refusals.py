@@ -160,6 +160,17 @@ def _is_of_redis(command: Command | None, error: bytes, is_cluster_client: bool)
     return error.startswith(_OF_REDIS)
 
 
+# -- outages
+
+
+def is_for_operators(command: Command | None) -> bool:
+    """Return whether a command gets its error in an outage, because a person wants to know the reason.
+
+    For other commands, the connection is closed in place of the error (`ironkv.planned_close`).
+    """
+    return command is not None and ("admin" in command.flags or command.name in ("PING", "INFO"))
+
+
 # -- blocking commands
 
 

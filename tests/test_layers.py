@@ -88,8 +88,9 @@ MAY_IMPORT: dict[str, set[str]] = {
         "system.clock", "system.flush", "system.pacing", "system.progress", "version",
     },
     "server": {
-        "config.settings", "errors", "histogram", "interruption", "planned_close", "replication", "resp",
-        "state", "system.clock", "system.hangup", "system.keepalive", "system.open_files", "system.tls",
+        "config.settings", "errors", "histogram", "interruption", "planned_close", "refusals", "replication",
+        "resp", "state", "system.clock", "system.hangup", "system.keepalive", "system.open_files",
+        "system.tls",
     },
     "features": {
         "config", "errors", "histogram", "interruption", "message_pack", "raft", "refusals", "retry_limit",

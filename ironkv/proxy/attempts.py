@@ -20,11 +20,13 @@ from ironkv.state.commands.table import READ, Args
 class RequestAttempts:
     """Unanswered attempts of the first requests in a client's queue."""
 
-    __slots__ = ("_tried_in",)
+    __slots__ = ("_tried_in", "undelivered_s")
 
     def __init__(self) -> None:
         self._tried_in: list[Terms] = []
         """For each of these requests, in the order of the queue: the terms whose leaders have had it."""
+        self.undelivered_s = 0.0
+        """Seconds that the requests have waited on a dead link before their deadline could begin."""
 
     def __len__(self) -> int:
         """Return the number of open requests that have had an attempt."""

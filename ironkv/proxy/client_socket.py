@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 CHUNK_MAX: Final = 128 << 10
 """Bytes up to which waiting chunks of input are joined. The requests of a chunk usually form one group."""
 KEEPALIVE_S: Final = 60
-"""Idle seconds after which TCP begins to probe a connection."""
+"""Idle seconds after which TCP begins to probe an application. Links have `link.IDLE_PROBES`."""
 INPUT_MAX: Final = 256 << 10
 """Unparsed bytes at which the proxy stops reading from a client."""
 OUTPUT_MAX: Final = 256 << 10
@@ -434,6 +434,11 @@ class ClientSocket(asyncio.Protocol):
             log.info("closing client %s: %s", self.address, reason)
             self.proxy.statistics.unrestored_connections += 1
             self.close(last)
+
+    def close_for_outage(self, unanswered: int) -> None:
+        """Close the connection in place of the errors for `unanswered` requests that have found no leader."""
+        self.proxy.statistics.refused_requests += unanswered
+        self.close()
 
     def evict(self, setting: str = "--maxmemory-clients") -> None:
         """Close the connection at once and discard its output, because it exceeds the limit `setting`."""

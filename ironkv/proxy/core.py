@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final, Protocol
 
+from ironkv import planned_close
 from ironkv.proxy.known_shards import KnownShards
 from ironkv.proxy.leader_tracker import KnownLeader
 from ironkv.proxy.link import NodeAddress, ProxyNetwork
@@ -152,6 +153,8 @@ class ProxyCore:
         self.clients: dict[ServedClient, None] = {}
         self.subscribing: dict[ServedClient, float] = {}
         """Clients whose SUBSCRIBE is not in effect yet, each with the time at which it arrived."""
+        self.recent_writers = planned_close.RecentWriters()
+        self._writers_seen_at = 0.0
         self._by_id: dict[int, ServedClient] = {}
         self._waiting: dict[ServedClient, None] = {}
         self._queued: dict[ServedClient, None] = {}
@@ -279,6 +282,9 @@ class ProxyCore:
         self._cpu.sample(self._ticked_at)
         self.shards.tick(self.now, self._describe)
         self.charge_buffer(0)
+        if self.now - self._writers_seen_at >= planned_close.SILENT_S:
+            self._writers_seen_at = self.now
+            self.recent_writers.look()
         if self.now - self._queued_checked_at >= QUEUED_TICK_S:
             self._queued_checked_at = self.now
             self._waiting.update(self._queued)

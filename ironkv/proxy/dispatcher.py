@@ -14,13 +14,13 @@ from ironkv.proxy.client_context import ClientContext, ClientPart
 from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.group_sender import GroupSender
 from ironkv.proxy.link_queue import Urgency
-from ironkv.proxy.replies import TIMED_OUT
+from ironkv.proxy.replies import TIMED_OUT, as_loading
 from ironkv.proxy.request_queue import RoutingChoice
 from ironkv.proxy.requests import block_timeout_s, command_of, plan_group
 from ironkv.proxy.responder import Responder
 from ironkv.proxy.router import GroupPlan, WavePlan, has_slot, is_part_of, route
 from ironkv.proxy.wave import Wave
-from ironkv.refusals import is_abandoned
+from ironkv.refusals import is_abandoned, is_for_operators
 from ironkv.state.commands.table import Args
 
 
@@ -218,8 +218,9 @@ class Dispatcher(ClientPart):
     def _fail_first_requests(self) -> None:
         """Fail the first requests, as far as they need the present shard. Without shards, these are all.
 
-        Requests that may have taken effect get UNKNOWN, and the others CLUSTERDOWN. If only a hand-over is
-        stuck, the shard still serves the requests for other slots.
+        In an outage, the connection is closed if that is safe. Otherwise requests that may have taken effect
+        get UNKNOWN, and the others CLUSTERDOWN. If only a hand-over is stuck, the shard still serves the
+        requests for other slots.
         """
         backend = self._backends.current
         error = backend.reason_for_timeout()
@@ -228,6 +229,12 @@ class Dispatcher(ClientPart):
             move = self._proxy.shards.table.move_of(self._requests[0], self._state.bound_slot)
         backend.drop_link()
         self._queue.waiting_choice = None
+        if backend.is_in_outage:
+            # Libraries send these, too, when they connect or check a connection.
+            if not self._client.id or self._has_only("PING", "INFO"):
+                error = as_loading(error)
+            elif self._requests and self._may_close_for_outage():
+                self._socket.close_for_outage(len(self._requests))
         if not self._client.id:
             self._client.reject(error)
         backend.abandon_group(TIMED_OUT)
@@ -241,3 +248,27 @@ class Dispatcher(ClientPart):
             if isinstance(plan, GroupPlan) and plan.shard is backend.shard:
                 self._backends.follow_bound_slot(plan.shard)  # a live link must not keep what fails here
                 self._responder.refuse(plan.size, error)
+
+    def _has_only(self, *names: str) -> bool:
+        """Return whether all open requests are commands with one of these names."""
+        return all(
+            command is not None and command.name in names for command in map(command_of, self._requests)
+        )
+
+    def _may_close_for_outage(self) -> bool:
+        """Return whether to close the connection in place of errors, so that the library waits and retries.
+
+        The library sends the whole pipeline again, so none of its writes may have happened. There are two
+        exceptions: a blocking pop only asks for the next job, and `on_unknown_outcome = "close"` accepts the
+        risk (`ironkv.planned_close`).
+        """
+        backend = self._backends.current
+        if backend.has_suspect_request or all(map(is_for_operators, map(command_of, self._requests))):
+            return False
+        is_blocked_first = self._client.is_blocked_first
+        others = [shard for shard in self._proxy.shards.all if shard is not backend.shard]
+        if any(shard.tracker.leader is not None for shard in others) and not is_blocked_first:
+            return False  # the connection may be shared by threads whose requests the other shards can serve
+        if is_blocked_first or backend.closes_if_unknown:
+            return True
+        return not (backend.is_busy or backend.has_answered_write)

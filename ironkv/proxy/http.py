@@ -28,7 +28,7 @@ COUNTERS: Final = {
     "leader_changes": "Times that the proxy has found a new leader.",
     "outcome_queries": "Times that the proxy lost a node connection and asked for the outcome of its writes.",
     "unknown_replies": "Requests answered with UNKNOWN by the proxy.",
-    "refused_requests": "Requests answered with CLUSTERDOWN by the proxy.",
+    "refused_requests": "Requests that found no leader in time, and got an error or a closed connection.",
 }
 """Help text of each counter, by its field in `ProxyStatistics`."""
 

@@ -104,6 +104,7 @@ class _PollAnswer(NamedTuple):
     """Recent terms that ended with a leadership transfer."""
     map_report: MapReport
     subscriber_limit: SubscriberLimit
+    closes_if_unknown: bool
 
     @property
     def names_cluster(self) -> bool:
@@ -126,6 +127,7 @@ def _parse(wire: bytes) -> _PollAnswer | None:
             [int(each) for each in transferred],
             MapReport(int(cluster, 16), int(applied), shard, encoded_map, bool(is_first)),
             SubscriberLimit(*map(int, later[0][:3])) if later else SubscriberLimit(),
+            later[1:2] == [1],
         )
     except (TypeError, ValueError, AttributeError):
         return None
@@ -328,6 +330,8 @@ class LeaderTracker:
         """Number of the last poll that the leader has answered."""
         self.subscriber_limit = SubscriberLimit()
         """Limit that the leader last reported. CONFIG SET through the proxy changes the leader's value."""
+        self.closes_if_unknown = False
+        """Whether the last leader had `server.on_unknown_outcome = "close"`. Version 0.7.0 does not tell."""
         self._member_ids: set[str] = set()
         """Ids of the members, as the leader last listed them."""
         self._on_confirmed = on_confirmed
@@ -560,6 +564,7 @@ class LeaderTracker:
         self.heard_at = self.now
         self.confirmed_poll = leader.answered_poll
         self.subscriber_limit = answer.subscriber_limit
+        self.closes_if_unknown = answer.closes_if_unknown
         self._member_ids = {answer.node, *(address.node for address in answer.members)}
         wanted = {*self._seeds, *answer.members, leader.address}
         for address in sorted(self._polled.keys() - wanted):

@@ -13,11 +13,19 @@ from ironkv.resp.spans import ReplySplitter
 from ironkv.state.commands.table import Args
 from ironkv.system.failures import FailureLog, reason_of
 from ironkv.system.hangup import reset_on_close
+from ironkv.system.keepalive import send_probes, unacknowledged_s
 
 HOLD_MAX: Final = 1 << 20
 """Bytes of an incomplete reply from which it is passed on in parts, instead of being collected in memory."""
 COUNTED_MAX: Final = 64 << 10
 """Maximum bytes of a chunk that is offered to `LinkOwner.take_chunk`. Larger ones seldom end with a reply."""
+IDLE_PROBES: Final = (range(10, 15), 2, 6)
+"""TCP keepalive of an idle link: (idle seconds, seconds between probes, number of probes).
+
+A firewall that forgets connections after 30 s keeps such a link, and a dead link is closed within 26 s.
+"""
+WAITING_PROBES: Final = (range(2, 4), 1, 5)
+"""The same for a link that waits for a reply. It is closed within 8 s, in time to resume the request."""
 
 OnReply: TypeAlias = Callable[[bytes], None]
 """Receives the encoded reply to a request of the proxy itself."""
@@ -127,8 +135,9 @@ class NodeLink(asyncio.Protocol):
     """Connection to a node. Requests can be written at once, and are sent when the connection is made."""
 
     __slots__ = (
-        "_address", "_asked", "_early", "_failures", "_has_replied", "_is_in_parts", "_is_paused", "_owner",
-        "_splitter", "_transport", "accepts_stale", "failure", "ip", "is_ended", "is_resolving", "is_stale",
+        "_address", "_asked", "_early", "_failures", "_has_replied", "_is_in_parts", "_is_paused",
+        "_is_waiting", "_owner", "_splitter", "_transport", "accepts_stale", "failure", "ip", "is_ended",
+        "is_resolving", "is_stale",
     )  # fmt: skip
 
     def __init__(
@@ -162,6 +171,8 @@ class NodeLink(asyncio.Protocol):
         self._is_in_parts = False
         """Whether the owner has got a part of the incomplete reply."""
         self._is_paused = False
+        self._is_waiting = False
+        """Whether the connection has `WAITING_PROBES`."""
         self.is_ended = False
         """Whether `end_requests` has half-closed the connection."""
         self._open(network, address)
@@ -234,6 +245,25 @@ class NodeLink(asyncio.Protocol):
             reset_on_close(transport)
         transport.abort()
 
+    def set_waiting(self, is_waiting: bool) -> None:
+        """Let the kernel probe the node often while the link waits for a reply, and seldom otherwise."""
+        if self._transport is not None and is_waiting != self._is_waiting:
+            self._is_waiting = is_waiting
+            send_probes(self._transport, *(WAITING_PROBES if is_waiting else IDLE_PROBES))
+
+    @property
+    def unacknowledged_s(self) -> float:
+        """Seconds for which the node's machine has not acknowledged the data that was sent; usually 0."""
+        if self._transport is None:
+            return 0.0
+        return unacknowledged_s(self._transport)
+
+    def fail_as_dead(self) -> None:
+        """Fail the link, because its data does not reach the node. This calls `on_lost`."""
+        reason = "the node does not acknowledge the data on a connection; check firewalls and the MTU"
+        self._failures.add(str(self._address), f"lost a connection to {self._address}: {reason}")
+        self._fail(TimeoutError(reason))
+
     def time_out(self) -> None:
         """Fail the link, because the node has been silent for too long. This calls `on_lost`."""
         reason = "no answer"
@@ -249,8 +279,10 @@ class NodeLink(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         if self.is_aborted:  # while it was connecting
             self.abort()
-        elif self._early:
-            self._transport.write(b"".join(self._early))
+        else:
+            send_probes(transport, *IDLE_PROBES)
+            if self._early:
+                self._transport.write(b"".join(self._early))
         self._early.clear()
         self._owner.on_connected()
 

@@ -60,6 +60,13 @@ class LinkKeeper(ClientPart):
     def guard(self, work: Callable[[], None]) -> None:
         self._proxy.guard(self._client.served, work)
 
+    def idle_mark(self) -> float | None:
+        socket = self._socket
+        is_in_progress = self._requests or socket.unparsed_bytes or socket.is_slow
+        if is_in_progress and not (socket.closing or self._client.is_blocked_first):
+            return None
+        return self._queue.answered
+
     # -- restoring the connection state on a new link
 
     def restoring_requests(self, backend: Backend) -> list[Args]:

@@ -6,7 +6,7 @@ keep a third of a core busy. The leader tracker polls all nodes anyway, so the w
 wakes the subscribers only when something has changed.
 
 A single link can also break silently while its node is well, for example in a firewall. The subscriber's
-other link still delivers every message then, and TCP keepalive closes the broken one after two minutes.
+other link still delivers every message then, and TCP keepalive closes the broken one (`link.IDLE_PROBES`).
 Before a replacement is trusted, the remaining link must answer a request, so a broken link hides no gap.
 """
 

@@ -111,6 +111,11 @@ def refused_by_leader(refusal: bytes) -> bytes:
     return b"-CLUSTERDOWN the leader refuses the proxy: %b" % refusal[1:]
 
 
+def as_loading(error: bytes) -> bytes:
+    """Return a CLUSTERDOWN error with the code LOADING, at which libraries wait instead of giving up."""
+    return error.replace(b"-CLUSTERDOWN ", b"-LOADING ", 1)
+
+
 def without_addresses(error: bytes, hosts: Iterable[str]) -> bytes:
     """Return an encoded error with `<hidden>` in place of each HOST:PORT and each of the `hosts`.
 

@@ -30,8 +30,8 @@ class RequestQueue:
     """Open requests of one client, and what the first of them is waiting for."""
 
     __slots__ = (
-        "_bytes", "_socket", "blocked_at", "has_unparsed_subscribe", "held_at", "is_amid_pipeline",
-        "own_reply", "requests", "stuck_at", "stuck_move", "waiting_choice",
+        "_bytes", "_socket", "answered", "blocked_at", "has_unparsed_subscribe", "held_at",
+        "is_amid_pipeline", "own_reply", "requests", "stuck_at", "stuck_move", "waiting_choice",
     )  # fmt: skip
 
     def __init__(self, socket: ClientSocket) -> None:
@@ -40,6 +40,8 @@ class RequestQueue:
         """Parsed requests that have no reply yet, including those in flight."""
         self._bytes = 0
         """Approximate bytes of the requests that were last parsed."""
+        self.answered = 0
+        """Number of requests that have left the queue."""
         self.stuck_move: tuple[Move, bytes] | None = None
         """A move for which one of the requests has timed out, and the error for all others that need it."""
         self.has_unparsed_subscribe = False
@@ -90,6 +92,7 @@ class RequestQueue:
     def remove(self, count: int) -> None:
         """Remove the first `count` requests, which have their replies. The next one starts afresh."""
         requests = self.requests
+        self.answered += count
         if count == len(requests):
             requests.clear()
             self.is_amid_pipeline = self._socket.input_bytes > 0

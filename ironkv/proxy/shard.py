@@ -22,6 +22,8 @@ READY_S: Final = 5.0
 All proxies lose the leader at the same moment. If an election made them unready, a load balancer would remove
 them all, just when they are needed to hold the requests.
 """
+LINK_CHECK_S: Final = 1.0
+"""Seconds between two calls of `ShardUser.check_link`."""
 
 
 class ShardUser(Protocol):
@@ -29,6 +31,9 @@ class ShardUser(Protocol):
 
     def on_term(self, term: int) -> None:
         """Handle a change of leader. The term is 0 if there has been none for the whole failover timeout."""
+
+    def check_link(self) -> None:
+        """Make sure that the link is replaced soon if it has died without an error."""
 
 
 class ProxyShard:
@@ -57,6 +62,7 @@ class ProxyShard:
         self._on_leader_change = on_leader_change
         self._on_confirmed = on_confirmed
         self._has_warned = False
+        self._links_checked_at = 0.0
 
     @property
     def silent_s(self) -> float:
@@ -85,11 +91,15 @@ class ProxyShard:
         """Poll the nodes if it is time, and notice when there has been no leader for too long."""
         self.tracker.tick(now, self.session.id, describe, map_label)
         self.watch.tick(now)
+        if now - self._links_checked_at >= LINK_CHECK_S:
+            self._links_checked_at = now
+            for user in [*self.users]:
+                user.check_link()
         if self.silent_s >= min(READY_S, self._failover_timeout_s) and not self._has_warned:
             self._has_warned = True
             log.warning(
                 "no leader for %.1f s (%s). Requests wait for a leader until --failover-timeout, and then "
-                "fail",
+                "their connections are closed",
                 self.silent_s,
                 self.tracker.problems(),
             )

@@ -88,7 +88,10 @@ class _Share:
 
     def on_kept(self, kept: list[bytes | None], unknown: bytes = LINK_LOST) -> None:
         self._wave.proxy.statistics.unknown_replies += kept.count(None)
-        self.answer([wire or unknown for wire in kept])
+        if None in kept and self.backend.closes_if_unknown:
+            self._wave.owner.socket.close()
+        else:
+            self.answer([wire or unknown for wire in kept])
 
     def takes_parts(self) -> bool:
         return False

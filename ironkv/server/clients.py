@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
+from ironkv import planned_close
 from ironkv.errors import ReplyError
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
@@ -50,6 +51,8 @@ class Clients:
         """Listeners that had unsent output when `Client.enforce_output_limit` last looked at them."""
         self.closes_if_unknown = group.settings.server.on_unknown_outcome == "close"
         """Whether a connection is closed in place of the reply UNKNOWN."""
+        self.recent_writers = planned_close.RecentWriters()
+        group.cron.every(planned_close.SILENT_S, self.recent_writers.look)
         self.bytes_max = 0
         """Bytes that the buffers and states of all clients may take (`features.limits.client_memory`)."""
         self.free_bytes = 0

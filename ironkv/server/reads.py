@@ -261,6 +261,8 @@ class Reads:
 
     def _reject(self, client: Client, count: int) -> None:
         """Reject the reads at the head of the queue, at most `count`."""
+        if client.closes_for_outage([client.last_command]):
+            return
         error = self._group.redirects.no_quorum()
         for position, args in enumerate(client.turn(count)):
             command = _read_command(args, is_first=position == 0)

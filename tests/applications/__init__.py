@@ -6,6 +6,7 @@
     catalog         the applications, and the installation of those that the rest of the suite does not need
     running         the processes of one application, its jobs and its verdict
     campaign        the cluster, the proxy and the kills
+    outages         `--outage S`: workers wait through outages, also directly at a node
     growth          two proxies, and kills on the way from no shards to three and back
     plain_clients   clients without a library, which check each reply and measure the pauses
     products        Gitea, Traefik and the others of docs/guides/applications.md, for their nightly test

@@ -9,7 +9,7 @@ import time
 
 from ironkv.testing import Cluster
 from tests import fork_server
-from tests.applications import campaign, catalog
+from tests.applications import campaign, catalog, outages
 
 
 def main() -> int:
@@ -18,13 +18,17 @@ def main() -> int:
     parser.add_argument("--kills", type=int, default=40, help="with stops and transfers (40)")
     parser.add_argument("--interval", type=float, default=0.1, help="seconds between two jobs (0.1)")
     parser.add_argument("--seed", type=int, default=int(time.time()))
+    parser.add_argument("--outage", type=float, metavar="S", help="in place of kills: outages of S seconds")
     asked = parser.parse_args()
     if unknown := set(asked.names) - set(catalog.ALL):
         parser.error(f"no application is named {unknown.pop()}")
-    chosen = {name: catalog.ALL[name] for name in asked.names or catalog.ALL}
-    if chosen.keys() - catalog.IN_SUITE.keys():
+    names = asked.names or (catalog.JOB_QUEUES if asked.outage else catalog.ALL)
+    chosen = {name: catalog.ALL[name] for name in names}
+    if chosen.keys() - catalog.JOB_QUEUES.keys():
         catalog.install()
     fork_server.install()
+    if asked.outage:
+        return _run_outages(chosen, asked.outage)
     with Cluster() as cluster:
         verdicts = campaign.run(chosen, cluster, asked.kills, asked.seed, interval_s=asked.interval)
         has_failed = any(each.problems for each in verdicts.values())
@@ -37,6 +41,17 @@ def main() -> int:
     print(
         "✗ applications have noticed" if has_failed else "✓ no error in any log, and each job was done once"
     )
+    return int(has_failed)
+
+
+def _run_outages(chosen: dict[str, catalog.Application], outage_s: float) -> int:
+    with Cluster() as cluster:
+        problems = outages.run(chosen, cluster, outage_s)
+        has_failed = any(problems.values())
+        if has_failed:
+            campaign.keep_logs([cluster])
+    for name, found in problems.items():
+        print(f"{name:16}" + ("".join(f"\n    ✗ {each}" for each in found) or "✓"))
     return int(has_failed)
 
 

@@ -42,7 +42,14 @@ IN_SUITE: Final = {
     "RQ": Application((sys.executable, "rq_jobs.py"), (sys.executable, "-m", "rq.cli", "worker")),
 }
 """Applications whose packages the suite has anyway."""
-ALL: Final = IN_SUITE | {
+JOB_QUEUES: Final = IN_SUITE | {
+    "Dramatiq": Application(
+        (sys.executable, "dramatiq_jobs.py"),
+        (sys.executable, "-m", "dramatiq", "dramatiq_jobs", "--processes", "1", "--threads", "1"),
+    ),
+}
+"""Applications whose workers must survive an outage. The suite has their packages, too."""
+ALL: Final = JOB_QUEUES | {
     "Bull": Application(("node", "bull.cjs")),
     "arq": Application((OWN_PYTHON, "arq_jobs.py"), (OWN_PYTHON, "-m", "arq", "arq_jobs.WorkerSettings")),
     "Sidekiq": Application(("ruby", "sidekiq_jobs.rb"), ("sidekiq", "-r", "./sidekiq_jobs.rb")),

@@ -15,6 +15,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from ironkv.testing import NeverHappened, wait_for
 from tests.applications.catalog import NODE_PATH, PROGRAMS, Application
 from tests.clients.crew import surroundings
 
@@ -65,6 +66,7 @@ class Running:
         self._banner_bytes = 0
         self._has_ended = False
         self._over = threading.Event()
+        self._is_paused = False
         with self._log.open("ab") as log:
 
             def start(words: Sequence[str], own_url: str, stdin: int, stdout: int) -> subprocess.Popen[bytes]:
@@ -99,8 +101,9 @@ class Running:
                 self._has_ended = True
                 return
             self.submitted.append(Submission(began, time.monotonic()))
-            while not self._over.wait(self._interval_s) and number > self.newest_done + BACKLOG_MAX:
-                pass
+            while not self._over.wait(self._interval_s):
+                if not self._is_paused and number <= self.newest_done + BACKLOG_MAX:
+                    break
             if self._over.is_set():
                 return
 
@@ -128,18 +131,30 @@ class Running:
     def stop_feeding(self) -> None:
         self._over.set()
 
+    def pause_feeding(self) -> None:
+        """Submit no further job until `resume_feeding`, and wait until the worker has done all so far."""
+        self._is_paused = True
+        time.sleep(self._interval_s)  # a job may be on its way to the producer
+        with contextlib.suppress(NeverHappened):  # `problems` names the missing jobs
+            wait_for(lambda: len(set(self.done())) >= len(self.submitted), "the jobs are done", 30)
+
+    def resume_feeding(self) -> None:
+        self._is_paused = False
+
     def pause_after(self, kill_s: float) -> float | None:
         """Return the seconds from a leader's death until the request that met it had its reply."""
         met = [each for each in self.submitted if each.ended > kill_s and each.began < kill_s + ELECTION_S]
         return met[-1].ended - kill_s if met else None
 
-    def problems(self) -> list[str]:
+    def problems(self, *, may_complain: bool = False) -> list[str]:
         """Return all that the application has noticed, or that went wrong with its jobs."""
         lines = self._log.read_bytes()[self._banner_bytes :].decode(errors="replace").splitlines()
-        found = [f"it logs: {line[:200]}" for line in lines if COMPLAINT.search(line)][:10]
+        found: list[str] = []
+        if not may_complain:
+            found += [f"it logs: {line[:200]}" for line in lines if COMPLAINT.search(line)][:10]
         if self.is_broken:
             found.append("a process has ended: " + "\n".join(lines[-15:]))
-        elif self._feeder.is_alive():
+        elif self._feeder.is_alive() and not self._is_paused:
             found.append(f"job {len(self.submitted) + 1} is never accepted")
         times = Counter(self.done())
         if lost := [number for number in range(1, len(self.submitted) + 1) if number not in times]:

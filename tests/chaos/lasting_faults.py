@@ -18,7 +18,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import wait_for
 from tests.chaos.hosts import FIRST
 from tests.chaos.liveness import BOUND_S, HOSTS, PATIENCE_S, PROMPT_S, Site, SiteNode, SiteProxy, name_of
@@ -33,6 +33,8 @@ HANDOVER_S: Final = 30.0
 """Seconds within which a sick leader must have handed over, and writes must be prompt again."""
 IDLE_S: Final = 30
 """Seconds after which the firewall forgets an idle connection."""
+FAILOVER_TIMEOUT_S: Final = 10.0
+"""Default of the proxy's `--failover-timeout`."""
 NOBODY: Final = 65534
 
 Fault = Callable[[Site], None]
@@ -218,7 +220,7 @@ def _must_explain(site: Site, proxy: SiteProxy, reason: str) -> None:
     began = time.monotonic()
     error = proxy.write_as_new_client()
     site.say(f"a client of {proxy.id} gets: {error}")
-    if not error.startswith("CLUSTERDOWN ") or time.monotonic() - began > BOUND_S:
+    if not error.startswith("LOADING ") or time.monotonic() - began > BOUND_S:
         raise Violation(f"a new client gets {error!r} after {time.monotonic() - began:.1f} s")
     _must_contain(error, reason)
     _must_contain(proxy.log_path.read_text(), reason)
@@ -366,3 +368,39 @@ def firewall_that_forgets(site: Site) -> None:
     if losses != [node.log_file.read_text().count(" lost") for node in site.nodes]:
         raise Violation("the firewall has forgotten a link between two nodes")
     site.fail_over()
+
+
+def _port_of_link(client: Client) -> int:
+    """Return the local port of the link that the proxy has opened for one of its clients."""
+    address = str(client.call("CLIENT", "INFO")).split()[1]
+    return int(address.rpartition(":")[2])
+
+
+@lasting
+def dead_links_of_a_proxy(site: Site) -> None:
+    """Let single links die while the polls work: an idle one, one before a write, and one in BLPOP."""
+    with site.proxy.connect() as idle, site.proxy.connect() as writer, site.proxy.connect() as worker:
+        site.network.forget_connection(site.proxy.number, _port_of_link(idle))
+        idle_since = time.monotonic()
+        site.network.forget_connection(site.proxy.number, _port_of_link(writer))
+        if writer.call("INCR", "on a dead link") != 1 or time.monotonic() - idle_since > FAILOVER_TIMEOUT_S:
+            raise Violation("a write on a dead link does not happen once, and in time")
+        site.say(f"a write on a dead link is answered after {time.monotonic() - idle_since:.1f} s")
+        site.doctor_must_say("proxies", "check firewalls and the MTU")
+
+        port = _port_of_link(worker)
+        worker.send(("BLPOP", "jobs", 0))
+        time.sleep(0.5)
+        site.network.forget_connection(site.proxy.number, port)
+        began = time.monotonic()
+        writer.call("RPUSH", "jobs", "job")
+        if worker.read() != [b"jobs", b"job"] or time.monotonic() - began > FAILOVER_TIMEOUT_S:
+            raise Violation("a worker on a dead link does not get its job in time")
+        site.say(f"a worker on a dead link has its job after {time.monotonic() - began:.1f} s")
+
+        time.sleep(max(0, idle_since + IDLE_S - time.monotonic()))
+        began = time.monotonic()
+        idle.call("INCR", "on a dead link")
+        if time.monotonic() - began > PROMPT_S:
+            raise Violation(f"an idle link was not replaced within {IDLE_S} s")
+    site.must_serve()

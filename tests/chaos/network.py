@@ -100,6 +100,11 @@ class Network:
         """Drop packets above 1,400 bytes without an ICMP error, as a tunnel with a wrong MTU does."""
         self._rule(sender, "-A", "-d", self.addresses[receiver], "-m", "length", "--length", "1401:65535")
 
+    def forget_connection(self, sender: int, port: int) -> None:
+        """Drop the packets of the connection that a host has opened from this port, and of no other."""
+        self._rule(sender, "-A", "-p", "tcp", "--sport", str(port))
+        _run(*self.inside(sender), self._iptables_path, *f"-A INPUT -p tcp --dport {port} -j DROP".split())
+
     def refuse_new_connections(self, sender: int, receiver: int) -> None:
         self._rule(sender, "-A", "-d", self.addresses[receiver], "-p", "tcp", "--syn")
 

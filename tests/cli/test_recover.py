@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.admin.client.connection import ErrorReply
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import create
 from ironkv.errors import FatalError
@@ -47,7 +46,7 @@ def test_one_of_three_nodes_becomes_a_new_cluster(tmp_path: Path) -> None:
         wait_for(votes, "the new node votes")
         assert cluster.write("LLEN", "acknowledged") == 500
         wait_until_loaded(lost[0])
-        with lost[0].connect() as client, pytest.raises(ErrorReply, match="CLUSTERDOWN"):
+        with lost[0].connect() as client, pytest.raises(ConnectionError):
             client.call("LLEN", "acknowledged")
         refusal = "it belongs to cluster 'ironkv-throwaway', but this node to 'again'"
         wait_for(lambda: refusal in left.log_tail(200), "the old node was turned away")

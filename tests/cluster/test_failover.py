@@ -62,10 +62,13 @@ def test_writes_are_refused_without_a_majority_and_resume_with_it(impatient: Clu
         node.kill()
 
     def refused() -> bool:
-        with leader.connect() as client:
-            reply = client.pipeline([("SET", "alone", "1")])[0]
+        try:
+            with leader.connect() as client:
+                reply = client.pipeline([("SET", "alone", "1")])[0]
+        except ConnectionError:  # in place of CLUSTERDOWN
+            return True
         assert reply != "OK", "acknowledged without a majority"
-        return str(reply).startswith("CLUSTERDOWN ")
+        return False
 
     wait_for(refused, "a leader without a majority steps down")
     for node in others:

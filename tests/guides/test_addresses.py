@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.admin.local.cluster import node_file
 from ironkv.admin.local.nodes import NodeFileSettings
 from ironkv.testing import Cluster, Node, free_ports, wait_for
@@ -90,8 +90,8 @@ def test_step_is_named_behind_a_password_and_by_a_node_that_has_stayed(cluster: 
     configure(stayed, members)
     stayed.start()
     assert_names_the_step(stayed)
-    with stayed.connect(60) as client, pytest.raises(ErrorReply, match=r"^CLUSTERDOWN .* relocate"):
-        client.call("GET", "founded")
+    with stayed.connect() as client:
+        assert "relocate" in info(client.call("INFO", "raft"))["raft_no_leader_reason"]
     stayed.stop()
     configure(moved, members, password="secret")
     moved.start()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 import time
 from collections.abc import Iterator
@@ -9,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.testing import Cluster, Node, wait_for
 from tests.write_load import WriteLoad
@@ -102,9 +103,12 @@ def test_cluster_grows_from_three_to_five_nodes_and_shrinks_back(cluster: Cluste
 
 
 def says(node: Node) -> str:
+    """Return the node's reply to a read, or the reason why the node closes the connection instead."""
     try:
-        with node.connect(60.0) as client:  # without a leader, the error comes after 10 s
+        with contextlib.suppress(ConnectionError), node.connect(60.0) as client:
             return str(client.call("GET", "count"))
+        with node.connect() as client:
+            return info(client.call("INFO", "raft")).get("raft_no_leader_reason", "")
     except ErrorReply as error:
         return str(error)
     except OSError:

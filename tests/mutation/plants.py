@@ -68,6 +68,7 @@ MANY_WRITES: Final = ("tests/server/test_many_plain_writes.py",)
 LONG_STRINGS: Final = ("tests/server/test_long_strings.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
 HEADER_SHORTCUT: Final = ("tests/features/sessions/test_header_shortcut.py",)
+OUTAGES: Final = ("tests/proxy/test_outages.py",)
 AT_REST: Final = ("tests/proxy/test_at_rest.py",)
 EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
 STRANGERS: Final = ("tests/replication/peers/test_strangers.py",)
@@ -2182,6 +2183,55 @@ PLANTS: Final = (
         "if transaction is None and not is_open:",
         "if transaction is None:",
         AT_REST,
+    ),
+    Plant(
+        "outage: the proxy closes a client with a write in flight",
+        "proxy/dispatcher.py",
+        "return not (backend.is_busy or backend.has_answered_write)",
+        "return not backend.has_answered_write",
+        OUTAGES,
+    ),
+    Plant(
+        "outage: the proxy closes a client in the middle of a pipeline",
+        "proxy/dispatcher.py",
+        "return not (backend.is_busy or backend.has_answered_write)",
+        "return not backend.is_busy",
+        OUTAGES,
+    ),
+    Plant(
+        "outage: the proxy closes the client of a poison request",
+        "proxy/dispatcher.py",
+        "if backend.has_suspect_request or all(",
+        "if all(",
+        OUTAGES,
+    ),
+    Plant(
+        "outage: a node closes a client in the middle of a pipeline",
+        "server/client.py",
+        "if self in clients.recent_writers and not clients.closes_if_unknown:",
+        "if False:",
+        OUTAGES,
+    ),
+    Plant(
+        "outage: a node closes a client that is blocked behind a write",
+        "server/client.py",
+        " and self.pipelined - self.queued == 1",
+        "",
+        OUTAGES,
+    ),
+    Plant(
+        "outage: a pipeline ends although its reads go on",
+        "planned_close.py",
+        "if mark is not None and mark == before:",
+        "if mark is not None and before is not None:",
+        OUTAGES,
+    ),
+    Plant(
+        "the proxy keeps a link that delivers nothing",
+        "proxy/backend.py",
+        "if waited_s >= dead_s and link.unacknowledged_s >= dead_s:",
+        "if False:",
+        ("tests/proxy/test_dead_links.py",),
     ),
     Plant(
         "the shortcut for GETs ignores the gates",

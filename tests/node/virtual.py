@@ -359,6 +359,7 @@ class Cluster:
         on_follower_write: str = "reject",
         compare_every_s: int = 300,
         sharded: bool = False,
+        server: Mapping[str, object] | None = None,
         **limits: int,
     ) -> None:
         self.now = STARTED_MS
@@ -375,6 +376,8 @@ class Cluster:
         self.on_follower_write = on_follower_write
         self.compare_every_s = compare_every_s
         self.sharded = sharded
+        self.server = server or {}
+        """Further settings of the section `server`."""
         self.snapshot = dict(snapshot or {})
         self.names = [f"node{n + 1}" for n in range(size)]
         self.is_shard = False
@@ -429,6 +432,7 @@ class Cluster:
                     "bind": "10.0.0.1",
                     "port": me["port"],
                     "on_follower_write": self.on_follower_write,
+                    **self.server,
                 },
                 "cluster": {
                     "enabled": self.is_shard or len(self.names) > 1,

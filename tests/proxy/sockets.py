@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ironkv.system.hangup import has_hung_up, is_delivering
+from ironkv.system.keepalive import unacknowledged_s
 from tests.node.virtual import Socket
 
 Post = Callable[[Callable[[], None]], None]
@@ -25,6 +26,8 @@ class End:
         self.is_open = True
         self.is_cut = False
         """Whether nothing arrives here, as in a partition."""
+        self.forgotten_s: Callable[[], float] | None = None
+        """Returns the seconds since a firewall has forgotten the connection; None if it has not."""
         self.piece: Callable[[], int] = lambda: 1 << 18
         """Returns the maximum bytes of the next chunk."""
         self._arriving: deque[bytes | None] = deque()
@@ -96,11 +99,23 @@ class End:
             self.is_open = False
             self._post(lambda: self.protocol.connection_lost(error))
 
+    def forget(self, now: Callable[[], float]) -> None:
+        """Let nothing more arrive at either end, without any error. `now` returns the time in seconds."""
+        since = now()
+        for end in (self, self.peer):
+            end.forgotten_s = lambda: now() - since
+
+    def unacknowledged_s(self) -> float:
+        """Return for how long the peer has acknowledged nothing, if bytes are on their way there."""
+        if self.forgotten_s is None or not self.peer._unread:
+            return 0.0
+        return self.forgotten_s()
+
     # -- reading
 
     def is_hung_up(self) -> bool:
         """Return whether the end of the stream waits behind the unread chunks."""
-        return not (self.is_cut or all(self._arriving))
+        return not (self.is_cut or self.forgotten_s or all(self._arriving))
 
     def pause_reading(self) -> None:
         self._is_reading = False
@@ -127,7 +142,7 @@ class End:
 
     def _read(self) -> None:
         self._is_posted = False
-        if not (self._arriving and self.is_open and self._is_reading) or self.is_cut:
+        if not (self._arriving and self.is_open and self._is_reading) or self.is_cut or self.forgotten_s:
             return
         data = self._arriving.popleft()
         if data:
@@ -148,6 +163,7 @@ class End:
 
 
 has_hung_up.register(End, End.is_hung_up)
+unacknowledged_s.register(End, End.unacknowledged_s)
 is_delivering.register(End, lambda end: end.get_write_buffer_size() > 0)
 
 

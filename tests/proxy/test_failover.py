@@ -130,13 +130,20 @@ def test_errors_come_only_after_the_timeout(cluster: Cluster) -> None:
     writer = proxy.client()
     later = proxy.client()
     selecting = proxy.client()
-    writer.ask("SET k v")
-    proxy.kill("node1")
-    proxy.kill("node3")
+    for client in (
+        writer,
+        later,
+        selecting,
+    ):  # right after a write, a client is not closed in place of errors
+        client.ask("SET k v")
+    cluster.isolate("node2")
     writer.send("INCR n", "GET n")
-    cluster.advance(1000)
+    for name in cluster.names:
+        proxy.kill(name)
+    cluster.heal(lose=True)
     later.send("MULTI", "INCR m")
     selecting.send("SELECT 1", "SET k elsewhere")
+    cluster.advance(1000)
     assert writer.take() == later.take() == []
     cluster.advance(2000)
     assert [each.split()[0] for each in writer.take()] == ["-UNKNOWN", "-CLUSTERDOWN"]
@@ -144,7 +151,7 @@ def test_errors_come_only_after_the_timeout(cluster: Cluster) -> None:
     assert selecting.is_closed
     assert later.take() == [b"OK", b"QUEUED"]
     assert proxy.client().is_closed
-    cluster.boot("node1").elect()
+    cluster.boot("node1", "node3").elect()
     cluster.advance(500)
     assert later.ask("EXEC")[0].startswith("-EXECABORT")
     assert writer.ask("GET k", "GET m") == [b"v", None]

@@ -198,7 +198,7 @@ def test_a_certificate_for_another_name_is_refused(tmp_path: Path) -> None:
         ) as (child, http),
     ):  # fmt: skip
         with socket.create_connection(("127.0.0.1", port), TIMEOUT) as client:
-            assert client.recv(100).startswith(b"-CLUSTERDOWN")
+            assert client.recv(100).startswith(b"-LOADING")
         assert not get(f"{http}/readyz")
         child.terminate()
         assert "the certificate is not for 127.0.0.1" in child.communicate()[1]

@@ -37,7 +37,7 @@ def test_new_connections_fail_while_the_polls_work(
     cluster.advance(3_200)
     before_login = "cannot connect to <hidden>: no local port is free"
     for app in apps:
-        assert app.take() == [f"-CLUSTERDOWN the leader is node2, but the proxy {before_login}"]
+        assert app.take() == [f"-LOADING the leader is node2, but the proxy {before_login}"]
     failure = "cannot connect to 10.0.0.1:7001: no local port is free"
     assert caplog.text.count(failure) == 1
     [finding] = findings(cluster)
@@ -86,8 +86,8 @@ def test_without_a_leader_the_error_names_each_node(cluster: Cluster, proxy: Vir
     for name in cluster.names:
         proxy.kill(name)
     cluster.advance(3_200)
-    [error] = app.ask("GET n")
-    assert error.startswith("-CLUSTERDOWN the proxy finds no leader")
+    [error] = app.ask("PING")
+    assert error.startswith("-LOADING the proxy finds no leader")
     assert "10.0.0.1:7002: Connection refused" in error
 
 
@@ -100,10 +100,10 @@ def test_a_client_without_a_login_learns_the_cause_but_no_address(
     for name in cluster.names:
         proxy.kill(name)
     cluster.advance(3_200)
-    [to_connected] = connected.ask("AUTH guess")
+    [to_connected] = connected.ask("PING")
     [to_new] = proxy.client().take()
     for error in (to_connected, to_new):
-        assert error.startswith("-CLUSTERDOWN the proxy finds no leader")
+        assert error.startswith("-LOADING the proxy finds no leader")
         assert "<hidden>: Connection refused" in error
         assert "10.0.0.1" not in error
 

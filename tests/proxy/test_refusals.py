@@ -359,7 +359,8 @@ def test_a_transaction_does_not_run_behind_a_watch_without_a_majority(way: Way) 
     for name in way.cluster.names:
         way.cluster.isolate(name)
     way.cluster.advance(250)  # the lease has ended, and the leader has not stepped down yet
-    [reply] = caller.ask("WATCH a", ms=11_000)
+    # Behind a PUBLISH, the connection is not closed in place of the error.
+    _, reply = caller.ask("PUBLISH news hello", "WATCH a", ms=22_000)
     assert reply == OK if way.proxy else reply.startswith("-CLUSTERDOWN")
     way.cluster.heal(lose=True)
     way.cluster.elect()

@@ -51,6 +51,7 @@ def test_each_drawn_constant_exists() -> None:
         *knobs.IN_FLIGHT,
         *knobs.LIMITS,
         *knobs.OF_CLOCKS,
+        *knobs.OF_DEAD_LINKS,
         *knobs.OF_SICK_LEADERS,
         *knobs.OF_MEMORY_LIMITS,
     ):

@@ -113,6 +113,7 @@ class Waiter(ReplyReceiver):
         self.future.on_cancel = lambda: self._blocking.leave(self)
         self.future.on_end_of_input = self._withdraw
         self.future.interrupt = self.interrupt
+        self.future.may_repeat = True
         self.client.wait_for(self.future)
 
     def _withdraw(self) -> None:

@@ -301,6 +301,7 @@ class PubSub(Feature, Observer):
             client.enter(DirectMessage())
         loop = self.server.loop
         if not client.pending:
+            self.server.clients.recent_writers[client] = None  # the message must not be published twice
             return loop.run_local(client, command, args)
         # All deferred messages of a batch are published in one go, and each may meet thousands of patterns.
         # Unless that work is charged to the batch, a long pipeline could stall the node.

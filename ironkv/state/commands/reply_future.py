@@ -18,7 +18,16 @@ class WouldBlock(Exception):
 class ReplyFuture:
     """Future reply, which a LOCAL handler returns. The connection is suspended until `resolve`."""
 
-    __slots__ = ("_on_reply", "done", "interrupt", "memory", "on_cancel", "on_end_of_input", "waits")
+    __slots__ = (
+        "_on_reply",
+        "done",
+        "interrupt",
+        "may_repeat",
+        "memory",
+        "on_cancel",
+        "on_end_of_input",
+        "waits",
+    )
 
     def __init__(self, on_cancel: Callable[[], None] | None = None) -> None:
         self.on_cancel = on_cancel
@@ -31,6 +40,8 @@ class ReplyFuture:
         """Unblocks the client with a reply, for CLIENT UNBLOCK. None if the wait cannot be interrupted."""
         self.memory = 0
         """Approximate bytes that the wait holds. They count for `maxmemory-clients`."""
+        self.may_repeat = False
+        """Whether the client may repeat the request whatever its outcome, as a worker repeats BLPOP."""
         self.waits = True
         """Whether CLIENT LIST and INFO show the client as blocked: not before a first attempt has failed."""
 

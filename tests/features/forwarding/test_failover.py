@@ -448,12 +448,12 @@ def test_lost_watch_fails_only_its_own_transaction(cluster: Cluster) -> None:
 
 def test_transaction_that_a_follower_refuses_ends_its_watch_at_the_leader(cluster: Cluster) -> None:
     client = cluster.nodes["node2"].confirmed_client()
-    client.ask("WATCH n", "MULTI", "INCR n")
+    client.ask("WATCH n")
     cluster.isolate("node2")
     cluster.advance(1_000)
-    client.send("EXEC")
+    client.send("PUBLISH news hello", "MULTI", "INCR n", "EXEC")  # without the PUBLISH, it would be closed
     cluster.advance(10_500).heal()
-    assert "CLUSTERDOWN" in client.take()[0]
+    assert "CLUSTERDOWN" in client.take()[-1]
     cluster.advance(500).nodes["node1"].client().ask("INCR n")
     assert client.ask("MULTI", "INCR other", "EXEC")[-1] == [1]
 

@@ -108,9 +108,9 @@ def test_requests_wait_a_limited_time_for_a_leader(cluster: Cluster) -> None:
     _break(cluster, "node3")
     client.send("INCR a", "INCR a")
     cluster.advance(PATIENCE_MS - 100)
-    assert client.take() == []
+    assert not client.transport.closed
     cluster.advance(200)
-    assert [reply.split()[0] for reply in client.take()] == ["-CLUSTERDOWN", "-CLUSTERDOWN"]
+    assert (client.take(), client.transport.closed) == ([], True)
 
 
 def test_requests_are_forwarded_at_most_once(cluster: Cluster) -> None:

@@ -1,0 +1,17 @@
+"""Dramatiq: the actor, and the producer."""
+
+import dramatiq
+import ledger
+from dramatiq.brokers.redis import RedisBroker
+
+dramatiq.set_broker(RedisBroker(url=ledger.URL))
+
+
+@dramatiq.actor
+def record(number: int) -> None:
+    ledger.record(number)
+
+
+if __name__ == "__main__":
+    for number in ledger.numbers():
+        record.send(number)

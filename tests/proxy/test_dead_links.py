@@ -1,0 +1,77 @@
+"""A link that no longer delivers its requests is replaced, although the leader answers all polls."""
+
+from __future__ import annotations
+
+import pytest
+
+from ironkv.proxy import link
+from tests.node.virtual import Cluster
+from tests.proxy.sockets import End
+from tests.proxy.virtual import Application, VirtualProxy
+
+
+def request_links(proxy: VirtualProxy) -> list[End]:
+    return [end for end in proxy.ends_to("node2") if end.peer.protocol.is_proxied]
+
+
+@pytest.mark.parametrize(("request_", "reply"), [("INCR n", 2), ("GET n", b"1"), ("BLPOP n 0", "-WRONGTYPE")])
+def test_a_request_on_a_forgotten_link_is_sent_again(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, request_: str, reply: object
+) -> None:
+    assert app.ask("INCR n") == [1]
+    [end] = request_links(proxy)
+    end.forget(proxy.now)
+    app.send(request_)
+    cluster.advance(4_900)
+    assert app.take() == []
+    cluster.advance(1_400)
+    assert [each.split()[0] if isinstance(each, str) else each for each in app.take()] == [reply]
+
+
+def test_a_write_that_no_link_delivers_fails_in_time(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, caplog: pytest.LogCaptureFixture
+) -> None:
+    """With a wrong MTU, each new link works until the large request is sent on it."""
+    assert app.ask("INCR n") == [1]
+    take = End._take
+
+    def drop_large(end: End, data: bytes | None) -> None:
+        if data and len(data) > 1_400 and end.peer in request_links(proxy):
+            end.forget(proxy.now)
+        take(end, data)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(End, "_take", drop_large)
+        app.send("SET k " + "x" * 3_000)
+        cluster.advance(12_500)
+    assert app.take()[0].startswith("-UNKNOWN")
+    assert "check firewalls and the MTU" in caplog.text
+    app.send("INCR n")
+    cluster.advance(200)
+    assert app.take() == [2]
+
+
+def test_a_slow_reply_is_no_dead_link(cluster: Cluster, proxy: VirtualProxy, app: Application) -> None:
+    assert app.ask("INCR n") == [1]
+    worker = proxy.client().send("BLPOP jobs 0")
+    links = request_links(proxy)
+    assert cluster.leader().client().ask("CLIENT PAUSE 30000 WRITE") == [b"OK"]
+    app.send("INCR n")
+    cluster.advance(31_000)
+    assert (app.take(), worker.take()) == ([2], [])
+    assert request_links(proxy) == links
+
+
+def test_only_links_that_wait_for_a_reply_are_probed_often(
+    cluster: Cluster, proxy: VirtualProxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    probes: dict[End, tuple[object, ...]] = {}
+    monkeypatch.setattr(link, "send_probes", lambda end, *settings: probes.update({end: settings}))
+    worker = proxy.client()
+    [end] = request_links(proxy)
+    assert probes[end] == link.IDLE_PROBES
+    worker.send("BLPOP jobs 3")
+    cluster.advance(2_100)
+    assert probes[end] == link.WAITING_PROBES
+    cluster.advance(2_100)
+    assert probes[end] == link.IDLE_PROBES

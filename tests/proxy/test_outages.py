@@ -1,0 +1,190 @@
+"""Without a leader, a client's connection is closed in place of an error, but only if a retry is safe.
+
+Each test runs through the proxy, at a follower, and at the leader, whose two peers then crash.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from ironkv.proxy.backend import Backend
+from ironkv.proxy.responder import Responder
+from tests.node.virtual import Client, Cluster, Maker
+from tests.proxy.virtual import Application, VirtualProxy
+
+TIMEOUT_MS = 2_000
+WAYS = ("proxy", "follower", "leader")
+
+
+class Outage:
+    """A cluster that can lose its majority, and a client that is connected in one of the `WAYS`."""
+
+    def __init__(self, make_cluster: Maker, way: str, **server: str) -> None:
+        settings = {"on_follower_write": "forward", "failover_timeout_ms": TIMEOUT_MS, **server}
+        self.cluster: Cluster = make_cluster(server=settings, max_kept_reply=1_024).boot()
+        self.cluster.elect("node1")
+        self.survivor = self.cluster.nodes["node1" if way == "leader" else "node2"]
+        self.proxy = None
+        self.connect: Callable[[], Application | Client] = self.survivor.client
+        if way == "proxy":
+            self.proxy = VirtualProxy(self.cluster, failover_timeout_s=TIMEOUT_MS / 1000)
+            self.connect = self.proxy.client
+        self.client = self.connect()
+        self.client.send("SET k v")
+        self.cluster.advance(1_000)
+        assert self.client.take() == [b"OK"]
+
+    def begin(self) -> None:
+        for name in self.cluster.names:
+            if name != self.survivor.id:
+                (self.cluster.crash if self.proxy is None else self.proxy.kill)(name)
+
+    def codes(self, *requests: str) -> list[Any]:
+        """Send requests, and return their replies after the timeout. An error is reduced to its code."""
+        if requests:
+            self.client.send(*requests)
+        self.cluster.advance(2 * TIMEOUT_MS + 1_500)
+        return [each.split()[0] if isinstance(each, str) else each for each in self.client.take()]
+
+    @property
+    def is_closed(self) -> bool:
+        if isinstance(self.client, Application):
+            return self.client.is_closed
+        return bool(self.client.transport.closed)
+
+
+@pytest.fixture(params=WAYS)
+def outage(make_cluster: Maker, request: pytest.FixtureRequest) -> Outage:
+    return Outage(make_cluster, request.param)
+
+
+@pytest.mark.parametrize("requests", ["INCR n", "GET k", "BLPOP jobs 0", "MULTI, INCR n, EXEC"])
+def test_a_request_that_finds_no_leader_gets_a_close(outage: Outage, requests: str) -> None:
+    outage.begin()
+    outage.cluster.advance(1_000)
+    outage.client.send(*requests.split(", "))
+    outage.cluster.advance(TIMEOUT_MS / 4)
+    assert not outage.is_closed
+    assert {*outage.codes()} <= {b"OK", b"QUEUED"}
+    assert outage.is_closed
+
+
+@pytest.mark.parametrize("is_blocked", [True, False], ids=["blocked", "on its way"])
+def test_a_worker_that_asks_for_a_job_right_after_a_write_gets_a_close(
+    outage: Outage, is_blocked: bool
+) -> None:
+    assert outage.client.ask("RPUSH jobs a", "SET heartbeat now") == [1, b"OK"]
+    if is_blocked:
+        outage.client.ask("BLPOP other 0")
+        outage.begin()
+    else:  # the leader logs a pop that it cannot commit
+        outage.begin()
+        outage.client.send("BLPOP jobs 0")
+    assert outage.codes() == []
+    assert outage.is_closed
+
+
+def test_a_blocking_command_behind_a_write_gets_an_error(outage: Outage) -> None:
+    assert outage.client.ask("INCR n", "BLPOP jobs 0") == [1]
+    outage.begin()
+    assert outage.codes() in (["-UNKNOWN"], ["-CLUSTERDOWN"])
+    assert not outage.is_closed
+
+
+@pytest.mark.parametrize("write", ["INCR n", "EVAL return(redis.call('INCR','n')) 0", "PUBLISH news hello"])
+def test_a_later_piece_of_a_pipeline_gets_an_error(outage: Outage, write: str) -> None:
+    """The write is answered, and further pieces with reads follow. After a close, it would be sent again."""
+    assert outage.client.ask(write) in ([0], [1])
+    outage.begin()
+    for _ in range(6):
+        outage.cluster.advance(150)
+        outage.client.send("ECHO piece")
+    assert outage.codes("INCR m")[-1] == "-CLUSTERDOWN"
+    assert not outage.is_closed
+
+
+@pytest.mark.parametrize("way", ["proxy", "leader"])
+def test_a_write_in_flight_gets_unknown(make_cluster: Maker, way: str) -> None:
+    outage = Outage(make_cluster, way)
+    outage.cluster.isolate("node1")
+    outage.client.ask("INCR n")
+    outage.begin()
+    assert outage.codes() == ["-UNKNOWN"]
+    assert not outage.is_closed
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_busy_client_gets_a_close_if_the_setting_asks_for_it(make_cluster: Maker, way: str) -> None:
+    outage = Outage(make_cluster, way, on_unknown_outcome="close")
+    assert outage.client.ask("INCR n") == [1]
+    outage.cluster.isolate("node1")
+    outage.client.ask("INCR n")
+    outage.begin()
+    assert outage.codes() == []
+    assert outage.is_closed
+
+
+def test_the_proxy_closes_in_place_of_a_reply_that_was_not_kept(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "proxy", on_unknown_outcome="close")
+    assert outage.proxy is not None
+    assert outage.client.ask("SET k " + "x" * 2_000) == [b"OK"]
+    outage.proxy.mute("node1")
+    outage.client.send("GETDEL k")
+    outage.proxy.fail_over()
+    assert outage.codes() == []
+    assert outage.is_closed
+
+
+def test_an_administrative_command_gets_the_error(outage: Outage) -> None:
+    outage.begin()
+    outage.cluster.advance(1_000)
+    assert outage.codes("ACL SETUSER app") == ["-CLUSTERDOWN"]
+    assert not outage.is_closed
+
+
+def test_the_proxy_names_the_reason_in_an_error_at_which_libraries_wait(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "proxy")
+    outage.begin()
+    outage.codes()
+    for error in [*outage.client.ask("PING", "INFO"), *outage.connect().take()]:
+        assert error.startswith("-LOADING the proxy finds no leader")
+    assert not outage.is_closed
+
+
+def test_a_node_names_the_reason_in_info(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "follower")
+    assert b"raft_no_leader_reason" not in outage.client.ask("INFO raft")[0]
+    outage.begin()
+    outage.cluster.advance(1_000)
+    assert b"raft_no_leader_reason:CLUSTERDOWN no leader is known" in outage.client.ask("INFO raft")[0]
+
+
+def test_clients_that_look_for_the_leader_themselves_get_the_error(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "leader", on_follower_write="reject")
+    outage.begin()
+    outage.cluster.advance(1_000)
+    assert outage.codes("GET k", "INCR n") == ["-CLUSTERDOWN"] * 2
+    assert not outage.is_closed
+
+
+@pytest.mark.parametrize("request_", ["GET k", "BLPOP k 0"])
+def test_a_request_that_two_lost_leaders_were_running_gets_an_error(
+    make_cluster: Maker, request_: str
+) -> None:
+    """After a close, the library would send it to further leaders as soon as the nodes are back."""
+    outage = Outage(make_cluster, "proxy")
+    assert outage.proxy is not None
+    cluster = outage.cluster
+    outage.proxy.mute("node1")
+    outage.client.send(request_)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Backend, "on_reply", lambda backend, wire: None)
+        patch.setattr(Backend, "take_chunk", lambda backend, data: False)
+        patch.setattr(Responder, "on_kept", lambda responder, kept: None)
+        outage.proxy.fail_over()
+        outage.proxy.kill(cluster.leader().id)
+    assert outage.codes() in (["-CLUSTERDOWN"], ["-UNKNOWN"])
+    assert not outage.is_closed
