@@ -40,8 +40,11 @@ from ironkv.errors import OUT_OF_MEMORY, CommandError
 from ironkv.state.commands.blocking import wait_ms
 from ironkv.state.commands.slot_checks import NOT_IN_TRANSACTION, ONE_DATABASE
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.commands.transactions import ABORTED
 
+CHECKS_HEALTH: Final = OwnTrait("checks_health")
+"""LOCAL: whether people and libraries send it to find out how the server is. These are PING and INFO."""
 WAIT_GRACE_S: Final = 1.0
 """Minimum seconds that a WAIT or WAITAOF gets after its client has half-closed, and so may still read."""
 _OF_REDIS: Final = (
@@ -168,7 +171,7 @@ def is_for_operators(command: Command | None) -> bool:
 
     For other commands, the connection is closed in place of the error (`ironkv.planned_close`).
     """
-    return command is not None and ("admin" in command.flags or command.name in ("PING", "INFO"))
+    return command is not None and ("admin" in command.flags or CHECKS_HEALTH in command.own_traits)
 
 
 # -- blocking commands

@@ -20,7 +20,7 @@ from ironkv.proxy.requests import block_timeout_s, command_of, plan_group
 from ironkv.proxy.responder import Responder
 from ironkv.proxy.router import GroupPlan, WavePlan, has_slot, is_part_of, route
 from ironkv.proxy.wave import Wave
-from ironkv.refusals import is_abandoned, is_for_operators
+from ironkv.refusals import CHECKS_HEALTH, is_abandoned, is_for_operators
 from ironkv.state.commands.table import Args
 
 
@@ -230,10 +230,11 @@ class Dispatcher(ClientPart):
         backend.drop_link()
         self._queue.waiting_choice = None
         if backend.is_in_outage:
-            # Libraries send these, too, when they connect or check a connection.
-            if not self._client.id or self._has_only("PING", "INFO"):
+            # Libraries, too, send PING and INFO, when they connect or check a connection.
+            commands = map(command_of, self._requests)
+            if not self._client.id or all(each and CHECKS_HEALTH in each.own_traits for each in commands):
                 error = as_loading(error)
-            elif self._requests and self._may_close_for_outage():
+            elif self._may_close_for_outage():
                 self._socket.close_for_outage(len(self._requests))
         if not self._client.id:
             self._client.reject(error)
@@ -248,12 +249,6 @@ class Dispatcher(ClientPart):
             if isinstance(plan, GroupPlan) and plan.shard is backend.shard:
                 self._backends.follow_bound_slot(plan.shard)  # a live link must not keep what fails here
                 self._responder.refuse(plan.size, error)
-
-    def _has_only(self, *names: str) -> bool:
-        """Return whether all open requests are commands with one of these names."""
-        return all(
-            command is not None and command.name in names for command in map(command_of, self._requests)
-        )
 
     def _may_close_for_outage(self) -> bool:
         """Return whether to close the connection in place of errors, so that the library waits and retries.

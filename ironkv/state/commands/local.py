@@ -40,7 +40,7 @@ def unserved(client: object, args: Args) -> Reply:
 
 # -- the connection
 
-declare("PING", -1, "fast @connection +for_subscribers +any_node +harmless +for_discovery")
+declare("PING", -1, "fast @connection +for_subscribers +any_node +harmless +for_discovery +checks_health")
 declare(
     "HELLO",
     -1,
@@ -326,7 +326,9 @@ declare("CONFIG|SET", -4, "admin noscript loading stale +after_pending +audited 
 declare("CONFIG|RESETSTAT", 2, "admin noscript loading stale +audited")
 declare("CONFIG|REWRITE", 2, "admin noscript loading stale +audited")
 declare(
-    "INFO", -1, "loading stale @dangerous +describes_node +harmless +text_reply +shows_role +for_uploader"
+    "INFO",
+    -1,
+    "loading stale @dangerous +describes_node +harmless +text_reply +shows_role +for_uploader +checks_health",
 )
 declare("ROLE", 1, "noscript loading stale fast @admin @dangerous +harmless +shows_role")
 declare("TIME", 1, "loading stale fast +any_node +harmless")
