@@ -76,6 +76,8 @@ from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.feature_level import FeatureLevel
 from ironkv.replication.lineage import Lineage
 from ironkv.replication.priority import Priority
+from ironkv.replication.rollbacks import Rollbacks
+from ironkv.replication.stuck_writes import StuckWrites
 from ironkv.server.loading import LoadingGate
 from ironkv.server.server import Server
 
@@ -125,6 +127,8 @@ class Features:
         self.comparison = ReplicaComparison(server.group)
         self.priority = Priority(server.group, lambda: self.warm_up.is_active)
         self.lineage = Lineage(server.group)
+        self.rollbacks = Rollbacks(server.group)
+        self.stuck_writes = StuckWrites(server.group)
         self.info = Info(server)
         self.memory = NodeMemory(server)
         self.rate_limits = RateLimits(server)
@@ -165,7 +169,7 @@ class Features:
         self.shutdown = Shutdown(server, scripts, stop)
         self.roles = Roles(server)
         self.standby = Standby(server)
-        self.recent = RecentPast(server, self.comparison)
+        self.recent = RecentPast(server, self.comparison, self.rollbacks)
         self.warm_up = WarmUp(server)
         self.connection_failures = ConnectionFailures(server)
         self.facts = FactsExchange(server, self.info, self.config)

@@ -145,6 +145,11 @@ class RaftCore:
         return self._hard.recovering
 
     @property
+    def has_forgotten(self) -> bool:
+        """Whether this node is recovering, and is not a founder that still has its first directory."""
+        return self._members.has_forgotten(self._me, self._hard.recovering)
+
+    @property
     def commit(self) -> int:
         return self._log.commit
 
@@ -372,7 +377,7 @@ class RaftCore:
             self.alive(sender, now)
 
     def on_dead_link(self, peer: str, now: float) -> None:
-        """Handle a connection to `peer` that has carried no data, although `peer` is alive."""
+        """Handle a connection to or from `peer` that has carried no data, although `peer` is alive."""
         if self._lead is not None:
             self._lead.delivery.on_dead_link(peer, now)
 
@@ -420,6 +425,22 @@ class RaftCore:
         self._outbox[:] = [message for message in self._outbox if message.to != peer]
         if self._lead is not None and peer in self._lead.followers:
             self._lead.peer_incarnation_changed(peer, now)
+
+    def begin_recovery(self, incarnation: int) -> None:
+        """Let this follower continue as a recovering node, because it has lost a part of its disk.
+
+        The caller must store the new `incarnation` first, and report it to all peers on new connections.
+        """
+        self._members.incarnations[self._me] = incarnation
+        self._hard.begin_recovery()
+        self._follower.begin()
+        self._election.withdraw()
+
+    def fail_reads(self) -> None:
+        """Deny all reads that no leader has confirmed yet."""
+        self._forwarded.fail()
+        if self._lead is not None:
+            self._lead.fail_reads()
 
     def cluster_exists(self) -> None:
         """Record that another node knows of an existing cluster, so that this node bootstraps no new one."""
@@ -573,10 +594,9 @@ class RaftCore:
     def _on_append(self, message: Append, now: float) -> None:
         if message.term < self._hard.term:
             # Reply with the current term, so that a leader that was cut off and replaced steps down.
+            # The sender may lead the current term by now, and must not take the old round for a new one.
             recovering = self._hard.recovering
-            reply = AppendReply(
-                self._me, message.sender, self._hard.term, message.round, None, recovering=recovering
-            )
+            reply = AppendReply(self._me, message.sender, self._hard.term, 0, None, recovering=recovering)
             self._outbox.append(reply)
             return
         if message.term == self._hard.term and self.leader not in (None, message.sender):

@@ -11,6 +11,7 @@ what the follower stores:
     is alive, but its replies are outstanding       yes: it is busy, or the entry is still on a slow link
       and its connection breaks again and again     for `STORE_MS`, because each break loses that entry
     answers heartbeats, but stores nothing          for `STORE_MS`
+    shows no sign of life                           for `AWAY_TIMEOUTS`
     has a link that was found to carry no data      not for the next `DEAD_LINK_MS`
 
 Stepping down is always safe, so no guarantee depends on these rules.
@@ -37,6 +38,8 @@ DEAD_LINK_MS: Final = 6_000.0
 The next connection works until it gets the same data, and is found dead about five seconds later. A few
 entries may be committed in between, but that is no service.
 """
+AWAY_TIMEOUTS: Final = 4
+"""Election timeouts of silence after which a follower counts as unreachable, even if it is connected."""
 BREAKS_MAX: Final = 2
 """Number of broken connections that a follower may have before it stores the next entry."""
 
@@ -66,6 +69,8 @@ class DeliveryWatch:
         """Waits for the followers that are missing entries."""
         self._dead_until: dict[str, float] = {}
         self._checked = now
+        self._listening_since = now
+        """End of this node's last pause, during which it could hear no follower."""
 
     def on_break(self, peer: str) -> None:
         """Count a broken connection to a follower."""
@@ -73,7 +78,7 @@ class DeliveryWatch:
             self._waits[peer].breaks += 1
 
     def on_dead_link(self, peer: str, now: float) -> None:
-        """Record that the link to a follower has carried no data, although the follower is alive."""
+        """Record that a link to or from a follower has carried no data, although the follower is alive."""
         self._dead_until[peer] = now + DEAD_LINK_MS
 
     def restart(self) -> None:
@@ -85,13 +90,18 @@ class DeliveryWatch:
 
         `entry_bytes` is the size of the oldest uncommitted entry.
         """
-        passed_ms = min(now - self._checked, self._timeout_ms)  # a pause of this node does not count
+        passed_ms = now - self._checked
         self._checked = now
+        if passed_ms > self._timeout_ms:  # a pause of this node does not count
+            passed_ms = self._timeout_ms
+            self._listening_since = now
         limit_ms = STORE_MS + self._timeout_ms + entry_bytes / WRITTEN_PER_MS
         found = []
         for peer, progress in self._followers.items():
             waited_ms = self._extend_wait(peer, progress, passed_ms, now)
-            if waited_ms > limit_ms or now < self._dead_until.get(peer, -inf):
+            silent_ms = now - max(progress.heard, progress.alive, self._listening_since)
+            is_away = silent_ms > AWAY_TIMEOUTS * self._timeout_ms
+            if waited_ms > limit_ms or is_away or now < self._dead_until.get(peer, -inf):
                 found.append(peer)
         return found
 

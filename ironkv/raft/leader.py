@@ -15,7 +15,7 @@ from typing import Final
 from ironkv.errors import DamagedEntry
 from ironkv.raft.config import NoSuccessor, Overloaded, RaftConfig, Transferring
 from ironkv.raft.configuration import ChangeLater, ChangeRefused, Configuration, Members
-from ironkv.raft.delivery import DeliveryWatch
+from ironkv.raft.delivery import AWAY_TIMEOUTS, DeliveryWatch
 from ironkv.raft.log import ENTRY_OVERHEAD, Log, size_of
 from ironkv.raft.messages import (
     BATCH,
@@ -35,9 +35,6 @@ from ironkv.raft.reads import LEASE_FRACTION, ReadQueue, Rounds, WaitingRead
 
 TRANSFER_ROUNDS: Final = 1 << 20
 """Round numbers that a transfer reserves: more than can be sent before it is aborted."""
-
-AWAY_TIMEOUTS: Final = 4
-"""Election timeouts of silence after which a follower counts as unreachable, even if it is connected."""
 
 EARLY_MS: Final = 2.0
 """Time in ms by which a heartbeat may be early. Timers of an event loop are up to a millisecond early."""
@@ -305,6 +302,10 @@ class Leader:
         if progress.lost:
             self.peer_back(reply.sender, now)
         recovering = reply.recovering and self._members.has_forgotten(reply.sender, recovering=True)
+        if progress.is_rolled_back:
+            if not recovering:
+                return  # it may have forgotten a vote in a later term, so its replies prove nothing
+            progress.is_rolled_back = False
         found_recovering = recovering and not progress.recovering_since
         if found_recovering:
             progress.reset()
@@ -312,18 +313,21 @@ class Leader:
         elif progress.recovering_since and not recovering:
             progress.recovering_since = 0
             self._go_on_changing(now)  # the change waited for this
-        if progress.round < reply.round <= self.rounds.number:
+        if reply.match is None:
+            # Version 0.7.0 rejects an Append of an earlier term without a hint, but with that term's round.
+            round_number = reply.round if reply.hint_index else 0
+            progress.rejected(self._log.last_with_term_up_to(reply.hint_term, reply.hint_index), round_number)
+        if progress.round < reply.round <= self.rounds.number and not progress.is_rolled_back:
             progress.round = reply.round
             self._confirm_round()
             for each in self.followers.values():
                 if each.recovering_since:
                     self.advance_commit(now)  # its acknowledgements may count from now on
                     break
-        if reply.match is None:
-            progress.rejected(self._log.last_with_term_up_to(reply.hint_term, reply.hint_index))
-        elif (
-            reply.match <= self._log.last_index
-            and progress.accepted(reply.match)
+        if (
+            reply.match is not None
+            and reply.match <= self._log.last_index
+            and progress.accepted(reply.match, self.rounds.number)
             and reply.match > self._log.commit
         ):
             self.advance_commit(now)
@@ -453,7 +457,7 @@ class Leader:
         self._outbox.append(ReadIndexReply(self._me, read.requester, self.term, read.read_id, index))
 
     def fail_reads(self) -> None:
-        """Fail all waiting reads, because the term is over."""
+        """Fail all waiting reads, because the term is over or they have waited too long."""
         for read in self._reads.drain():
             self._answer(read, None)
 

@@ -33,6 +33,12 @@ class PersistentState:
         self._version += 1
         self.written = self.durable = False
 
+    def begin_recovery(self) -> None:
+        """Count as recovering from now on. Held messages are dropped, because they say the opposite."""
+        self.recovering = True
+        self._held.clear()
+        self.set(self.term, self.voted_for)
+
     def finish_recovery(self, leader: str) -> None:
         """Finish recovery. If no vote of this term is known, record one for `leader`, which has won it."""
         self.recovering = False

@@ -33,8 +33,10 @@ class Progress:
         "goal",
         "goal_set",
         "heard",
+        "is_rolled_back",
         "lost",
         "match",
+        "match_round",
         "next",
         "question",
         "recovering_since",
@@ -44,6 +46,10 @@ class Progress:
     def __init__(self, next_index: int, now: float) -> None:
         self.match = 0
         """Highest entry that agrees and is on the follower's disk. It decreases only if that disk is lost."""
+        self.match_round = 0
+        """Newest round that had been sent when the acknowledgement of `match` arrived."""
+        self.is_rolled_back = False
+        """Whether the follower has lost entries that it had acknowledged, and is not recovering yet."""
         self.next = next_index
         """Next entry to send; always above `match`."""
         self.flow: Flow = PROBE
@@ -92,24 +98,31 @@ class Progress:
         self.flight_bytes += size
         self.next = last_index + 1
 
-    def accepted(self, match: int) -> bool:
+    def accepted(self, match: int, newest_round: int) -> bool:
         """Record that the logs agree up to `match` on disk. Return whether `match` is higher than before."""
         while self._flight and self._flight[0][0] <= match:
             self.flight_bytes -= self._flight.popleft()[1]
         news = match > self.match
         if news:
             self.match = match
+            self.match_round = newest_round
         if self.next <= match:
             self.next = match + 1
         self.flow = REPLICATE
         return news
 
-    def rejected(self, agreed: int) -> None:
-        """Record a rejection: the logs may agree up to `agreed`, but not further.
+    def rejected(self, agreed: int, round_number: int) -> None:
+        """Record a rejection in a round: the logs may agree up to `agreed`, but not further.
 
         A valid rejection always leads further back. Any other one is the late reply to an earlier probe. Up
-        to `match`, the logs cannot disagree.
+        to `match`, the logs cannot disagree, so a rejection below `match` is usually late as well. But it
+        cannot be late if its round was sent after the acknowledgement had arrived. The follower has then lost
+        entries.
         """
+        if agreed < self.match and round_number > self.match_round:
+            self.reset()
+            self.is_rolled_back = True
+            return
         back = max(agreed, self.match) + 1
         if back < self.next:
             self.probe(back)

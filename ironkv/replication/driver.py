@@ -24,6 +24,7 @@ from ironkv.raft.messages import (
     BATCH,
     FOLLOWER,
     LEADER,
+    Append,
     Entry,
     Message,
     Persist,
@@ -141,7 +142,8 @@ class Driver:
             if type(message) in _OF_ELECTIONS:
                 log.debug("election: received %r", message)
             self.core.step(message, now)
-            if message.sender == self.core.leader and now > self._progress_at:
+            # A leader that has stepped down still sends other messages, such as requests for votes.
+            if type(message) is Append and message.sender == self.core.leader and now > self._progress_at:
                 self._progress_at = now
         self._process_ready(now)
         if self.proposals.closed:  # the log was overloaded, and may accept batches now
@@ -282,6 +284,7 @@ class Driver:
                 self.core.alive(peer, now)
         self.core.tick(now)
         self.proposals.in_flight.expire(now)
+        self.reads.expire(self.core, now, paused_ms)
         self._transfer.log_progress(is_writing=self._writing)
         self._store_idle_commit(now)
         if now >= self._tick_at - TICK_LEEWAY_MS:

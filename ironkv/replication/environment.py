@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from ironkv.errors import FatalError, NotAvailable
+from ironkv.errors import FatalError, NotAvailable, OutOfSpace
 from ironkv.raft.configuration import Address
 from ironkv.raft.messages import Entry, Persist, Role
 from ironkv.state.commands.admin.process_memory import process_memory
@@ -112,6 +112,8 @@ class Environment:
         return self._group.write_pacing.must_wait(self._group.proposals, now_ms)
 
     def check_room(self, size: int) -> None:
+        if self._group.write_refusal:
+            raise OutOfSpace(self._group.write_refusal)
         self._group.persistence.disk.check_entry(size)
 
     def persist(self, persist: Persist) -> None:

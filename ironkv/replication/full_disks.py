@@ -80,14 +80,15 @@ class FullDisks:
         """Return the error for a request that needs a leader or an entry, if full disks are the obstacle."""
         if self.cannot_commit:
             return OutOfSpace(
-                f"MISCONF {self._own_reason}. Nothing can be written, not even the expiry of a key"
+                f"MISCONF {self.own_reason}. Nothing can be written, not even the expiry of a key"
             )
         if reason := self.why_no_leader():
             return NotAvailable(f"CLUSTERDOWN no leader can be elected: {reason}")
         return None
 
     @property
-    def _own_reason(self) -> str:
+    def own_reason(self) -> str:
+        """Why the disk of this node is too full, if it is."""
         return self._persistence.lacking or "the disk is full"
 
     def _explain(self, full: Collection[str]) -> str | None:
@@ -116,11 +117,9 @@ class FullDisks:
         journal_waits = self._persistence.writer.full
         if journal_waits or self._persistence.lacking is not None:
             for node in self._connected():
-                self._channel.send(node, [messages.DISK_FULL, self._own_reason, journal_waits])
+                self._channel.send(node, [messages.DISK_FULL, self.own_reason, journal_waits])
         if journal_waits:
             self._env.driver.core.commit_alone()
-        if self.why_no_leader():  # a leader that stays can at least serve reads
-            self._env.driver.core.excuse_followers()
 
     def _on_report(self, peer: str, message: messages.Message) -> None:
         _, reason, journal_waits, *_ = message

@@ -11,6 +11,7 @@ It knows nothing of connections or of Lua. The layers above it use four things:
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from ironkv.errors import LOADING, NotAvailable
@@ -31,7 +32,7 @@ from ironkv.replication.peers.links import Links
 from ironkv.replication.persistence import Persistence
 from ironkv.replication.proposals import Proposals
 from ironkv.replication.raft_core import build_core
-from ironkv.replication.read_index import ReadIndexQueue, mode_of
+from ironkv.replication.read_index import PatientReader, ReadIndexQueue, mode_of
 from ironkv.replication.redirects import Redirects
 from ironkv.replication.relocation import Relocation
 from ironkv.replication.scheduler import Scheduler
@@ -54,6 +55,8 @@ UNKNOWN_AFTER_TIMEOUTS: Final = 4
 
 By then the next leader has usually committed or replaced it.
 """
+STUCK_MS: Final = 10_000
+"""Minimum of `Group.stuck_ms`. A short failover timeout must not turn a slow fsync into an error."""
 ITEM_MAX: Final = 1 << 30
 """Maximum bytes of any item. This is the longest request that a node can allow."""
 FRAME_MAX: Final = ITEM_MAX + (64 << 20)
@@ -96,6 +99,8 @@ class Group:
         """Whether the node still recovers its state from disk. Only `serve` clears this."""
         self.waits_for_operator = ""
         """Why `loading` continues although the state is recovered, and what the operator must do; or ""."""
+        self.write_refusal = ""
+        """Error for all new writes while the logged ones are given up (`stuck_writes`); or ""."""
         self.replayed = 1 << 63
         """Last journal index at the node's start. Entries up to it may have been applied before."""
         self._replayed_term = 0
@@ -109,6 +114,8 @@ class Group:
 
         With forwarding this has its own setting, because a client may know no other node to turn to.
         """
+        self.stuck_ms = max(STUCK_MS, settings.server.failover_timeout_ms)
+        """Milliseconds that a request waits for the log or for a disk, although a leader is known."""
         self.read_mode = mode_of(settings.raft.reads)
         self.time = ClusterClock(clock.boot_ms(), clock.wall_ms())
         self.abort_hold: Callable[[NotAvailable], None] | None = None
@@ -124,7 +131,7 @@ class Group:
         )
         self.membership_record = MembershipRecord(settings)
         self.redirects = Redirects(settings, self.address_book, self.leader, self._why_no_leader)
-        self.reads = ReadIndexQueue()
+        self.reads = ReadIndexQueue(self.stuck_ms)
         self.proposals = Proposals(
             self.machine,
             self.events,
@@ -247,7 +254,8 @@ class Group:
         """Call `done` with True once the state has every write that was acknowledged before this call.
 
         This is a ReadIndex round (Raft thesis, section 6.4). If no leader confirms the round, it is repeated
-        for `patience_ms`, and then `done` gets False. A node that is not a member does not wait.
+        for `patience_ms`, and then `done` gets False. A node that is not a member does not wait. A round also
+        fails if it takes longer than `stuck_ms`, unless `patience_ms` is infinite.
         """
         self._begin_round(done, self.scheduler.monotonic_ms() + patience_ms)
 
@@ -258,7 +266,7 @@ class Group:
             else:
                 self.scheduler.call_later(ASK_AGAIN_S, lambda: self._begin_round(done, until_ms))
 
-        self.reads.waiting.append(ended)
+        self.reads.waiting.append(PatientReader(ended) if until_ms == inf else ended)
         self.wake()
 
     def leader_time_ms(self) -> int:
@@ -345,15 +353,28 @@ class Group:
         return self.driver.core.leader
 
     def _why_no_leader(self) -> NotAvailable | None:
-        """Return the error for clients if no leader can be reached until an operator acts; otherwise None."""
+        """Return why no leader serves this node's clients; None if an election may simply be under way."""
         if not self.loading and (advice := self.relocation.advice()):
             return NotAvailable(f"CLUSTERDOWN no leader is known: {advice}")
         if refusal := self.full_disks.refusal():
             return refusal
+        if not self.loading and (leader := self.leader()) is not None:
+            return NotAvailable(f"CLUSTERDOWN the leader is {leader}, but {self._why_not_served(leader)}")
         reaches_most = 2 * (len(self.reachable()) + 1) > len(self.links.peers) + 1
         if not reaches_most and (obstacle := self.links.obstacle()):
             return NotAvailable(f"CLUSTERDOWN no leader is known: this node {obstacle}")
         return None
+
+    def _why_not_served(self, leader: str) -> str:
+        if not self.leading:
+            if self.persistence.writer.full:
+                return f"this node cannot store its entries: {self.full_disks.own_reason}"
+            if not self.links.online(leader):
+                failure = self.links.failures.recent().get(leader)
+                return f"this node {failure.text if failure else 'has no connection to it'}"
+        if self.reads.is_behind(self.machine.applied):
+            return "this node has not caught up with the log"
+        return "it has not confirmed this request: it was only just elected, or its links carry no data"
 
     def _term_for_probes(self) -> int:
         """Return the term that this node leads, or 0 to tell a leader that it may wait for this follower.

@@ -211,6 +211,13 @@ class InFlight:
             batch.deadline = min(batch.deadline, deadline)
         self._orphaned = bool(self.batches)
 
+    def give_up(self, error: OutcomeUnknown) -> None:
+        """Fail all batches whose outcome is still open, although this node still leads."""
+        for batch in self.batches:
+            if batch.replies is None:
+                self._fail(batch, error)
+        self._deliver_replies()
+
     def expire(self, now: float) -> None:
         """Fail with OutcomeUnknown the batches that have timed out, or that a snapshot has skipped over."""
         if self._orphaned:

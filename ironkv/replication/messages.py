@@ -27,6 +27,8 @@ and RESUMEs of that connection. A `ticket` is [session, lane, number] and names 
                  garbage holds a part of the rest (`features.memory.free_memory`).
         DISK_ALLOWANCE  applied, bytes   How much may be logged after that entry for now (`write_pacing`).
         CHOSEN   term                   An operator has named the leader of this term (`priority`).
+    from the leader (`rollbacks`)
+        ROLLED_BACK                     The receiver has lost entries that it had acknowledged.
     from a sick leader (`priority`)
         OFFERS_WANTED                   Asks for an OFFER, whatever the receiver's priority is.
     between any two nodes (`barriers`)
@@ -110,6 +112,7 @@ CHOSEN: Final = 33
 TRANSFERRED: Final = 34
 FREE_MEMORY: Final = 35
 OFFERS_WANTED: Final = 44
+ROLLED_BACK: Final = 45
 AUDIT: Final = 48
 ARCHIVED: Final = 64
 ARCHIVE_TROUBLE: Final = 65

@@ -31,6 +31,8 @@ class ReplicationStats:
         self._leader: str | None = None
         self.proposals = self.proposals_refused = 0
         """Batches of this node that the log accepted, and those that it rejected."""
+        self.waited_s = {"write_pacing": 0.0, "publisher_throttle": 0.0}
+        """Seconds for which this node has held back clients, however many, by the reason."""
         self.commits = Histogram()
         """Times from the proposal of a batch until the leader applies it."""
         self.last_commit_ms = 0.0

@@ -88,6 +88,8 @@ class WritePacing:
             if queued_ms < QUEUED_MAX_MS and now_ms - self._held_from_ms < WAIT_MAX_MS:
                 return True
         if self._held_from_ms is not None:
+            # The limit matters if this node has lost the leadership in between.
+            proposals.stats.waited_s["write_pacing"] += min(now_ms - self._held_from_ms, WAIT_MAX_MS) / 1000
             self._held_from_ms = None
             proposals.close_batch()
             self._first_unreleased = _behind_first_portion(proposals)

@@ -324,6 +324,21 @@ def leader_behind_a_wrong_mtu(site: Site) -> None:
 
 
 @lasting
+def followers_behind_a_wrong_mtu(site: Site) -> None:
+    """Drop the large packets to the leader. It never gets the large writes that the followers forward."""
+    sick = site.leader()
+    others = [node for node in site.nodes if node is not sick]
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(node.connect(PATIENCE_S)) for node in others]
+        for node, client in zip(others, clients, strict=True):
+            site.network.drop_large_packets(node.number, sick.number)
+            client.send(("SET", "large", "x" * 3_000))
+        if (replies := [client.read() for client in clients]) != ["OK", "OK"]:
+            raise Violation(f"the clients of the followers get {replies}")
+    site.must_serve(once=lambda: _has_successor(site, sick))
+
+
+@lasting
 def leader_that_cannot_connect(site: Site) -> None:
     """Reset the leader's connections, and from then on let only the other nodes open new ones."""
     sick = site.leader()

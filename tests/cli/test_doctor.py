@@ -59,7 +59,7 @@ def cluster(**of_node2: str) -> list[NodeStatus]:
         **{
             k: v
             for k, v in of_node2.items()
-            if k in INFO or k.startswith(("host_", "recent_", "paused_", "ironkv_"))
+            if k in INFO or k.startswith(("host_", "recent_", "paused_", "ironkv_", "connection_"))
         },
     }
     config = {**CONFIG, **{k: v for k, v in of_node2.items() if k in CONFIG}}
@@ -127,6 +127,15 @@ def test_healthy_cluster_has_no_findings() -> None:
         ),
         ({"host_clock_usec": str(10**9 + 60_000_000)}, Level.WARNING, "clocks", "60.0 s ahead"),
         ({"host_clock_usec": str(10**9 - 5_000_000)}, Level.WARNING, "clocks", "5.0 s behind"),
+        ({"recent_rollbacks": "node2"}, Level.WARNING, "data directory", "node2 was found"),
+        ({"recent_write_pacing_seconds": "40"}, Level.WARNING, "writes", "held back writes for 40"),
+        ({"recent_publisher_throttle_seconds": "40"}, Level.WARNING, "publishers", "held back publishers"),
+        (
+            {"connection_failure0": "target=link to node1,age=2.0,text=the link from node2 is dead"},
+            Level.TROUBLE,
+            "links",
+            "the link from node2 is dead",
+        ),
         ({"host_clock_may_stop": "1"}, Level.WARNING, "leases", "stale reads"),
         ({"connected_clients": "9500"}, Level.WARNING, "clients", "9,500 of 10,000"),
         ({"protected-mode": "no"}, Level.WARNING, "settings", "protected-mode differs"),

@@ -27,7 +27,8 @@ ROUTING: Final = ("tests/proxy/test_shards.py", SHARDS)
 LARGE_VALUES: Final = ("tests/modules/shards/node/test_large_values.py",)
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
 FULL_DISKS: Final = ("tests/replication/test_full_disks.py",)
-DELIVERY: Final = ("tests/replication/test_delivery.py",)
+DELIVERY: Final = ("tests/replication/test_delivery.py", WHOLE)
+ROLLBACKS: Final = ("tests/replication/test_rollbacks.py",)
 DAMAGE: Final = ("tests/replication/test_damaged_files.py",)
 SCRUBBING: Final = ("tests/replication/test_scrubbing.py",)
 SNAPSHOTS: Final = ("tests/storage/snapshots/test_snapshots.py", WHOLE, "tests/replication/test_recovery.py")
@@ -820,6 +821,34 @@ PLANTS: Final = (
         "self._deadline += YIELD_TIMEOUTS * self._timeout",
         "pass",
         DELIVERY,
+    ),
+    Plant(
+        "a late rejection passes for the proof of a rollback",
+        "raft/progress.py",
+        "if agreed < self.match and round_number > self.match_round:",
+        "if agreed < self.match:",
+        ROLLBACKS,
+    ),
+    Plant(
+        "a follower that was rolled back still votes",
+        "raft/core.py",
+        "        self._hard.begin_recovery()\n",
+        "        pass\n",
+        ROLLBACKS,
+    ),
+    Plant(
+        "the replies of a follower that was rolled back count",
+        "raft/leader.py",
+        "return  # it may have forgotten a vote in a later term",
+        "pass  # it may have forgotten a vote in a later term",
+        ROLLBACKS,
+    ),
+    Plant(
+        "a write is logged behind writes that were given up",
+        "replication/environment.py",
+        "if self._group.write_refusal:",
+        "if False:",
+        ("tests/replication/test_bounded_waits.py",),
     ),
     Plant(
         "a leader gives up followers behind a slow link",

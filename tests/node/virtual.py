@@ -135,10 +135,8 @@ class OpenNode(Node):
         self._add_obstacle = self.scheduler.obstacles.add
         self.scheduler.obstacles.add = self._check_obstacle  # type: ignore[method-assign]
         for part, names in (
-            (
-                self.links,
-                ("send", "send_snapshot_part", "send_frame", "forward", "publish", "online", "is_busy"),
-            ),
+            (self.links, ("send", "send_snapshot_part", "send_frame", "forward", "publish")),
+            (self.links, ("online", "is_busy", "reconnect_as")),
             (self.scheduler, ("run_in_thread", "guard", "fail", "wall_ms")),
             (group.environment, ("persist", "applied", "members_changed", "role_changed")),
         ):
@@ -299,6 +297,13 @@ class VirtualNode(OpenNode):
 
     def online(self, peer: str) -> bool:
         return peer in self.cluster.nodes
+
+    def reconnect_as(self, incarnation: int) -> None:
+        for other in self.cluster.nodes.values():
+            if other is not self:
+                self.cluster.wires[self.id, other.id].clear()
+                self.cluster.wires[other.id, self.id].clear()
+                other.peer_events.on_incarnation(self.id, incarnation)
 
     # -- its journal
 

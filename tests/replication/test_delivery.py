@@ -61,6 +61,15 @@ def test_one_broken_link_causes_no_election(cluster: Cluster, leader: VirtualNod
     assert (client.take(), leader.leading, leader.core.term) == ([b"OK"], True, term)
 
 
+def test_a_dead_link_and_a_silent_follower_leave_no_majority(cluster: Cluster, leader: VirtualNode) -> None:
+    silent, other = cluster.followers()
+    cluster.isolate(silent.id)
+    cluster.advance(1_500)
+    leader.peer_events.on_dead_link(other.id)
+    cluster.advance(50)
+    assert not leader.leading
+
+
 def test_dead_links_end_the_lease_and_the_others_stand_first(cluster: Cluster, leader: VirtualNode) -> None:
     for _ in range(10):
         former = cluster.leader()
@@ -78,10 +87,13 @@ def test_the_former_leader_stands_again_if_no_other_node_can_win(
 ) -> None:
     down, follower = cluster.followers()
     cluster.crash(down.id)
+    cluster.advance(1_500)
     cluster.cut.add((leader.id, follower.id))
-    client = leader.client().send("SET k v")
+    client = leader.client()
+    client.ask("SET k v")
     leader.peer_events.on_dead_link(follower.id)
-    answer_probes(cluster, 100)
+    cluster.advance(100)
+    assert not leader.leading
     cluster.heal(lose=True)
     cluster.advance(3_000)
     assert leader.leading

@@ -82,6 +82,7 @@ def test_overwrites_wait_for_slow_snapshots(make_cluster: Maker, size: int, slow
     reply, longest_ms = write(leader, range(KEYS))
     assert reply == b"OK"
     assert 4 * TICK_MS < longest_ms <= 1_000
+    assert leader.stats.waited_s["write_pacing"] >= (longest_ms - TICK_MS) / 1000
 
 
 def write_at_once(leader: VirtualNode, clients: int) -> tuple[list[Any], float]:

@@ -32,6 +32,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     if len(nodes) > 1:  # a single node is elected at each start, and `node_checks` counts these
         yield from _elections(up)
     yield from _links(up)
+    yield from _rollbacks(up)
     yield from _versions(there)
     yield from _leases(there)
     yield from _clocks(there)
@@ -281,6 +282,19 @@ def _links(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield trouble("links", f"{failure.text}. This last happened {failure.age_s:.0f} s ago")
     if len(there) > 1 and not (among or dead):
         yield fine("links", "the nodes reach each other")
+
+
+def _rollbacks(up: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Report outdated data directories. Both the node itself and its leader may know of one."""
+    names = {name for node in up for name in node.info.get("recent_rollbacks", "").split(",") if name}
+    for name in sorted(names):
+        yield warning(
+            "data directory",
+            f"{name} was found {RECENTLY} to have lost log entries that it had acknowledged. It was started "
+            "from an older copy of its data directory, or its disk ignores fsync. The node does not vote until "
+            "it has recovered from the leader. If it stays behind, restart it with an empty data directory: "
+            "docs/guides/repair.md#a-node-whose-disk-is-lost-or-damaged",
+        ).about(name)
 
 
 def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:

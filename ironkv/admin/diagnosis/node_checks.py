@@ -18,6 +18,8 @@ STUCK_S: Final = 5
 """Seconds after which an entry that is still not applied means that writes have stalled."""
 BEHIND_S: Final = 10
 """Seconds by which a follower may be behind the leader."""
+WAITED_S: Final = 10
+"""Recent seconds for which a node may have held back its clients on purpose."""
 STANDBY_LAG_S: Final = 30.0
 SLOW_COMMIT_US: Final = 250_000
 COMMITS_MIN: Final = 100
@@ -35,7 +37,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         else:
             checks = [
                 _membership, _replicas, _writes, _maxmemory, _storage, _progress, _followers, _standby,
-                _held_clients, _clients, _obstacles, _starts, _warm_up, _damage,
+                _held_clients, _waits, _clients, _obstacles, _starts, _warm_up, _damage,
             ]  # fmt: skip
         for check in checks:
             for finding in check(node):
@@ -101,8 +103,8 @@ def _membership(node: NodeStatus) -> Iterator[Finding]:
     elif node.is_recovering:
         yield trouble(
             "state",
-            f"{node.id} is recovering: it started with an empty data directory, and is still copying the "
-            "data from the leader",
+            f"{node.id} is recovering: it started with an empty or outdated data directory, and is still "
+            "copying the data from the leader",
         )
     if node.info.get("shard_unjoined") == "1":
         yield trouble(
@@ -288,6 +290,21 @@ def _held_clients(node: NodeStatus) -> Iterator[Finding]:
             "clients",
             f"CLIENT PAUSE blocks writes at {node.id} for another {duration(left_ms / 1000)}. To resume "
             "them, send CLIENT UNPAUSE to that node",
+        )
+
+
+def _waits(node: NodeStatus) -> Iterator[Finding]:
+    if (waited_s := node.number("recent_write_pacing_seconds")) >= WAITED_S:
+        yield warning(
+            "writes",
+            f"{node.id} has held back writes for {duration(waited_s)} {RECENTLY}, so that snapshots could "
+            "free disk space. Enlarge the disks of the nodes",
+        )
+    if (waited_s := node.number("recent_publisher_throttle_seconds")) >= WAITED_S:
+        yield warning(
+            "publishers",
+            f"{node.id} has held back publishers for {duration(waited_s)} {RECENTLY}, because other nodes "
+            "did not take the messages fast enough. Check the network between the nodes, and their CPU load",
         )
 
 

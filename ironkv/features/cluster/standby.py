@@ -10,6 +10,7 @@ lag. This measure keeps growing while the leader is unreachable, and needs no sy
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from ironkv.server.feature import Feature, reports
@@ -55,7 +56,7 @@ class Standby(Feature):
             if is_current:
                 self._current_ms = began_ms
 
-        self.group.confirm(ended)
+        self.group.confirm(ended, patience_ms=inf)  # a round that may time out could not measure a long lag
 
     @reports("raft")
     def _report(self) -> Fields:

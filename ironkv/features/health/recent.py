@@ -26,6 +26,7 @@ from ironkv.system.cpu_meter import CpuMeter
 
 if TYPE_CHECKING:
     from ironkv.replication.comparison import ReplicaComparison
+    from ironkv.replication.rollbacks import Rollbacks
 
 log = logging.getLogger(__name__)
 
@@ -61,9 +62,10 @@ class _CounterSample(NamedTuple):
 class RecentPast(Feature):
     """Recent events and samples of this node. No decision of the cluster depends on them."""
 
-    def __init__(self, server: Server, comparison: ReplicaComparison) -> None:
+    def __init__(self, server: Server, comparison: ReplicaComparison, rollbacks: Rollbacks) -> None:
         super().__init__(server)
         self._comparison = comparison
+        self._rollbacks = rollbacks
         self._file = Path(self.settings.node.data_dir) / FILE
         self._events = deque(_load(self._file), maxlen=EVENTS_MAX)
         self._is_saved = False
@@ -136,6 +138,7 @@ class RecentPast(Feature):
             "replica_differences": self._comparison.differences,
         }
         stats = self.group.stats
+        counts |= {f"{reason}_seconds": int(seconds) for reason, seconds in stats.waited_s.items()}
         journal_us = self.group.persistence.writer.took
         return _CounterSample(counts, journal_us.copy(), stats.commits.copy(), stats.loop_lag.copy())
 
@@ -173,6 +176,7 @@ class RecentPast(Feature):
         yield "recent_starts", sum(each.kind == "start" for each in events)
         changes = (each for each in events if each.kind in ("election", "transfer"))
         yield "recent_leader_terms", ",".join(f"{each.term}={each.kind}" for each in changes)
+        yield "recent_rollbacks", ",".join(self._rollbacks.recent())
         before = self._samples[0]
         now = self._sample()
         for name, count in now.counts.items():

@@ -36,6 +36,8 @@ class PublisherThrottle(Gate):
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
         self._scheduler = clients.group.scheduler
+        self._stats = clients.group.stats
+        self._checked_ms = 0.0
         self._credit = CREDIT_BYTES
         self._throttled: dict[Client, None] = {}
         self._is_check_due = False
@@ -71,6 +73,10 @@ class PublisherThrottle(Gate):
 
     def _check(self) -> None:
         """Renew the credit and let the publishers continue, unless a link has a backlog."""
+        now_ms = self._scheduler.monotonic_ms()
+        if self.is_backlogged:
+            self._stats.waited_s["publisher_throttle"] += (now_ms - self._checked_ms) / 1000
+        self._checked_ms = now_ms
         self.is_backlogged = any(has_backlog() for has_backlog in self.backlogs)
         if self.is_backlogged:
             self._scheduler.call_later(CHECK_S, self._check)

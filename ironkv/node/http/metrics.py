@@ -158,7 +158,7 @@ def _raft(stats: Stats) -> Iterator[Metric]:
     )
     yield gauge(
         "raft_recovering",
-        "1 from a start with an empty data directory until the node has caught up.",
+        "1 from a start with an empty or outdated data directory until the node has caught up.",
         raft["fresh"],
     )
     yield gauge("raft_last_index", "Index of the newest entry in this node's Raft log.", raft["last_index"])
@@ -280,6 +280,14 @@ def _clients(stats: Stats) -> Iterator[Metric]:
         "internal_errors_total",
         "Requests and background tasks that failed because memory ran out, or because of a bug.",
         stats["obstacles"],
+    )
+    yield labelled(
+        CounterMetricFamily,
+        "client_wait_seconds_total",
+        "Time for which the node has held back writes until a snapshot frees disk space (write_pacing), or "
+        "publishers until other nodes take their messages (publisher_throttle).",
+        "reason",
+        stats["waited"],
     )
     yield from _limits(stats["limited"])
     yield from _forwarded(stats["relayed"])

@@ -43,6 +43,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "raft": _raft(node),
         "nodes": _nodes(node),
         "clients": _clients(node),
+        "waited": dict(group.stats.waited_s),
         "limited": _limited(node),
         "relayed": forwarded(node),
         "commands": {"processed": statistics.commands_processed, "per_second": commands_s},

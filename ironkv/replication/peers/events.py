@@ -17,7 +17,7 @@ class LinkEvents:
         """Handle a broken connection."""
 
     def on_dead_link(self, peer: str) -> None:
-        """Handle a connection that has carried no data, although the peer is alive. A disconnect follows."""
+        """Handle a connection to or from a live peer that has carried no data. A disconnect follows."""
 
     def on_incarnation(self, peer: str, incarnation: int) -> None:
         """Handle a new incarnation of a peer.

@@ -2,8 +2,9 @@
 
 A second connection to each peer carries only probes (`replication.peers.probes`). An answer there does not
 prove that the first connection works: a wrong MTU drops only large packets, and a firewall or a sidecar proxy
-may forget a single connection. So both connections are probed once a second. If only the second one is
-answered, the first one is a *dead link*, which is reported and replaced (`Links._check_links`).
+may forget a single connection. So both connections are probed once a second. If the first one stays silent
+while another connection with that peer works, it is a *dead link*, which is reported and replaced
+(`Links._check_links`).
 
 Lost, delayed or repeated messages do no harm, because Raft repeats them. So nothing is queued for an
 unreachable peer, and little for one that does not read.
@@ -68,7 +69,7 @@ SILENT_S: Final = 5
 CHECK_S: Final = 1.0
 """Seconds between two probes on each connection that this node has dialled."""
 MISSED_MAX: Final = 4
-"""Checks without an answer, while the peer answers on the other connection, after which a link is closed."""
+"""Checks without an answer, while other connections with the peer work, after which a link is closed."""
 MISSED_IF_DEAD: Final = 2
 """Such checks after which a link counts as dead once it is closed. The kernel may close it first."""
 PROBES_MISSED_MAX: Final = 10
@@ -270,6 +271,18 @@ class Links:
                 if new not in self._dialers:
                     self._dialers[new] = asyncio.create_task(self._keep_dialled(*new))
 
+    def reconnect_as(self, incarnation: int) -> None:
+        """Replace all connections, so that the peers learn this node's new incarnation."""
+        self.incarnation = incarnation
+        for link in [*self._accepted]:
+            link.hang_up()
+        for peer, dialled in [*self._dialled.items()]:
+            dialled.hang_up()
+            self.down(peer, dialled)
+        while self._dialers:  # they may be amid a handshake with the old incarnation
+            self._dialers.popitem()[1].cancel()
+        self.set_peers(self.peers, self.founders)
+
     async def _keep_dialled(self, kind: type[_Dialled], peer: str, host: str, port: int) -> None:
         # It is no failure if a former founder is gone, and its name with it.
         resolver = Resolver() if kind is _ToFounder else self.resolver
@@ -317,25 +330,25 @@ class Links:
         """
         for peer, link in self._dialled.items():
             probing = self._probing.get(peer)
-            link.check(is_answer_due=probing is not None and probing.has_received)
-            if link.missed >= MISSED_MAX and (self._confirms_data(peer) or not is_delivering(link.transport)):
+            inbound = self._sending_link(peer)
+            is_alive = any(each is not None and each.has_received for each in (link, probing, inbound))
+            # A node of version 0.7.0 neither probes its connection for data, nor confirms the data that it
+            # gets. A slow link to such a node looks dead, so only the kernel judges it (`_notice_silence`).
+            is_confirming = inbound is not None and inbound.probes
+            if inbound is not None:
+                inbound.count_silence(is_data_due=is_alive and is_confirming)
+            link.check(is_data_due=is_alive)
+            if link.missed >= MISSED_MAX and (is_confirming or not is_delivering(link.transport)):
                 link.transport.abort()
             if probing is not None:
-                probing.check(is_answer_due=True)
+                probing.check(is_data_due=True)
                 if probing.missed >= PROBES_MISSED_MAX:
                     probing.transport.abort()
         for accepted in self._accepted:
             # Confirm any data. On a slow network, the peer's probe may wait for minutes behind a large frame.
             if accepted.probes and accepted.has_received:
                 accepted.send_probe()
-
-    def _confirms_data(self, peer: str) -> bool:
-        """Return whether a peer is known to confirm data. A node of version 0.7.0 only answers probes.
-
-        A slow link to such a node looks dead, so only the kernel can judge that link (`_notice_silence`).
-        """
-        link = self._sending_link(peer)
-        return link is not None and link.probes
+            accepted.has_received = False
 
     def send(self, messages: Iterable[Message], cluster_ms: float) -> None:
         """Send each message to its `to`. Messages for unreachable peers are dropped.
@@ -548,6 +561,14 @@ class Links:
         )
         self.events.on_dead_link(peer)
 
+    def _on_inbound_closed(self, link: _AcceptedLink) -> None:
+        """Report a dead link from a peer, which has given it up. The peer's own log names the link.
+
+        Only the peer can tell such a link from its own long command, so this node never closes it.
+        """
+        if link.missed >= MISSED_IF_DEAD:
+            self.events.on_dead_link(link.peer)
+
     @property
     def full(self) -> bool:
         """Whether no more unknown nodes are accepted."""
@@ -573,6 +594,9 @@ class Links:
         second time. For example, a follower notices the loss first, and asks the leader again. The leader
         writes its answer into the dead connection, and the follower would wait for it forever.
         """
+        replaced = self._sending_link(link.peer)
+        if replaced is not None and replaced.number < link.number:
+            self._on_inbound_closed(replaced)
         previous = self._newest_accepted.get(link.peer, link.number)
         self._newest_accepted[link.peer] = max(previous, link.number)
         if previous < link.number:
@@ -614,6 +638,7 @@ class Links:
         # The loss of an older connection was reported in `visited`. Another report would drop requests that
         # came on the new connection, and the peer would never learn of that.
         if link.has_carried and link.number == self._newest_accepted.get(link.peer):
+            self._on_inbound_closed(link)
             self.events.on_disconnect(link.peer)
 
     async def close(self) -> None:
@@ -685,7 +710,9 @@ class PeerLink(asyncio.Protocol):
         self.has_carried = False
         """Whether it carried messages. The loss of a connection with only probes is not reported."""
         self.has_received = False
-        """Whether any bytes have arrived since this node last sent a probe or an answer on it."""
+        """Whether any bytes have arrived since the last check of the links."""
+        self.missed = 0
+        """Number of checks since the last bytes arrived, at which the peer should have sent some."""
         self.error = ""
         """Why the connection was closed; empty while it is open, and after an orderly close."""
         self._has_hung_up = False
@@ -729,9 +756,14 @@ class PeerLink(asyncio.Protocol):
     def can_send(self) -> bool:
         return self.transport.get_write_buffer_size() < QUEUED_MAX
 
+    def count_silence(self, *, is_data_due: bool) -> None:
+        if self.has_received:
+            self.missed = 0
+        elif is_data_due:
+            self.missed += 1
+
     def send_probe(self) -> None:
         """Send a probe, or the answer to one. Both are the same frame."""
-        self.has_received = False
         if not self.transport.is_closing():
             self.transport.write(wire.busy_heartbeat(self.links.leads()))
 
@@ -971,8 +1003,6 @@ class _Dialled(PeerLink):
         super().__init__(links)
         self.wanted = wanted
         self._is_address_stale = is_address_stale
-        self.missed = 0
-        """Number of checks in a row at which an answer was due, but nothing had arrived."""
         self.closed: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         """Future that resolves when the connection is closed: True if the peer had answered."""
 
@@ -980,12 +1010,10 @@ class _Dialled(PeerLink):
         super().connection_made(transport)
         self.transport.write(wire.hello(*self.mine[1:]))
 
-    def check(self, *, is_answer_due: bool) -> None:
+    def check(self, *, is_data_due: bool) -> None:
         """Count the last probe as missed if nothing has arrived since, and send the next one."""
-        if self.has_received:
-            self.missed = 0
-        elif is_answer_due:
-            self.missed += 1
+        self.count_silence(is_data_due=is_data_due)
+        self.has_received = False
         self.send_probe()
 
     def _check_member(self, hello: wire.Hello) -> None:

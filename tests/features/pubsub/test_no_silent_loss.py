@@ -73,6 +73,18 @@ def test_publisher_waits_while_a_link_has_a_backlog(cluster: Cluster, requests: 
     assert not publisher.connection.gates
 
 
+def test_the_time_for_which_publishers_wait_is_counted(cluster: Cluster) -> None:
+    node = cluster.leader()
+    node.links.has_backlog = lambda: True  # type: ignore[method-assign]
+    client = node.client()
+    client.call(b"PUBLISH", b"news", bytes(2 << 20))
+    cluster.advance(1_500)
+    node.links.has_backlog = lambda: False  # type: ignore[method-assign]
+    cluster.advance(1_000)
+    assert node.stats.waited_s["publisher_throttle"] == pytest.approx(1.5, abs=0.01)
+    assert b"recent_publisher_throttle_seconds:1\r" in client.call(b"INFO", b"health")
+
+
 def test_first_message_of_a_new_connection_waits_for_a_backlog(cluster: Cluster) -> None:
     """PHP connects for each message, so the backlog would otherwise grow without a limit."""
     listener = subscriber(cluster, "node3", "SUBSCRIBE a")

@@ -69,13 +69,18 @@ async def relayed() -> AsyncIterator[tuple[End, End, Relay]]:
 def test_a_silently_dead_link_is_named_and_replaced(forgets_probes: bool) -> None:
     async def test() -> None:
         async with relayed() as (a, b, relay):
+            dead: list[str] = []
+            b.links.events.on_dead_link = dead.append
+            a.say("b")
+            await until(lambda: b.mail, "the link carries messages")
             relay.forget(a.links._dialled["b"])
             if forgets_probes:
                 relay.forget(a.links._probing["b"])
             await until(lambda: len(a.ups) == 2, "the link is replaced")
             assert "the link from a to b carries no data" in a.links.failures.recent()["link to b"].text
             a.say("b")
-            await until(lambda: b.mail, "messages arrive again")
+            await until(lambda: len(b.mail) == 2, "messages arrive again")
+            assert dead == ["a"], "a leader must know that it gets no acknowledgements on such a link"
 
     run(test)
 

@@ -552,6 +552,9 @@ class Process(OpenNode):
         for peer in sorted(before - self.address_book.peers.keys()):
             cluster.part(computer, cluster.computers[peer])
 
+    def reconnect_as(self, incarnation: int) -> None:
+        raise Broken(f"{self.computer.name} is taken for a node with an older copy of its directory")
+
     def role_changed(self) -> None:
         self._sent_ms = 0.0
         Environment.role_changed(self.group.environment)

@@ -1,0 +1,94 @@
+"""A follower that is started from an older copy of its data directory."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from ironkv.raft.messages import Append, AppendReply
+from ironkv.replication import messages
+from tests.node.virtual import Cluster, VirtualNode
+
+
+def roll_back(cluster: Cluster, name: str) -> VirtualNode:
+    """Let a follower acknowledge `SET k new`, and then start it from a copy that was made before."""
+    copy = cluster.path / "copy"
+    cluster.crash(name)
+    shutil.copytree(cluster.path / name, copy)
+    cluster.boot(name).advance(200)
+    assert cluster.leader().client().ask("SET k new") == [b"OK"]
+    cluster.advance(200)
+    cluster.crash(name)
+    shutil.rmtree(cluster.path / name)
+    copy.rename(cluster.path / name)
+    return cluster.boot(name).nodes[name]
+
+
+def test_the_follower_is_named_and_catches_up(
+    cluster: Cluster, leader: VirtualNode, caplog: pytest.LogCaptureFixture
+) -> None:
+    follower = roll_back(cluster, cluster.followers()[0].id)
+    term = leader.core.term
+    commit = leader.core.commit
+    for _ in range(100):
+        cluster.advance(10)
+        assert leader.core.commit >= commit
+    assert follower.client().ask("GET k") == [b"new"]
+    assert (follower.core.recovering, leader.core.term) == (False, term)
+    assert caplog.text.count(f"{follower.id} has lost log entries that it had acknowledged") == 2
+    for node in (leader, follower):
+        assert f"recent_rollbacks:{follower.id}".encode() in node.client().ask("INFO health")[0]
+
+
+def test_the_follower_helps_to_elect_no_leader_until_it_has_recovered(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    """Only the leader still has the write, so the two others would lose it."""
+    follower, other = cluster.followers()
+    cluster.isolate(other.id)
+    roll_back(cluster, follower.id)
+    post = cluster.post
+    cluster.post = lambda *frame: None if b"new" in frame[2] else cluster.at(1, lambda: post(*frame))  # type: ignore[method-assign]
+    cluster.advance(300)
+    cluster.crash(leader.id)
+    cluster.crash(follower.id)  # the state must be durable
+    cluster.heal(lose=True)
+    cluster.boot(follower.id).advance(5_000)
+    assert not any(node.leading for node in cluster.nodes.values())
+    cluster.post = post  # type: ignore[method-assign]
+    assert cluster.boot(leader.id).elect().client().ask("GET k") == [b"new"]
+
+
+def test_a_follower_that_ignores_the_message_counts_for_nothing(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    """A node of version 0.7.0 does so."""
+    follower, other = cluster.followers()
+    del roll_back(cluster, follower.id).group.channel._handlers[messages.ROLLED_BACK]
+    cluster.advance(500)
+    cluster.isolate(other.id)
+    client = leader.client().send("SET k newer")
+    cluster.advance(1_000)
+    assert not client.take()
+    assert not leader.group.has_lease()
+
+
+def test_late_rejections_prove_nothing(cluster: Cluster, leader: VirtualNode) -> None:
+    follower = cluster.followers()[0]
+    term = leader.core.term
+    sent_round = leader.core.followers[follower.id].round
+    leader.client().ask("SET k v")
+    cluster.advance(200)
+    of_this_term = AppendReply(follower.id, leader.id, term, sent_round, None, 1, term)
+    of_an_earlier_term = AppendReply(follower.id, leader.id, term, 1_000, None)
+    leader.driver.received([of_this_term, of_an_earlier_term], cluster.now)
+    cluster.advance(500)
+    assert leader.features.rollbacks.recent() == []
+
+
+def test_the_round_of_an_earlier_term_is_not_repeated(cluster: Cluster, leader: VirtualNode) -> None:
+    """The same node may lead the current term, and would take the reply for a confirmation."""
+    core = cluster.followers()[0].core
+    core.step(Append(leader.id, core._me, core.term - 1, 0, 0, 0, 77, ()), cluster.now)
+    assert [reply.round for reply in core.ready(cluster.now).messages] == [0]
