@@ -14,7 +14,7 @@ from ironkv.errors import UNKNOWN
 from ironkv.features.tracking.tracked_client import TrackedClient
 from tests.programs import REDIS
 from tests.sim.checks import Violation
-from tests.sim.whole import knobs, scenes, seeds, troubles
+from tests.sim.whole import knobs, liveness, scenes, seeds, troubles
 from tests.sim.whole.bystanders import AS_GUEST
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.clients import Client
@@ -52,6 +52,7 @@ def test_each_drawn_constant_exists() -> None:
         *knobs.LIMITS,
         *knobs.OF_CLOCKS,
         *knobs.OF_DEAD_LINKS,
+        *knobs.OF_WAITS,
         *knobs.OF_SICK_LEADERS,
         *knobs.OF_MEMORY_LIMITS,
     ):
@@ -91,6 +92,18 @@ def calm() -> Iterator[Cluster]:
                 cluster.computers[name].start()
             cluster.world.run_until(1500)
             yield cluster
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(20))
+def test_the_liveness_phase_without_a_storm(seed: int) -> None:
+    """A whole run costs ten times as much, and draws only one set of lasting faults as well."""
+    with place() as path:
+        cluster = Cluster(seed, path)
+        with cluster._applied():
+            cluster._calm()
+            cluster.world.run_until(2500)
+            liveness.run(cluster)
 
 
 def test_a_paused_node_accepts_a_connection_before_it_reads_from_it(calm: Cluster) -> None:

@@ -1,7 +1,7 @@
 """The network between the computers, and the run.
 
 A run begins with a storm, in which anything may fail. In the calm that follows, nothing fails, and the
-cluster must make progress.
+cluster must make progress. Last, it must do so with faults that stay (`liveness`).
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from tests.sim.whole import (
     documents,
     full_disks,
     lifecycle,
+    liveness,
     marked,
     relocation,
     restores,
@@ -237,6 +238,8 @@ class Cluster:
         """Indexes and their clients. The serial oracle has none, and tight limits refuse FT.CREATE."""
         if seed not in seeds.WITH_SINGLE_CLOCK_STEPS:
             self.knobs.draw_for_clocks()
+        if seed not in seeds.WITH_PATIENT_LEADERS:
+            self.knobs.draw_for_waits()
         if seed not in seeds.WITH_ROOM:
             self.knobs.draw_in_flight()
             if self.searches is not None:
@@ -596,6 +599,7 @@ class Cluster:
             if self.planted:
                 self._await_repair()
             self._demand_progress()
+            liveness.run(self)
 
     def _await_repair(self) -> None:
         """Write until the planted difference is gone. With tiny chunks, one comparison takes seconds."""

@@ -63,3 +63,5 @@ WITHOUT_SICK_LEADERS: Final = frozenset(FAILED[: FAILED.index(2419) + 1])
 """Seeds that failed before runs had the troubles of `sick_leaders`."""
 WITHOUT_DEAD_LINKS: Final = frozenset(FAILED[: FAILED.index(11) + 1])
 """Seeds that failed before a firewall could forget the connections of the proxy."""
+WITH_PATIENT_LEADERS: Final = frozenset(FAILED[: FAILED.index(11) + 1])
+"""Seeds that failed before runs drew `knobs.OF_WAITS`."""
