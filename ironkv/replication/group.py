@@ -365,14 +365,20 @@ class Group:
             return NotAvailable(f"CLUSTERDOWN no leader is known: this node {obstacle}")
         return None
 
+    @property
+    def is_left_behind(self) -> bool:
+        """Whether this node knows a leader, but cannot store or apply that leader's entries in time."""
+        if self.leading or self.leader() is None:
+            return False
+        return self.persistence.writer.full or self.reads.is_behind(self.machine.applied)
+
     def _why_not_served(self, leader: str) -> str:
-        if not self.leading:
-            if self.persistence.writer.full:
-                return f"this node cannot store its entries: {self.full_disks.own_reason}"
-            if not self.links.online(leader):
-                failure = self.links.failures.recent().get(leader)
-                return f"this node {failure.text if failure else 'has no connection to it'}"
-        if self.reads.is_behind(self.machine.applied):
+        if self.is_left_behind and self.persistence.writer.full:
+            return f"this node cannot store its entries: {self.full_disks.own_reason}"
+        if not (self.leading or self.links.online(leader)):
+            failure = self.links.failures.recent().get(leader)
+            return f"this node {failure.text if failure else 'has no connection to it'}"
+        if self.is_left_behind:
             return "this node has not caught up with the log"
         return "it has not confirmed this request: it was only just elected, or its links carry no data"
 

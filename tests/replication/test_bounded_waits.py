@@ -6,7 +6,7 @@ import pytest
 
 from ironkv.replication.group import STUCK_MS
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
-from tests.replication.test_delivery import answer_probes
+from tests.replication.test_delivery import LARGE, answer_probes, drop_large_frames
 from tests.replication.test_full_disks import fill_disks, free_disks
 
 
@@ -47,10 +47,27 @@ def test_a_former_leader_that_cannot_store_the_log(
     assert error == f"-CLUSTERDOWN the leader is {successor.id}, but this node {cause}"
 
 
-def test_a_read_whose_question_never_reaches_the_leader(cluster: Cluster, leader: VirtualNode) -> None:
+def test_a_read_whose_question_never_reaches_the_leader(make_cluster: Maker) -> None:
+    cluster = make_cluster(on_follower_write="reject").boot()
+    leader = cluster.elect()
     follower = cluster.followers()[0]
     cluster.cut.add((follower.id, leader.id))
     assert "it has not confirmed this request" in error_in_time(follower.client(), "GET k")
+
+
+def test_a_forwarded_write_that_breaks_each_new_connection(cluster: Cluster, leader: VirtualNode) -> None:
+    follower = cluster.followers()[0]
+    client = follower.confirmed_client()
+    client.ask("SET k small")
+    drop_large_frames(cluster, follower, [leader])
+    client.send(f"SET k {LARGE}")
+    for _ in range(4):
+        cluster.advance(5_000)
+        for node, peer in ((follower, leader), (leader, follower)):
+            node.peer_events.on_disconnect(peer.id)
+            node.peer_events.on_connect(peer.id)
+    cluster.advance(100)
+    assert str(client.take()[0]).startswith("-UNKNOWN this node lost its connection to the leader")
 
 
 def test_a_pause_of_the_node_does_not_count(cluster: Cluster, leader: VirtualNode) -> None:
