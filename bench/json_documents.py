@@ -115,6 +115,5 @@ def _bytes_beyond_text(client: Client, count: int) -> float:
         _wait_for_snapshot(client)
         client.call("MEMORY", "PURGE")
         time.sleep(1)  # the node measures its memory only now and then
-        fields = info(client.call("INFO", "memory"))
-        used.append(int(fields["used_memory"]) - int(fields["mem_not_counted_for_evict"]))
+        used.append(int(info(client.call("INFO", "memory"))["allocator_allocated"]))
     return (used[1] - used[0]) / count - 1.15 * len(text)

@@ -75,11 +75,10 @@ class _Node:
         """Return the CPU time of the event loop's thread."""
         return int(Path(f"/proc/{self._pid}/schedstat").read_text().split()[0]) / 1e9
 
-    def used_memory(self) -> int:
+    def allocated(self) -> int:
         self.client.call("MEMORY", "PURGE")
         time.sleep(1)  # the node measures its memory only now and then
-        fields = info(self.client.call("INFO", "memory"))
-        return int(fields["used_memory"]) - int(fields["mem_not_counted_for_evict"])
+        return int(info(self.client.call("INFO", "memory"))["allocator_allocated"])
 
     def load(self, count: int, fields_of: Callable[[int], Words]) -> None:
         """Write hashes, and wait for the snapshot that they may have caused."""
@@ -160,10 +159,10 @@ def measure(
 def _tags(node: _Node, found: SearchFigures) -> None:
     count = found.documents
     node.load(count, lambda number: _seven_fields(count, number))
-    before = node.used_memory()
+    before = node.allocated()
     took_s, longest_s = node.build(SCHEMA)
     found.notes.append(
-        ["index entry with 7 tags and numbers", f"{(node.used_memory() - before) / count:.0f} bytes"]
+        ["index entry with 7 tags and numbers", f"{(node.allocated() - before) / count:.0f} bytes"]
     )
     queries: list[Words] = [[f"@ten:{{t{number}}}"] for number in range(min(1000, count // 10))]
     query_s = median(node.query_s(queries) for _ in range(3))
@@ -184,10 +183,10 @@ def _text(node: _Node, found: SearchFigures) -> None:
     ]
     pool = chance.choices(vocabulary, [1 / rank for rank in range(1, VOCABULARY + 1)], k=100 * count)
     node.load(count, lambda number: ["body", " ".join(pool[100 * number : 100 * number + 100])])
-    before = node.used_memory()
+    before = node.allocated()
     took_s, _ = node.build(["body", "TEXT"])
     found.figures.append((WORDS, 1e6 * took_s / count))
-    size = (node.used_memory() - before) / count
+    size = (node.allocated() - before) / count
     found.notes.append([f"index entry with 100 words, of {count:,} texts", f"{size:.0f} bytes"])
 
 
@@ -198,9 +197,9 @@ def _vectors(node: _Node, dimensions: int, found: SearchFigures) -> None:
     count = found.documents
     vectors = np.random.default_rng(1).random((count, dimensions), dtype=np.float32)
     node.load(count, lambda number: [*_seven_fields(count, number), "v", vectors[number].tobytes()])
-    before = node.used_memory()
+    before = node.allocated()
     node.build([*SCHEMA, *f"v VECTOR FLAT 6 TYPE FLOAT32 DIM {dimensions} DISTANCE_METRIC COSINE".split()])
-    size = (node.used_memory() - before) / count
+    size = (node.allocated() - before) / count
 
     def numpy_s() -> float:
         began_s = time.thread_time()

@@ -7,12 +7,14 @@ import logging
 import os
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
+from contextlib import nullcontext
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
 from tests import fork_server, process_state, tiers
 from tests.profiles import PROFILE
+from tests.recount import all_recounted
 
 # `tools/mutate` only asks whether a test fails. Finding the smallest failing example can take minutes.
 PHASES = (Phase.explicit, Phase.generate) if os.environ.get("IRONKV_NO_SHRINKING") else tuple(Phase)
@@ -138,6 +140,14 @@ def collect_garbage() -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def fresh_process_state() -> None:
     process_state.reset()
+
+
+@pytest.fixture(autouse=True)
+def recount(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Check the counted size of the keyspaces in the tests of all value types, commands and modules."""
+    is_checked = request.node.nodeid.startswith(("tests/state/", "tests/modules/", "tests/features/memory/"))
+    with all_recounted() if is_checked else nullcontext():
+        yield
 
 
 def reduce_examples(function: object, reduced: Callable[[int], int]) -> None:

@@ -157,11 +157,6 @@ class RaftCore:
     def last_index(self) -> int:
         return self._log.last_index
 
-    @property
-    def tail_bytes(self) -> int:
-        """Size in bytes of the newest entries of the log, which are cached in memory."""
-        return self._log.tail_bytes
-
     def drop_tail(self) -> None:
         """Evict from memory the entries that are durable and have been returned as committed."""
         self._log.trim(0)

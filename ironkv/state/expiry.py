@@ -20,8 +20,7 @@ would have to sort a million keys by part, and the node would send no heartbeat 
 Dividing a bucket does not change the order, so replicas need not agree on which buckets are divided.
 
 Sorted lists take about 9 bytes per key, and shrink as keys leave. Dicts or sets would be a little faster, but
-take 30 to 200 bytes per key, depending on their history. Merely refreshing the TTLs of small keys would then
-push a nearly full node over `maxmemory`.
+take 30 to 200 bytes per key, depending on their history.
 """
 
 from __future__ import annotations

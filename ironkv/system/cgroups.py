@@ -8,11 +8,13 @@ from pathlib import Path
 from typing import Final
 
 DATA_SHARE: Final = 0.5
-"""Share of a node's memory that data may take (docs/decisions/0069-memory-beside-the-state.md).
+"""Share of a node's memory that the data and the empty process may take together (decision 69).
 
 The rest is for operations whose memory follows from the size of the data, whatever the request. For example,
 one SADD can make a full hash table double, and the new table can be as large as the whole set was.
 """
+PROCESS_BYTES: Final = 64 << 20
+"""Memory that is set aside for a node without keys. It needs about 50 MB, depending on the Python version."""
 CLIENTS_SHARE: Final = 0.125
 """Share of a container's memory, or of a process's limit, that the buffers of clients may take."""
 CLIENTS_SHARE_OF_MACHINE: Final = 0.25
@@ -64,9 +66,19 @@ def machine_bytes() -> int:
     return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
+def safe_maxmemory(memory: int) -> int:
+    """Return the highest `limits.maxmemory` in bytes that leaves half of a node's `memory` bytes free.
+
+    For example, that is 448 MB of 1,024 MB. Below 146 MB, little or nothing would be left after subtracting
+    the process, and 0 would mean no limit. The data then gets a sixteenth of the memory.
+    """
+    half = int(memory * DATA_SHARE)
+    return max(half - PROCESS_BYTES, half // 8)
+
+
 def default_maxmemory() -> int:
-    """Return the default of `limits.maxmemory` in bytes: half of the machine, or of a lower limit."""
-    return int(min(machine_bytes(), process_limit() or machine_bytes()) * DATA_SHARE)
+    """Return the default of `limits.maxmemory` in bytes, for the machine or for a lower limit."""
+    return safe_maxmemory(min(machine_bytes(), process_limit() or machine_bytes()))
 
 
 def default_maxmemory_clients() -> int:

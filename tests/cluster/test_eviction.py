@@ -17,11 +17,11 @@ from tests.system.test_certificates import MountedSecret
 MB = 1 << 20
 ROOM = 48 * MB
 BUFFERS = 16 * MB
-"""Error of the estimate between two measurements."""
+"""Writes that may be applied before the eviction that they cause."""
 VALUE = "v" * 400
 WRITES = 100_000
-KEYS_MIN = 25_000
-"""Half of what fits in `ROOM` beside `BUFFERS` and the dictionaries of 16,384 slots, which take some 5 MB."""
+KEYS_MIN = 70_000
+"""A little less than what fits in `ROOM`."""
 
 
 def facts(client: Client) -> dict[str, str]:
@@ -31,7 +31,7 @@ def facts(client: Client) -> dict[str, str]:
 def excess(client: Client) -> int:
     """Return the bytes that count against the limit and exceed it."""
     seen = facts(client)
-    return int(seen["used_memory"]) - int(seen["mem_not_counted_for_evict"]) - int(seen["maxmemory"])
+    return int(seen["used_memory"]) - int(seen["maxmemory"])
 
 
 @pytest.mark.system
@@ -43,7 +43,7 @@ def test_log_caches_do_not_count_against_the_keys_of_a_small_cache() -> None:
         for number in range(3_000):
             assert client.call("SET", number, "v" * 10_000) == "OK"
         wait_for(lambda: excess(client) <= 0, "enough is evicted")
-        assert 700 <= int(client.call("DBSIZE")) <= 1_100  # type: ignore[call-overload]
+        assert 1_000 <= int(client.call("DBSIZE")) <= 1_100  # type: ignore[call-overload]
 
 
 @pytest.mark.system
@@ -63,7 +63,7 @@ def test_buffers_of_tls_clients_do_not_count_as_data(tmp_path: Path, clients: in
         for number in range(600):
             assert client.call("SET", number, "v" * 100_000) == "OK"
         wait_for(lambda: excess(client) <= 0, "enough is evicted")
-        assert 120 <= int(client.call("DBSIZE")) <= 300  # type: ignore[call-overload]
+        assert 300 <= int(client.call("DBSIZE")) <= 315  # type: ignore[call-overload]
 
 
 @pytest.mark.nightly  # tests/features/memory/test_eviction.py has the same in virtual time

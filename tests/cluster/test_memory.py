@@ -65,7 +65,7 @@ def test_used_memory_grows_with_the_process(alone: Node) -> None:
         for kind in LOADS:
             before = used(client), resident(alone)
             load(client, kind)
-            client.call("MEMORY", "PURGE")  # measures memory again
+            client.call("MEMORY", "PURGE")
             by = used(client) - before[0]
             really = resident(alone) - before[1]
             assert abs(by - really) < really / 4 + 4 * MB, f"{kind}: {by / MB:.1f} of {really / MB:.1f} MB"
@@ -124,7 +124,7 @@ def test_an_emptied_node_returns_the_memory_of_small_keys() -> None:
 
 
 def fill(client: Client) -> None:
-    """Write until memory is full. A refusal has the memory measured again, so a later write may still fit."""
+    """Write until memory is full."""
     for low in range(0, 100_000, 250):
         replies = client.pipeline([["SET", f"key:{n}", f"{TEXT}{n}" * 12] for n in range(low, low + 250)])
         if errors := [reply for reply in replies if isinstance(reply, ErrorReply)]:

@@ -47,7 +47,7 @@ def test_node_writes_restarts_and_reads_back(tmp_path: Path, name: str) -> None:
             for count in range(2, 21):
                 assert client.call("INCR", "counter") == count
             info = str(client.call("INFO", "everything"))
-        assert 1 << 20 < int(info.partition("used_memory:")[2].partition("\\r")[0]) < 2 << 30
+        assert 1 << 20 < int(info.partition("allocator_allocated:")[2].partition("\\r")[0]) < 2 << 30
         cluster.kill_all()
         cluster.start()
         with cluster.connect_to_leader() as client:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import random
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
@@ -65,7 +64,6 @@ def fill(client: Client, share: float, size: int, tag: str) -> list[str]:
         assert not write(client, more, size)
         keys += more
         wait_for_snapshots(client)
-        client.call("MEMORY", "PURGE")  # it forces a measurement
     return keys
 
 
@@ -88,52 +86,17 @@ def overwrite_during_snapshots(
 @pytest.mark.system
 @pytest.mark.slow
 def test_overwrites_during_a_snapshot_evict_no_session() -> None:
-    with leader_of(1, 128, "volatile-lru") as client:
+    with leader_of(1, 64, "volatile-lru") as client:
         overwrite_during_snapshots(client, fill(client, 0.91, 10_000, ""), 10_000, rounds=2)
-
-
-@pytest.mark.system
-def test_what_stays_in_memory_between_snapshots_is_not_data() -> None:
-    """The compressor and the list of images take 3 MB, which made a small, nearly full cache evict keys."""
-    with leader_of(1, 128, "noeviction") as client:
-        sizes = []
-        for _ in range(3):
-            for first in range(0, 60_000, 1_000):
-                numbers = range(first, first + 1_000)
-                client.pipeline([["SET", f"key:{number}", "v" * 30, "EX", 3_600] for number in numbers])
-            client.call("MEMORY", "PURGE")
-            time.sleep(1)  # the journal's thread frees its cache in the background
-            client.call("MEMORY", "PURGE")  # it forces a measurement
-            sizes.append(excess(client))
-            client.call("SAVE")
-        assert sizes[-1] - sizes[0] < 1.5 * MB
-
-
-@pytest.mark.system
-def test_snapshot_of_many_databases_hides_no_data_from_maxmemory() -> None:
-    """If too much is subtracted for each slot group, the data can exceed `maxmemory` by that amount."""
-    with leader_of(1, 128, "noeviction") as client:
-        for index in range(8):
-            client.call("SELECT", index)
-            client.call("MSET", *(word for number in range(6_000) for word in (f"key:{number}", "v")))
-        client.call("MEMORY", "PURGE")
-        before = excess(client)
-        client.call("SAVE")
-
-        def is_counted_as_before() -> bool:
-            seen = facts(client)  # INFO may still show the buffers of a measurement before the snapshot
-            return int(seen["mem_not_counted_for_evict"]) > 8 * MB and abs(excess(client) - before) < 5 * MB
-
-        wait_for(is_counted_as_before, "the counted memory is as before the snapshot")
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("tag", ["", "{t}"])
-@pytest.mark.parametrize(("share", "size"), [(0.7, 10_000), (0.95, 10_000), (0.95, 300), (0.9, 20 * MB)])
+@pytest.mark.parametrize(("share", "size"), [(0.7, 10_000), (0.97, 10_000), (0.97, 300), (0.9, 20 * MB)])
 @pytest.mark.parametrize("policy", POLICIES)
 def test_overwrites_cost_no_key_and_no_write(policy: str, share: float, size: int, tag: str) -> None:
-    with leader_of(1, 128, policy) as client:
-        keys = fill(client, share - size / (128 * MB), size, tag)
+    with leader_of(1, 64, policy) as client:
+        keys = fill(client, share - size / (64 * MB), size, tag)
         overwrite_during_snapshots(client, keys, size, rounds=3)
 
 
@@ -149,10 +112,7 @@ def test_overwrites_of_tiny_keys_cost_no_key_and_no_write(
         write_sessions(client)
         keys = [f"{tag}tiny:{number}" for number in range(300_000)]
         assert not write(client, keys, 30, *options)
-        # `fill` could overshoot here: with a hash tag, one more key can double a table of 10 MB.
-        wait_for_snapshots(client)
-        client.call("MEMORY", "PURGE")
-        client.call("CONFIG", "SET", "maxmemory", int((256 * MB + excess(client)) / 0.95))
+        client.call("CONFIG", "SET", "maxmemory", int((256 * MB + excess(client)) / 0.97))
         overwrite_during_snapshots(client, keys, 30, *options, rounds=2)
 
 
@@ -161,14 +121,14 @@ def test_overwrites_of_tiny_keys_cost_no_key_and_no_write(
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_overwrites_in_containers_cost_no_key_and_no_write(nodes: int, policy: str, tag: str) -> None:
-    with leader_of(nodes, 256, policy, container_mb=512) as client:
+    with leader_of(nodes, 192, policy, container_mb=512) as client:
         overwrite_during_snapshots(client, fill(client, 0.95, 10_000, tag), 10_000, rounds=3)
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])
 def test_data_that_grows_during_snapshots_in_a_container_meets_the_limit(policy: str) -> None:
-    with leader_of(1, 256, policy, container_mb=512) as client:
+    with leader_of(1, 192, policy, container_mb=512) as client:
         fill(client, 0.9, 10_000, "")
         first = facts(client)["ironkv_snapshot_index"]
         most_keys = 0
@@ -176,5 +136,5 @@ def test_data_that_grows_during_snapshots_in_a_container_meets_the_limit(policy:
             client.call("BGSAVE", "SCHEDULE")
             write(client, [f"new:{part}:{number}" for number in range(1_000)], 10_000)
             most_keys = max(most_keys, int(client.call("DBSIZE")))  # type: ignore[call-overload]
-        assert (most_keys - SESSIONS) * 10_000 < (256 + 64) * MB - int(facts(client)["used_memory_startup"])
+        assert (most_keys - SESSIONS) * 10_000 < (192 + 64) * MB
         assert facts(client)["ironkv_snapshot_index"] != first, "a full cache gets its snapshots"

@@ -152,11 +152,12 @@ def test_start_status_test_logs_and_stop_work(script: Script) -> None:
     assert shown.returncode == 0
     assert shown.stdout.strip()
 
-    with script.nodes[0].connect() as client:
-        client.call("CONFIG", "SET", "maxmemory", "10mb")
+    for node in script.nodes:
+        with node.connect() as client:
+            client.call("CONFIG", "SET", "maxmemory", 1)
     sick = script.run("status")
     assert (sick.returncode, sick.stdout.count("✅ RUNNING")) == (1, 3)
-    assert "✗ node1 has a maxmemory of" in sick.stdout
+    assert "refuses commands that add data: maxmemory" in sick.stdout
     assert "✓" not in sick.stdout
 
     assert script.run("stop").returncode == 0

@@ -192,7 +192,7 @@ def test_memory_limit_of_the_pod_sets_maxmemory(monkeypatch: pytest.MonkeyPatch,
     toml = tmp_path / "pod.toml"
     toml.write_text(one(found, "ConfigMap")["data"]["ironkv-0.toml"])
     settings = sources.load(["--config", str(toml)], {**image_environment(), "IRONKV_NODE_ID": "ironkv-0"})
-    assert settings.limits.maxmemory == 4 << 30
+    assert settings.limits.maxmemory == (4 << 30) - cgroups.PROCESS_BYTES
 
 
 def test_new_nodes_do_not_restart_the_others() -> None:

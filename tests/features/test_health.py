@@ -83,18 +83,6 @@ def test_only_starts_after_a_crash_are_reported(make_cluster: Maker, is_orderly:
     assert subjects & {"elections", "restarts"} == (set() if is_orderly else {"elections", "restarts"})
 
 
-def test_the_log_says_that_maxmemory_leaves_no_room(
-    make_cluster: Maker, caplog: pytest.LogCaptureFixture
-) -> None:
-    cluster = make_cluster(1, maxmemory=1 << 20).boot()
-    client = cluster.elect().client()
-    assert caplog.text.count("without any keys, so it cannot store data") == 1
-    for limit in ("100gb", "0", "2mb"):
-        client.ask(f"CONFIG SET maxmemory {limit}")
-        cluster.advance(2_100)
-    assert caplog.text.count("without any keys, so it cannot store data") == 2
-
-
 def test_proxies_that_die_or_lack_the_leader_are_found(make_cluster: Maker) -> None:
     cluster = make_cluster(1).boot()
     node = cluster.elect()

@@ -287,19 +287,11 @@ def change_feed_whose_key_is_no_stream(directory: Path) -> Iterator[Node]:
         wait_until_healthy(node)
 
 
-@sick("error", "memory", "without any key")
-def maxmemory_below_an_empty_follower(directory: Path) -> Iterator[Node]:
-    with healthy(directory) as cluster:
-        victim, other = cluster.followers()
-        call(victim, "CONFIG", "SET", "maxmemory", "10mb")
-        yield other
-
-
-@sick("error", "memory", "without any key", quick=True)
+@sick("error", "writes", "maxmemory is reached", quick=True)
 def maxmemory_below_an_empty_cache(directory: Path) -> Iterator[Node]:
     with healthy(directory, 1, limits={"maxmemory_policy": "allkeys-lru"}) as cluster:
         node = cluster.nodes[0]
-        call(node, "CONFIG", "SET", "maxmemory", "10mb")
+        call(node, "CONFIG", "SET", "maxmemory", 1)
         yield node
         call(node, "CONFIG", "SET", "maxmemory", "200mb")
         wait_until_healthy(node)

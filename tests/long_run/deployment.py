@@ -241,7 +241,7 @@ class Deployment:
         bind = self._host_of(node_id) if self._network else "127.0.0.1"
         settings = tomllib.loads(production.settings_file(self._secrets))
         del settings["cluster"]["nodes"]
-        del settings["limits"]["maxmemory"]  # the default is half of the container, whose size changes
+        del settings["limits"]["maxmemory"]  # the default follows from the container, whose size changes
         settings["server"]["users"] += f"{USER} on >{PASSWORD} ~app:* +@all -@admin -@dangerous\n"
         own: Sections = {
             "node": {"data_dir": f"disk-of-{node_id}/data"},
@@ -464,7 +464,8 @@ class Deployment:
         fields = self._info_of(program)
         disk -= sum(int(fields.get(f"ironkv_{part}_bytes_free", 0)) for part in ("journal", "snapshot"))
         role = "leader" if program in self._leaders else "follower"
-        return {**found, "role": role, "disk": disk, "used_memory": int(fields.get("used_memory", 0))}
+        allocated = fields.get("allocator_allocated", fields.get("used_memory", 0))  # its name up to 0.7.0
+        return {**found, "role": role, "disk": disk, "allocated_memory": int(allocated)}
 
     def _info_of(self, node: Node) -> dict[str, str]:
         """Return fields of a node's INFO. Raises OSError, ErrorReply."""

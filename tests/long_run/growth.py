@@ -19,8 +19,8 @@ from typing import Final, NamedTuple
 from tests.long_run.recording import FAULTS_BEGIN, FAULTS_END, Recording
 
 MB: Final = 1 << 20
-TOLERANCES: Final = {"memory": 1 * MB, "used_memory": 1 * MB, "files": 3, "disk": 1 * MB}
-"""`memory` is resident. If it grows while a node's `used_memory` does not, the heap is fragmented."""
+TOLERANCES: Final = {"memory": 1 * MB, "allocated_memory": 1 * MB, "files": 3, "disk": 1 * MB}
+"""`memory` is resident. If it grows while a node's `allocated_memory` does not, the heap is fragmented."""
 KILLED_MEMORY_TOLERANCE: Final = 3 * MB
 """The memory of a program that is killed also depends on what each of its processes has happened to do."""
 SAMPLES_MIN: Final = 20

@@ -51,9 +51,9 @@ FIELD_EXPIRY: Final = ("tests/state/types/test_field_expiry.py",)
 EQUAL_FORMS: Final = ("tests/state/test_equal_forms.py",)
 CLAIMING: Final = ("tests/features/blocking/test_claiming.py",)
 GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
-LAZY_FREE: Final = ("tests/features/memory/test_lazy_free.py",)
 PRESSURE: Final = ("tests/features/memory/test_pressure.py",)
-HELD_MEMORY: Final = ("tests/features/memory/test_held_memory.py",)
+COUNTED_SIZE: Final = ("tests/features/memory/test_counted_size.py",)
+SIZE_COUNT: Final = ("tests/state/keyspace/test_size_count.py",)
 DEFAULT_LIMIT: Final = ("tests/features/memory/test_default_limit.py",)
 UNDO_POINT: Final = ("tests/replication/test_undo_point.py",)
 WRITE_PACING: Final = ("tests/replication/test_write_pacing.py",)
@@ -99,27 +99,63 @@ class Plant(NamedTuple):
 
 
 PLANTS: Final = (
+    # -- the counted size
+    Plant(
+        "size: a write changes a structure that is not open",
+        "state/keyspace/database.py",
+        "key not in self.size.opened or self.is_draft",
+        "self.is_draft",
+        SIZE_COUNT,
+    ),
+    Plant(
+        "size: an unpacked value counts in full",
+        "state/keyspace/size_count.py",
+        "(index, key) in waiting and",
+        "False and",
+        COUNTED_SIZE,
+    ),
+    Plant(
+        "size: a removed deadline still counts",
+        "state/keyspace/database.py",
+        "        self.size.bytes -= DEADLINE_BYTES\n",
+        "",
+        SIZE_COUNT,
+    ),
+    Plant(
+        "size: keys are settled while a handler runs",
+        "state/keyspace/keyspace.py",
+        "if self.applying:",
+        "if False:",
+        SIZE_COUNT,
+    ),
+    Plant(
+        "size: search indexes do not count",
+        "state/keyspace/keyspace.py",
+        "size += derived.size_bytes",
+        "pass",
+        COUNTED_SIZE,
+    ),
+    Plant(
+        "size: deletes leave their hash tables",
+        "state/types/sparse_tables.py",
+        "if table.__sizeof__() >",
+        "if 0 >",
+        SIZE_COUNT,
+    ),
+    Plant(
+        "a write is refused for memory that garbage holds",
+        "server/admission.py",
+        "self._keyspace.free_garbage_now()",
+        "pass",
+        PRESSURE,
+    ),
     # -- the side effects of snapshots, and the default of maxmemory
     Plant(
-        "held memory: a snapshot's old values count as data",
-        "features/memory/counted_memory.py",
-        "max(whole - held, 0)",
-        "whole",
-        HELD_MEMORY,
-    ),
-    Plant(
-        "held memory: data that grows during a snapshot counts as held",
-        "features/memory/counted_memory.py",
-        "if self._data is None or self._is_estimate_due(whole, share):",
-        "if self._data is None:",
-        HELD_MEMORY,
-    ),
-    Plant(
-        "held memory: values that are still in use count as held",
-        "features/memory/held_memory.py",
-        "[*compress(distinct.values(), is_unshared)]",
-        "[each for each in distinct.values() if isinstance(each, bytes | list | dict)]",
-        HELD_MEMORY,
+        "default maxmemory: a full cache of version 0.7.0 loses it",
+        "features/memory/default_limit.py",
+        "default + PROCESS_BYTES + margin // 8",
+        "default + margin // 8",
+        DEFAULT_LIMIT,
     ),
     Plant(
         "write pacing: the leader ignores its own allowance",
@@ -250,7 +286,7 @@ PLANTS: Final = (
     Plant(
         "default maxmemory: a full cache loses it at a restart",
         "features/memory/default_limit.py",
-        "default + (margin if has_fitted else 0)",
+        "COUNTED_OVER_MEASURED * (default + margin) if has_fitted else default",
         "default",
         DEFAULT_LIMIT,
     ),
@@ -1951,10 +1987,10 @@ PLANTS: Final = (
         ("tests/features/scripts/test_scripts.py",),
     ),
     Plant(
-        "a full leader counts its keys for each refused write",
+        "a full leader looks for victims for each refused write",
         "features/memory/memory.py",
-        "applied == self._rechecked_index and began_s < self._rechecks_from_s",
-        "False",
+        "applied != self._rechecked_index",
+        "True",
         ("tests/features/memory/test_eviction.py",),
     ),
     Plant(
@@ -2861,60 +2897,11 @@ PLANTS: Final = (
         GARBAGE,
     ),
     Plant(
-        "garbage: a value that is in use counts as freed",
-        "state/keyspace/garbage.py",
-        "heap.size for heap in self.heaps.values() if not heap.is_in_use",
-        "heap.size for heap in self.heaps.values()",
-        GARBAGE,
-    ),
-    Plant(
         "garbage: flushed databases pile up in front of the timer",
         "state/machine/state_machine.py",
         "len(keyspace.garbage.flushed) > 1",
         "False",
         GARBAGE,
-    ),
-    Plant(
-        "garbage counts against maxmemory",
-        "features/memory/counted_memory.py",
-        "used = max(used - garbage.pending_bytes, 0)",
-        "pass",
-        LAZY_FREE,
-    ),
-    Plant(
-        "writes get the room that deleted data is only estimated to free",
-        "features/memory/headroom.py",
-        " - used - memory.uncertain",
-        " - used",
-        LAZY_FREE,
-    ),
-    Plant(
-        "a write is refused for memory that garbage holds",
-        "server/admission.py",
-        "if not self.fits(needs) and self.memory.current.free_garbage_now():",
-        "if False:",
-        LAZY_FREE,
-    ),
-    Plant(
-        "keys are evicted for garbage that is larger than its estimate",
-        "features/memory/eviction.py",
-        "self._correct(max(min(expected, used), used - garbage))",
-        "self._correct(used)",
-        LAZY_FREE,
-    ),
-    Plant(
-        "an estimate evicts keys far below the limit",
-        "features/memory/eviction.py",
-        "memory.forget()",
-        "pass",
-        ("tests/features/memory/test_eviction.py",),
-    ),
-    Plant(
-        "the first elements of a victim stand for all",
-        "features/memory/eviction.py",
-        "footprint(value, SAMPLES)",
-        "footprint(value, 5)",
-        ("tests/features/memory/test_eviction.py",),
     ),
     Plant(
         "a cache ignores the free memory of its followers",
@@ -3061,8 +3048,8 @@ PLANTS: Final = (
     Plant(
         "a snapshot does not learn that a long string is changed in place",
         "state/keyspace/database.py",
-        "self.touch(slot)\n        values = self.values[slot]\n        if not self.is_draft:",
-        "pass\n        values = self.values[slot]\n        if not self.is_draft:",
+        "self.touch(slot)\n        values = self.values[slot]\n        self.size.bytes += max(",
+        "pass\n        values = self.values[slot]\n        self.size.bytes += max(",
         LONG_STRINGS,
     ),
     Plant(
@@ -3835,7 +3822,7 @@ PLANTS: Final = (
     Plant(
         "V8: an import fills the target up to maxmemory",
         "features/memory/headroom.py",
-        "else import_limit(limit, memory.empty)",
+        "else import_limit(limit, EMPTY_BYTES)",
         "else limit",
         LARGE_VALUES,
     ),
@@ -4189,8 +4176,8 @@ PLANTS: Final = (
     Plant(
         "V8: the plan takes all keys for equally large",
         "modules/shards/cli/shard_requirements.py",
-        "        data = min((_counted(node)",
-        "        sizes = keys_by_slot\n        data = min((_counted(node)",
+        "        data = min((node.counted_memory",
+        "        sizes = keys_by_slot\n        data = min((node.counted_memory",
         ("tests/modules/shards/cli/test_shard_plan.py",),
     ),
     Plant(

@@ -17,7 +17,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.state.commands.table import Command
 from ironkv.state.keyspace import slot_codec
-from tests.features.memory.test_eviction import KEY_BYTES, installed_gauge
+from tests.features.memory.test_eviction import KEY_BYTES
 from tests.node.virtual import Client, Cluster, Maker
 from tests.state.commands.syntax import FILL, KEYS, request, syntaxes
 
@@ -55,7 +55,7 @@ TELLING = [
 @pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_random_commands_do_not_stop_a_node(
-    seed: int, make_cluster: Maker, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    seed: int, make_cluster: Maker, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.ERROR)
     chance = Random(seed)
@@ -64,8 +64,6 @@ def test_random_commands_do_not_stop_a_node(
         on_follower_write=chance.choice(("forward", "reject", "readonly", "redirect")),
         **chance.choice(LIMITS),
     ).boot()
-    if cluster.limits.get("maxmemory") == FEW_KEYS:
-        installed_gauge(cluster, monkeypatch)
     crowd = Crowd(cluster, chance)
     for step in range(STEPS):
         if step % 25 == 0:

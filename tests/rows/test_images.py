@@ -1,6 +1,6 @@
 """After any request, the snapshot, the digest and the load of a key cost only a multiple of its memory.
 
-A trial measures a write, but not what its result costs later. `maxmemory` counts a string once, however many
+A trial measures a write, but not what its result costs later. A string takes memory once, however many
 references it has. An image repeats the string for each of them, and a load makes as many copies.
 """
 

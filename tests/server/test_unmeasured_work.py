@@ -16,7 +16,6 @@ from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.transactions import watched_keys
 from ironkv.modules.search.state import indexer
 from ironkv.state.commands import fills
-from ironkv.state.commands.admin.memory import SAMPLES, footprint
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.types.definitions import stream_type
 from ironkv.state.types.overlay import OverlayList
@@ -116,7 +115,7 @@ def test_measuring_the_memory_does_not_visit_the_fields_of_a_stream(node: Virtua
     node.client().ask("XADD s 1" + " field value" * 1_000)
     stream = node.keyspace.database(0).look_at(b"s")
     with mock.patch.object(stream.entries.blocks[0], "fields", None):
-        assert footprint(stream, SAMPLES) > 50_000
+        assert stream.size_bytes() > 50_000
 
 
 def test_replay_keeps_no_requests_for_the_slow_log(make_cluster: Maker) -> None:

@@ -1,7 +1,7 @@
 """Campaign: one large key goes through all that copies a value, on nodes that have little memory.
 
 The first shard has one node, and the second one has three. Each node has 512 MB (RLIMIT_DATA) and a
-`maxmemory` of 256 MB. A stage raises AssertionError if a node ends, or if the key is not what it was.
+`maxmemory` of 192 MB. A stage raises AssertionError if a node ends, or if the key is not what it was.
 """
 
 from __future__ import annotations
@@ -21,12 +21,13 @@ from typing import Any, Final, NamedTuple
 
 from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.state.slots import slot_of
+from ironkv.system.cgroups import safe_maxmemory
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
 from tests.cluster.limited_node import TURNS
 from tests.sizes.keys import KEY, MB, Kind
 
 MEMORY_MB: Final = 512
-MAXMEMORY: Final = 256 * MB
+MAXMEMORY: Final = safe_maxmemory(MEMORY_MB * MB)
 STEPS: Final = 10
 """Steps in which a key grows to its size. This is also the number of long elements."""
 TIMEOUT_S: Final = 300.0
@@ -226,10 +227,7 @@ class Campaign:
         """Return the memory of the source's keys: the lower of two measures that may both be too high."""
         _call(self._source, "MEMORY", "PURGE")
         fields = info(_call(self._source, "INFO", "memory"))
-        unrelated = int(fields["used_memory_startup"]) + int(fields["mem_not_counted_for_evict"])
-        return min(
-            int(fields["used_memory"]) - unrelated, _resident(self._source) - self._empty[self._source]
-        )
+        return min(int(fields["used_memory_dataset"]), _resident(self._source) - self._empty[self._source])
 
     def _snapshot(self, node: Node) -> None:
         """Take a snapshot while the slot of the large key is written."""

@@ -200,7 +200,7 @@ def test_full_nodes_in_containers_survive_huge_requests(tmp_path: Path) -> None:
             pytest.skip(f"NOT TESTED: {error}")
         stack.enter_context(cluster)
         with cluster.wait_for_leader(TIMEOUT_S).connect(TIMEOUT_S) as client:
-            add_strings(client, 20, 10 << 20)
+            add_strings(client, 19, 10 << 20)
         cluster.wait_until_level(TIMEOUT_S)
         for node in cluster.nodes:
             for megabytes in (40, 55, 62):

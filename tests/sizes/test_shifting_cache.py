@@ -29,7 +29,7 @@ def write_phase(client: Client, prefix: int, sizes: tuple[int, int]) -> None:
         used = [f"{prefix}:{choose.randrange(count)}" for _ in range(step // 5)]
         used += [f"0:{choose.randrange(2_000) * 500}" for _ in range(20)]  # these pin their pages
         assert set(map(str, client.pipeline([*writes, ["TOUCH", *used]])[:-1])) == {"OK"}
-    assert int(info(client.call("INFO"))["used_memory"]) > 110 * MB, "the cache keeps its floor"
+    assert int(info(client.call("INFO"))["used_memory"]) > 56 * MB, "the cache keeps its floor"
 
 
 @pytest.mark.nightly

@@ -22,6 +22,7 @@ import pytest
 from ironkv.errors import CommandError
 from ironkv.state.commands.table import WRITE, find
 from ironkv.state.keyspace.draft import Draft
+from ironkv.state.keyspace.size_count import SizeCount
 from ironkv.state.keyspace.slot_codec import decode_slot, encode_slot
 from ironkv.state.slots import slot_of
 from ironkv.state.tables import encoding_limits, feature_level
@@ -116,6 +117,7 @@ def reload(local: Local) -> None:
     """Replace the keys by those of their image. `slot_codec.reread` would take a hundred times as long."""
     image = image_of(local)
     local.db.values[SLOT] = {}
+    local.db.size = SizeCount()
     local.db.field_deadlines = Deadlines()
     decode_slot(local.db, SLOT, image)
 

@@ -52,10 +52,10 @@ def test_maxmemory_is_half_of_the_machine_or_of_a_lower_limit_unless_configured(
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (resource.RLIM_INFINITY,) * 2)
     monkeypatch.setattr(cgroups, "memory_limit", lambda: 4 * GIB)
     monkeypatch.setattr(cgroups, "machine_bytes", lambda: 16 * GIB)
-    assert sources.load([], {}).limits.maxmemory == 2 * GIB
+    assert sources.load([], {}).limits.maxmemory == 2 * GIB - cgroups.PROCESS_BYTES
     assert sources.load([], {"IRONKV_LIMITS_MAXMEMORY": "0"}).limits.maxmemory == 0
     for limit in (64 * GIB, None):
         monkeypatch.setattr(cgroups, "memory_limit", lambda limit=limit: limit)
-        assert sources.load([], {}).limits.maxmemory == 8 * GIB
+        assert sources.load([], {}).limits.maxmemory == 8 * GIB - cgroups.PROCESS_BYTES
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (2 * GIB, 2 * GIB))
-    assert sources.load([], {}).limits.maxmemory == GIB
+    assert sources.load([], {}).limits.maxmemory == GIB - cgroups.PROCESS_BYTES

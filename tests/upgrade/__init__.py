@@ -5,6 +5,7 @@
     test_remedy             such data loads once the previous version has taken a snapshot of it
     test_acl_names          both versions agree about each ACL rule that a leader logs
     test_rolling_upgrade    the nodes of a running cluster are upgraded one by one (nightly)
+    test_full_cache         a full cache keeps its limit when the meaning of `maxmemory` changes (nightly)
     record                  writes those directories; it runs with the previous version's package
 
 After a release, name it below, adapt the imports of `record`, and run `python -m tests.upgrade`. Never record

@@ -98,7 +98,7 @@ DIFFERING: Final = {
     "SLOWLOG": "the fast commands of one pipeline or log entry are timed together, and each is given an equal share of that time",
     "MEMORY MALLOC-STATS": "like a Redis without jemalloc",
     "MEMORY STATS": "only fields that apply to IronKV",
-    "MEMORY USAGE": "an estimate of the memory that the value takes in Python",
+    "MEMORY USAGE": "the bytes that the key counts against `maxmemory`; SAMPLES has no effect",
     "MODULE LIST": "names the built-in `search`, `ReJSON` and `bf`",
     "OBJECT ENCODING": "for a string, reports the encoding that Redis would give the same value after a SET. Unlike in Redis, neither a change such as APPEND nor a long key name by itself makes a string `raw`",
     "OBJECT IDLETIME": "returns 0 unless an LRU policy is set, because only then is the time of access recorded",

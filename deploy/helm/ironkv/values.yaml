@@ -79,7 +79,7 @@ persistence:
 
 resources:
   # A node uses one core. It holds all data in memory, and during a snapshot a second copy of changed data. maxmemory is
-  # half of limits.memory, unless settings.limits.maxmemory is set.
+  # half of limits.memory minus 64Mi, unless settings.limits.maxmemory is set.
   requests: {cpu: "1", memory: 1Gi}
   limits: {memory: 4Gi}
 

@@ -8,7 +8,7 @@ from typing import Final
 from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import RECENTLY, NodeStatus
 from ironkv.storage.disk_space import NETWORK
-from ironkv.system.cgroups import DATA_SHARE
+from ironkv.system.cgroups import DATA_SHARE, safe_maxmemory
 from ironkv.system.open_files import clients_within
 from ironkv.system.units import size
 
@@ -95,26 +95,30 @@ def _memory(node: NodeStatus) -> Iterator[Finding]:
     whole = node.number("total_system_memory")
     limit = node.number("host_memory_limit")
     maximum = min(each for each in (limit, whole) if each > 0) if max(limit, whole) > 0 else 0
+    maxmemory = node.number("maxmemory")
+    safe = safe_maxmemory(maximum)
+    if "used_memory_dataset" not in node.info:  # in version 0.7.0, maxmemory includes the empty process
+        safe = int(DATA_SHARE * maximum)
     # Without maxmemory, the whole process counts: a table that doubles cannot use fragmented memory.
-    data = node.number("maxmemory") if node.number("maxmemory") > 0 else used
+    is_above_half = maxmemory > safe if maxmemory > 0 else used > DATA_SHARE * maximum
     if maximum and used > FULL * maximum:
         yield trouble(
             "memory",
             f"{node.id} uses {size(used)} of {size(maximum)} of memory, and will be OOM-killed when none is left. "
             "Lower maxmemory, delete keys, or give the node more memory",
         )
-    elif 0 < DATA_SHARE * maximum < data:
+    elif maximum and is_above_half:
         yield warning(
             "memory",
-            f"{node.id} may use {size(data)} of its {size(maximum)} of memory for data. One write to a huge "
-            f"collection can then make every node run out of memory. Set maxmemory to at most {size(int(DATA_SHARE * maximum))}, or give the node "
+            f"{node.id} may use {size(max(maxmemory, 0) or used)} of its {size(maximum)} of memory for data. One write to a huge "
+            f"collection can then make every node run out of memory. Set maxmemory to at most {size(safe)}, or give the node "
             "more memory",
         )
-    elif maximum and node.number("maxmemory") == 0:
+    elif maximum and maxmemory == 0:
         yield warning(
             "memory",
             f"{node.id} has no maxmemory. Once its data takes more than half of its {size(maximum)}, one write to a "
-            f"huge collection can make every node run out of memory. Set maxmemory to at most {size(int(DATA_SHARE * maximum))}",
+            f"huge collection can make every node run out of memory. Set maxmemory to at most {size(safe)}",
         )
     if node.number("host_memory_swapped") > SWAPPED:
         yield warning(

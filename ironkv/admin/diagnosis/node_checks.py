@@ -157,23 +157,13 @@ def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
     limit = node.number("maxmemory")
     if limit <= 0:
         return
-    used = node.number("used_memory") - max(node.number("mem_not_counted_for_evict"), 0)
-    empty = node.number("used_memory_startup")
-    if not node.keys:
-        empty = max(empty, used)
+    used = node.counted_memory
     evicts = node.info.get("maxmemory_policy") != "noeviction"
     evicts |= bool(node.config.get("limits.maxmemory_policy_by_db"))
-    if limit <= empty:
-        yield trouble(
-            "memory",
-            f"{node.id} has a maxmemory of {size(limit)}, but needs {size(empty)} without any key, so it "
-            f"can store nothing as leader. Raise maxmemory by {size(empty)}, both with CONFIG SET and in "
-            "the settings file",
-        )
-    elif used > NEAR * limit and not evicts and node.info.get("ironkv_writes_refused", "no") == "no":
+    if used > NEAR * limit and not evicts and node.info.get("ironkv_writes_refused", "no") == "no":
         yield warning(
             "memory",
-            f"{node.id} uses {size(used)} of memory. As leader, it refuses writes once it reaches its "
+            f"{node.id} has {size(used)} of data. As leader, it refuses writes once it reaches its "
             f"maxmemory of {size(limit)}. Delete keys, "
             f"or raise maxmemory{_everywhere(node)}",
         )

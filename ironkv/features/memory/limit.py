@@ -1,9 +1,9 @@
 """Memory limit: lowers `limits.maxmemory` to fit the container, and shrinks a cache that is fragmented.
 
-A write can be refused for two reasons: the memory in use exceeds `maxmemory`, or a voting node has too little
+A write can be refused for two reasons: the data exceeds `maxmemory`, or a voting node has too little
 free memory. Fragmentation makes these two differ. Python keeps objects of up to 512 bytes in separate pages,
 and rarely returns those pages. So if the values of a cache grow from 200 bytes to 5 kB, the resident size
-nearly doubles while the memory in use stays the same. A cache that evicted only for `maxmemory` would then
+nearly doubles while the size of the data stays the same. A cache that evicted only for `maxmemory` would then
 refuse writes forever, so it also evicts when free memory is low (decision 69).
 """
 
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.features.memory import machine_memory
 from ironkv.system import units
-from ironkv.system.cgroups import DATA_SHARE, process_limit, ulimit_on_data
+from ironkv.system.cgroups import PROCESS_BYTES, process_limit, safe_maxmemory, ulimit_on_data
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 CACHE_SHARE: Final = 0.75
-"""Fraction of a container's usable memory that a cache may fill. The rest allows for fragmentation."""
+"""Fraction of a container's usable memory that a cache's process may fill. The rest is for fragmentation."""
 HEADROOM: Final = 16 << 20
 """Free bytes on the fullest voting node at which a cache has shrunk to its minimum size, the *floor*."""
 BUFFERS: Final = 16 << 20
@@ -31,28 +31,27 @@ SLOPE: Final = 3
 """Bytes that a cache may hold above its floor for each free byte above `HEADROOM`."""
 
 
-def cache_size(maxmemory: int, empty: int, free: int) -> int:
-    """Return the memory use in bytes above which keys are evicted.
+def cache_size(maxmemory: int, free: int) -> int:
+    """Return the size of the data in bytes above which keys are evicted.
 
-    `empty` is the memory use of a node without keys, and `free` the free memory of the fullest voting node.
+    `free` is the free memory of the fullest voting node.
 
     Evicting keys hardly lowers the resident size. It mostly frees blocks inside pages that stay resident. A
     cache that evicted until enough memory was free would therefore end up empty. Instead, the size of the
     cache falls linearly with the free memory, down to a floor. The floor is two thirds of `maxmemory`. It is
     lower if the container could not hold that much in addition to the pages of a previous full cache.
     """
-    return min(_floor(maxmemory, empty) + SLOPE * max(free - HEADROOM, 0), maxmemory)
+    return min(_floor(maxmemory) + SLOPE * max(free - HEADROOM, 0), maxmemory)
 
 
-def free_for_full_cache(maxmemory: int, empty: int) -> int:
+def free_for_full_cache(maxmemory: int) -> int:
     """Return the free bytes below which `cache_size` is less than `maxmemory`."""
-    return HEADROOM + (maxmemory - _floor(maxmemory, empty)) // SLOPE
+    return HEADROOM + (maxmemory - _floor(maxmemory)) // SLOPE
 
 
-def _floor(maxmemory: int, empty: int) -> int:
-    data = maxmemory - empty
-    floor = min(maxmemory * 2 // 3, machine_memory.usable_in_container() - HEADROOM - BUFFERS - data)
-    return max(floor, empty + data // 4)
+def _floor(maxmemory: int) -> int:
+    beside_old_pages = machine_memory.usable_in_container() - PROCESS_BYTES - HEADROOM - BUFFERS - maxmemory
+    return max(min(maxmemory * 2 // 3, beside_old_pages), maxmemory // 4)
 
 
 class ReachableLimit:
@@ -62,8 +61,8 @@ class ReachableLimit:
         self._settings = settings
         self._configured = settings.limits.maxmemory
         """The configured or default limit in bytes. It applies again if the container grows."""
-        self._without_machine = int((process_limit() or 0) * DATA_SHARE)
-        """The default of version 0.6.0: half of the container or `ulimit`, and no limit without either."""
+        self._without_machine = safe_maxmemory(process_limit() or 0)
+        """The default that follows from the container or `ulimit` alone; 0 (no limit) without either."""
         self.is_default_of_machine = (
             settings.has_default_maxmemory and self._configured != self._without_machine
         )
@@ -75,7 +74,7 @@ class ReachableLimit:
         self.is_default_of_machine = False
 
     def ignore_machine(self) -> None:
-        """Replace the default by half of the container or `ulimit`, or by no limit if there is neither."""
+        """Replace the default by that for the container or `ulimit`, or by no limit if there is neither."""
         self._settings.change({"limits.maxmemory": self._without_machine})
         self.note_configured()
 
@@ -86,11 +85,11 @@ class ReachableLimit:
         container = machine_memory.container_size()
         if container is not None:
             highest = machine_memory.usable_in_container() * (CACHE_SHARE if is_cache else 1)
-            limit = min(limit, int(max(highest, container * DATA_SHARE)))
+            limit = min(limit, max(int(highest) - PROCESS_BYTES, safe_maxmemory(container)))
         # All fragmented address space counts against `ulimit -d`, so a cache may use only the default share
         # of that limit.
         if is_cache and (ulimit := ulimit_on_data()) is not None:
-            limit = min(limit, int(ulimit * DATA_SHARE))
+            limit = min(limit, safe_maxmemory(ulimit))
         if limit == self._settings.limits.maxmemory:
             return
         self._settings.change({"limits.maxmemory": limit})

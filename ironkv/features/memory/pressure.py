@@ -33,10 +33,8 @@ HELD_MIN: Final = machine_memory.RESERVE
 class MemoryPressure:
     """The check that frees garbage immediately, and aborts a running snapshot, when memory runs short."""
 
-    def __init__(self, group: Group, empty: int, is_cache: Callable[[], bool]) -> None:
-        """Register the checks. `empty` is the memory use in bytes of the process without any keys."""
+    def __init__(self, group: Group, is_cache: Callable[[], bool]) -> None:
         self._limits = group.settings.limits
-        self._empty = empty
         self._is_cache = is_cache
         self._first_size = 0
         """Process size at the first measurement during the current snapshot or comparison; 0 if none runs."""
@@ -101,7 +99,7 @@ class MemoryPressure:
         """Return the bytes that must stay free so that no write is refused, and no cache shrinks."""
         needed = HEADROOM
         if self._limits.maxmemory and self._is_cache():
-            needed = free_for_full_cache(self._limits.maxmemory, self._empty)
+            needed = free_for_full_cache(self._limits.maxmemory)
         return needed + HEADROOM
 
 

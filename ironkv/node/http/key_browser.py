@@ -163,7 +163,7 @@ async def describe(run: RunCommand, asked: ValueRequest) -> dict[str, object]:
     if asked.reverse is None:
         asked.reverse = form.paging is Paging.IDS
     memory, encoding = await asyncio.gather(
-        call(run, int, b"MEMORY", b"USAGE", key, b"SAMPLES", b"%d" % form.memory_samples),
+        call(run, int, b"MEMORY", b"USAGE", key),
         call(run, bytes, b"OBJECT", b"ENCODING", key),
     )
     page, page_size, length = await _page(run, asked, form, memory)

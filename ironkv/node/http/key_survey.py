@@ -11,11 +11,9 @@ import heapq
 import re
 from collections.abc import Iterable
 from itertools import islice
-from sys import getsizeof
-from typing import Any, Final
+from typing import Final
 
-from ironkv.state.commands.admin.memory import KEY_BYTES, footprint
-from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.system import clock
 
@@ -23,8 +21,6 @@ STEP_NS: Final = 3_000_000
 """Time of one step, once a second. Clients wait for it."""
 STRIDE: Final = 6_481
 """Distance between two visited slots. It is odd, so a pass reaches all of them."""
-SAMPLES: Final = 5
-"""Elements by which the memory of a collection is estimated, as in MEMORY USAGE."""
 KEPT: Final = 10
 SLOT_KEYS_MAX: Final = 4_096
 """Keys of one slot that are measured. A hash tag may put a million there, which would take seconds."""
@@ -68,13 +64,14 @@ class KeySurvey:
         until = clock.stopwatch_ns() + STEP_NS
         owned = keyspace.database(0).owned
         for index, key in hottest:
-            if (value := keyspace.database(index).values[slot_of(key)].get(key)) is not None:
-                self._big[index, key] = KEY_BYTES + getsizeof(key) + footprint(value, SAMPLES)
+            database = keyspace.database(index)
+            if key in database.values[slot_of(key)]:
+                self._big[index, key] = database.bytes_of_key(key)
         databases = keyspace.used()
         # Read the clock only after every eighth slot, because that costs as much as visiting several keys.
         while self._visited % 8 or clock.stopwatch_ns() < until:
             for database in databases if owned[self._slot] else ():
-                self._visit(database.index, database.values[self._slot])
+                self._visit(database, self._slot)
             self._slot = (self._slot + STRIDE) % SLOTS
             self._visited += 1
             if self._visited == SLOTS:
@@ -90,16 +87,15 @@ class KeySurvey:
         self._big = self._top()
         self._size_min = min(self._big.values()) if len(self._big) == KEPT else 0
 
-    def _visit(self, index: int, values: dict[bytes, Any]) -> None:
+    def _visit(self, database: Database, slot: int) -> None:
+        values = database.values[slot]
         prefixes = self._prefixes
         size_min = self._size_min
         weight = len(values) // SLOT_KEYS_MAX + 1
         for key in islice(values, 0, None, weight):
-            value = values[key]
-            size = getsizeof(value) if type(value) is bytes else footprint(value, SAMPLES)
-            size += KEY_BYTES + getsizeof(key)
+            size = database.bytes_of_key(key)
             if size > size_min:
-                self._big[index, key] = size
+                self._big[database.index, key] = size
             name = prefix_of(key)
             if name not in prefixes and len(prefixes) >= PREFIXES_MAX:
                 name = b""

@@ -113,9 +113,9 @@ def _node(stats: Stats) -> Iterator[Metric]:
         "Resident set size (RSS) of the process, including memory-mapped files.",
         memory["resident"],
     )
-    yield gauge("memory_used_bytes", "used_memory of INFO, which maxmemory limits.", memory["used"])
+    yield gauge("memory_used_bytes", "Size of the data, which maxmemory limits.", memory["used"])
     yield gauge("memory_limit_bytes", "Value of maxmemory; 0 means no limit.", memory["limit"])
-    yield gauge("memory_peak_bytes", "Highest value of used_memory so far.", memory["peak"])
+    yield gauge("memory_peak_bytes", "Largest size of the data so far.", memory["peak"])
     yield gauge("log_failing", "1 while the node cannot write its log file.", bool(stats["log"]["error"]))
     yield counter("log_lost_lines_total", "Log lines that could not be written.", stats["log"]["lost_lines"])
     if stats["tls"]:

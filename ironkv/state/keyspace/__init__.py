@@ -11,6 +11,7 @@ Reading order
     draft               a private view on which a script runs
     slot_codec          the image of a slot in a snapshot, and digests
     slot_counts         cached numbers of keys and deadlines
+    size_count          the size that counts against `maxmemory`; this is not replicated
     garbage             frees large values in slices; this is not replicated
     counters            statistics; these are not replicated
     accesses, victims   which keys are evicted first; this is not replicated

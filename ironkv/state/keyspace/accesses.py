@@ -5,7 +5,7 @@ They are not state, and no write may depend on them. A database has records only
 
 A key gets its record when it is created, and the record shares the key's name object. If a later request
 added the record, it would store a second copy of the name. Overwriting or reading small keys would then take
-about 100 more bytes per key, and make a nearly full node evict keys.
+about 100 more bytes per key, which `maxmemory` does not count.
 
 Keys that are older than the recording, for example those of a snapshot, count as last used when the recording
 began. They get their records slot by slot: when a slot is first used, or else within about two minutes.
@@ -19,6 +19,7 @@ from itertools import repeat
 from typing import Final, TypeAlias
 
 from ironkv.state.slots import SLOTS
+from ironkv.state.types.sparse_tables import shrink_if_sparse
 
 FREQUENCY_NEW: Final = 5
 """Frequency of a new key, so that it is not evicted before it can be used again (Redis: LFU_INIT_VAL)."""
@@ -84,6 +85,7 @@ class _Records:
         records = self.by_slot[slot]
         if records:
             records.pop(key, None)
+            shrink_if_sparse(records)
 
     def _turn(self) -> None:
         """Begin a turn, and make the records of the next few slots match their keys.

@@ -42,8 +42,6 @@ TAKEN_ITEMS: Final = 2_000
 """Maximum entries that are taken out of one list, dict or set at a time."""
 OBJECT_ITEMS: Final = 10
 """Number of items that take as long to free as it takes to open one object."""
-SAMPLES: Final = 16
-"""Elements from which the size of a value is estimated."""
 SLOT_KEY_BYTES: Final = 200
 """Assumed memory of each key in the dict of a flushed slot."""
 
@@ -106,10 +104,9 @@ class Garbage:
         The time for this may grow with the value, for example with the groups of a stream. No estimate covers
         that time, so a value that only gets another key must not come here.
         """
-        if self.allowance and type(value) not in _FLAT:
-            value_type = type_of(value)
-            if value_type.elements_to_free(value) >= LARGE_ELEMENTS:
-                self.add(value, value_type.footprint(value, SAMPLES), is_counted=is_counted)
+        may_wait = self.allowance and type(value) not in _FLAT
+        if may_wait and type_of(value).elements_to_free(value) >= LARGE_ELEMENTS:
+            self.add(value, value.size_bytes(), is_counted=is_counted)
 
     def add_slots(self, slots: Iterable[dict[bytes, Any] | None]) -> None:
         """Take what is large in these dicts of values or deadlines, which the caller is about to drop."""
@@ -139,11 +136,6 @@ class Garbage:
     def pending_values(self) -> int:
         """Number of values of keys that are not completely freed yet."""
         return sum(heap.is_counted and not heap.is_in_use for heap in self.heaps.values())
-
-    @property
-    def pending_bytes(self) -> int:
-        """Estimate of the bytes that will be freed. An object counts in full until nothing is left of it."""
-        return sum(heap.size for heap in self.heaps.values() if not heap.is_in_use)
 
     def free_some(self) -> None:
         """Free one slice."""

@@ -178,16 +178,35 @@ def packed(value: Value) -> Value:
     maximum = SCORED_MAX if kind is SortedSet else ELEMENTS_MAX
     if (kind is Hash or kind is Set) and maximum < length <= FLAT_ELEMENTS_MAX:
         return _flat_value(value, length)
-    if not 0 < length <= maximum:
+    if not 0 < length <= maximum or value.string_bytes > BYTES_MAX:
         return value
     (items,) = value.pieces(maximum)
-    strings = items[::2] if kind is SortedSet else items
-    if sum(map(len, strings)) > BYTES_MAX:
-        return value
     form = _BY_NAMES[kind.type_name, value.encoding()]
     if form.encoding is INTSET:
         items = [*map(int, items)]
     return PackedValue(pack_fast((form.number, items)))
+
+
+def packed_bytes(value: Structure) -> int | None:
+    """Estimate the length of `packed(value)` without packing. Return None if the value is too large for that.
+
+    The estimate is rather too low than too high, so that unpacking a value never makes a node evict keys.
+    """
+    kind = type(value)
+    if kind not in _PACKABLE:
+        return None
+    collection: Any = value
+    length = len(collection)
+    string_bytes: int = collection.string_bytes
+    if kind is SortedSet:
+        maximum = SCORED_MAX
+    else:
+        maximum = FLAT_ELEMENTS_MAX if kind is Hash or kind is Set else ELEMENTS_MAX
+    if length > maximum or string_bytes > BYTES_MAX:
+        return None
+    if kind is Set and collection.encoding() == INTSET:
+        return string_bytes // 2  # MessagePack stores numbers in binary
+    return string_bytes + length
 
 
 def _flat_value(value: Hash | Set, length: int) -> Value:

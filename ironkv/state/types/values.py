@@ -42,6 +42,13 @@ class Structure(Protocol):
     def encoding(self) -> bytes:
         """Return the name in the reply of OBJECT ENCODING, such as `listpack` or `hashtable`."""
 
+    def size_bytes(self) -> int:
+        """Return the bytes that count against `maxmemory`: about the memory that the value takes.
+
+        This is called for writes, so the time must not grow with the number of elements. The result must not
+        grow when an element is replaced by another of the same length (`keyspace.size_count`).
+        """
+
     def copy(self) -> Self:
         """Return an equal value that shares no mutable data with this one."""
 
@@ -93,8 +100,9 @@ def encoding(value: Value) -> bytes:
 def unshared(items: list[T]) -> list[T]:
     """Return a list of equal strings or numbers that are new objects.
 
-    If two keys shared their strings, the second key would take almost no memory, and `maxmemory` would not
-    notice it. After a restart each key has strings of its own, and the data might no longer fit.
+    If two keys shared their strings, the second key would take almost no memory, and the check of the
+    machine's free memory would not notice it. After a restart each key has strings of its own, and the data
+    might no longer fit.
     """
     new: list[T] = unpack_trusted(pack_fast(items))
     return new

@@ -74,14 +74,16 @@ def test_info_has_the_fields_that_clients_read(session: Session) -> None:
     assert found["cluster_enabled"] == "0"
     assert found["uptime_in_days"] == "0"
     assert found["run_id"] == session.node.server.run_id
-    assert int(found["used_memory"]) > 1 << 20
-    assert found["used_memory_human"].endswith(("M", "G"))
+    assert int(found["used_memory"]) == int(found["used_memory_startup"]) + int(found["used_memory_dataset"])
+    assert found["used_memory_human"].endswith("K")
+    assert int(found["allocator_allocated"]) > 1 << 20
+    assert 1 <= float(found["mem_fragmentation_ratio"]) < 100, "even for a node without keys"
     for name in ("process_id", "tcp_port", "connected_clients", "total_commands_processed", "aof_enabled"):
         assert found[name].isdigit(), name
 
 
-def test_used_memory_excludes_pages_of_mapped_files(session: Session, tmp_path: Path) -> None:
-    """LMDB maps its files. Otherwise every page that was read would count against `maxmemory`.
+def test_allocated_memory_excludes_pages_of_mapped_files(session: Session, tmp_path: Path) -> None:
+    """LMDB maps its files. Otherwise every page that was read would count as memory in use.
 
     After a start, that would be all of them.
     """
@@ -113,10 +115,10 @@ def test_busy_machine_does_not_delay_the_next_memory_measurement(monkeypatch: py
     monkeypatch.setattr(allocators, "allocated", wait)
     process_memory.forget()
     process_memory.bytes()
-    before = process_memory.measurements
+    before = process_memory._measured_s
     time.sleep(0.5)
     process_memory.bytes(share=0.1)
-    assert process_memory.measurements == before + 1
+    assert process_memory._measured_s > before
 
 
 def test_info_returns_the_requested_sections(session: Session) -> None:

@@ -19,7 +19,6 @@ from ironkv.replication.messages import Message
 from ironkv.server import backpressure
 from ironkv.state.commands.table import find
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
-from tests.features.memory.test_eviction import installed_gauge
 from tests.node.virtual import Client, Cluster, Maker
 
 pytestmark = pytest.mark.extended
@@ -323,11 +322,8 @@ def test_later_transactions_wait_with_the_first_one(cluster: Cluster) -> None:
     assert _codes(client.take()) == REPLIES
 
 
-def test_admission_refuses_a_single_transaction_of_a_group(
-    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_admission_refuses_a_single_transaction_of_a_group(make_cluster: Maker) -> None:
     cluster = _boot(make_cluster, maxmemory=200 << 20)
-    installed_gauge(cluster, monkeypatch)  # earlier tests may have made this process larger than the limit
     costly = ["MULTI", "INCR n", "SETRANGE large 400000000 x", "EXEC"]
     replies = _codes(_client(cluster).ask(*ADD, *costly, *ADD))
     assert replies == [OK, QUEUED, [1], OK, QUEUED, QUEUED, "-EXECABORT", OK, QUEUED, [2]]

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.features.memory import allocator
 from ironkv.state.commands.admin import process_memory
 from ironkv.testing import Cluster
 
@@ -66,19 +65,11 @@ def test_no_thread_of_a_node_has_a_heap_of_its_own() -> None:
 
 
 @pytest.mark.parametrize("blind", ["", "_small", "_mallinfo"])
-def test_allocator_that_reports_nothing_is_noticed(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, blind: str
-) -> None:
+def test_allocator_that_reports_nothing_is_noticed(monkeypatch: pytest.MonkeyPatch, blind: str) -> None:
     """mimalloc replaces pymalloc, and jemalloc the C library's allocator."""
     allocators = process_memory._Allocators
     if blind == "_small":
         monkeypatch.setattr(allocators, "_small", lambda self: 0)
     elif blind:
         monkeypatch.setattr(allocators, "allocated", allocators._small)
-    memory = process_memory._ProcessMemory()
-    memory.bytes()
-    assert memory.measurements == (0 if blind else 1)
-    monkeypatch.setattr(allocator, "process_memory", memory)
-    monkeypatch.setattr("ctypes.CDLL", lambda name: None)  # leave the allocator of the tests as it is
-    allocator.configure_allocator()
-    assert ("eviction is disabled" in caplog.text) == bool(blind)
+    assert (process_memory._ProcessMemory()._allocators is None) == bool(blind)

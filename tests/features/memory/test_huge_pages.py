@@ -89,11 +89,11 @@ def test_moved_memory_keeps_its_contents() -> None:
     data = bytes(range(256)) * (4 * HUGE // 256)
     memory.write(data)
     process_memory.bytes()
-    measured = process_memory.measurements
+    measured = process_memory._measured_s
     move_to_huge_pages()
     assert memory[:] == data
     process_memory.bytes(share=1e-9)
-    assert process_memory.measurements == measured + 1, "new resident pages do not count as used"
+    assert process_memory._measured_s > measured, "new resident pages do not count as used"
 
 
 def test_returned_pages_are_not_taken_again(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -40,5 +40,5 @@ def test_random_commands_agree_with_the_model(seed: int, monkeypatch: pytest.Mon
             assert [*stored.pieces(3)] == [*JsonDocument(text).pieces(3)]
         if chance.random() < 0.02:  # as after a restart
             image = list(slot_codec.encode_slot(local.db.values[SLOT], None))
-            local.db.values[SLOT].clear()
+            local.db.remove(KEY)
             slot_codec.decode_slot(local.db, SLOT, image)

@@ -103,7 +103,7 @@ def test_node_at_maxmemory_is_not_healthy(watched: Cluster) -> None:
     """Operators must learn of refused writes, and their cause, before clients complain."""
     node = watched.wait_for_leader()
     with node.connect() as client:
-        client.call("CONFIG", "SET", "maxmemory", "1mb")
+        client.call("CONFIG", "SET", "maxmemory", "1")
         try:
             wait_for(lambda: stats(node)["ironkv_writes_refused",] == 1, "it is told")
             reason = f"{node.id} refuses commands that add data: maxmemory is reached"

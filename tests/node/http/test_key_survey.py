@@ -8,7 +8,7 @@ import pytest
 
 from ironkv.node.http import key_survey
 from ironkv.node.http.key_survey import KeySurvey, prefix_of
-from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.keyspace import Database, Keyspace
 
 
 def filled() -> Keyspace:
@@ -61,11 +61,11 @@ def test_huge_slot_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
     keyspace = Keyspace()
     for number in range(1_100):
         keyspace.database(0).restore(b"job:{queue}:%d" % number, b"v", None)
-    getsizeof = Mock(return_value=50)
-    monkeypatch.setattr(key_survey, "getsizeof", getsizeof)
+    bytes_of_key = Mock(return_value=50)
+    monkeypatch.setattr(Database, "bytes_of_key", bytes_of_key)
     monkeypatch.setattr(key_survey, "SLOT_KEYS_MAX", 110)
     survey = KeySurvey()
     while survey.progress < 1:
         survey.scan_some(keyspace, [])
     assert survey.prefixes()[0][:2] == (b"job:", 1_100)
-    assert getsizeof.call_count <= 2 * 110
+    assert bytes_of_key.call_count <= 110

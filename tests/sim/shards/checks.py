@@ -36,6 +36,7 @@ from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.types.field_expiry import ExpiringHash
 from ironkv.state.types.hashes import Hash
 from ironkv.state.types.packing import PackedValue
+from tests.recount import RECOUNTED_EVERY, check_size
 from tests.sim.checks import must
 from tests.sim.mirror import SCOPES, Mirror
 from tests.sim.shards.clients import SLOTS_IN_USE
@@ -101,6 +102,8 @@ class Checks:
             evicted = keyspace.counters.evicted
             replies = run(index, stamp_ms, items, receipts)
             mirror.check(f"{machine.name} at entry {index}")
+            if index % RECOUNTED_EVERY == 0:
+                check_size(keyspace)
             must(
                 not process.state_machine.failed_effects,
                 f"an effect of entry {index} fails on {machine.name}",

@@ -340,7 +340,7 @@ class Cluster:
                 lambda journal, failed: Writer(self._turn(), journal, failed),
                 lambda name: threads.Worker(self._turn()),
                 self._statvfs,
-                Memory(lambda: (MAXMEMORY + 600) * self._turn().is_short_of_memory, 1 << 40),
+                Memory(1 << 40),
             ),
             self.knobs.applied(),
             self.script_time.applied(),

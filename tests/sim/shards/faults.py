@@ -259,9 +259,8 @@ class Faults:
             case "full disk":
                 self._fill_disk(leader)
             case "memory":
-                leader.is_short_of_memory = True
-                leader.do(lambda: leader.process and leader.process.features.memory.recheck())
-                self._for_a_while(lambda: setattr(leader, "is_short_of_memory", False))
+                leader.do(lambda: self._limit_memory(leader, is_short=True))
+                self._for_a_while(lambda: leader.do(lambda: self._limit_memory(leader, is_short=False)))
             case "exception":
                 self._errors.append(chance.choice((PlantedMemoryError(), Planted())))
             case "clock":  # a small difference counts only at an election
@@ -310,6 +309,14 @@ class Faults:
 
     def _snapshot(self, machine: Machine) -> None:
         machine.do(lambda: machine.process and machine.process.persistence.begin())
+
+    def _limit_memory(self, machine: Machine, *, is_short: bool) -> None:
+        """Lower `maxmemory` to a few keys less than the node has, or restore it."""
+        if (process := machine.process) is not None:
+            limit = self._cluster.limits["maxmemory"]
+            if is_short:
+                limit = max(process.keyspace.settled_bytes() - 600, 1)
+            process.server.live_settings.change({"limits.maxmemory": limit})
 
     def _fill_disk(self, machine: Machine) -> None:
         """Leave only the reserve of the disk, or nothing."""

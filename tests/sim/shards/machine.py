@@ -61,7 +61,6 @@ class Machine:
         self.held: list[Callable[[], Any]] | None = None
         """Work that waits while the process is paused."""
         self.wall_off_ms = shard.wall_off_ms
-        self.is_short_of_memory = False
         self.lines: list[Line] = []
         """Open connections of callers."""
         self._booted_ms = self.world.chance.uniform(0, 1e6)

@@ -10,7 +10,8 @@ Together with the modules of the clients, `membership` and `cycles`, the simulat
   No leader is elected while the lease of another leader is valid.
 - State. Every node applies the same log, once and in order, and each entry gives the same replies on all
   nodes. Snapshots at the same index have the same digest.
-- Memory. When a process exits, none of its unused objects form a cycle.
+- Memory. The counted size equals a recount. When a process exits, none of its unused objects form a
+  cycle.
 - Clients. Each request gets exactly one reply. A node exits by itself only if its disk has failed.
 - The proxy. Each write takes effect once and gets the reply of that execution, and BLPOP loses no element.
   UNKNOWN and closed connections are allowed only after a refused session or a failed effect, or if the seed
@@ -39,6 +40,7 @@ from ironkv.state.tables import sessions
 from ironkv.state.tables.sessions import KEPT_MS
 from ironkv.storage import codec
 from tests import versions
+from tests.recount import RECOUNTED_EVERY, check_size
 from tests.sim.checks import must
 from tests.sim.describe import members as shown
 from tests.sim.mirror import SCOPES, Mirror
@@ -119,6 +121,8 @@ class Checks:
             program = list(items)
             replies = run(index, stamp_ms, program, receipts)
             mirror.check(f"{computer.name} at entry {index}")
+            if index % RECOUNTED_EVERY == 0:
+                check_size(process.group.keyspace)
             self._keeps_bounds(process, receipts)
             if self.cluster.has_first_users and (users := process.group.keyspace.tables.users):
                 must(

@@ -78,10 +78,13 @@ SETTLING_MS = 1500.0
 """Additional length of the calm in runs that change members."""
 REPAIR_MS = 20_000.0
 """Further time after the calm in which the nodes must find and repair a planted difference."""
-KEY_BYTES = 300
-"""Memory that a key of the evicting database counts. Other keys count nothing."""
+CACHED_KEY_BYTES = 10 << 20
+"""Size of an access record, which only the keys of the evicting database have.
+
+It is so large that the data of all other clients fits into the place of one such key.
+"""
 EVICTING = {
-    "maxmemory": CACHED_KEYS // 2 * KEY_BYTES,
+    "maxmemory": (CACHED_KEYS // 2 + 1) * CACHED_KEY_BYTES,
     "maxmemory_policy_by_db": f"{CACHE} allkeys-lru",
 }
 FILE_MS = 800.0
@@ -240,6 +243,8 @@ class Cluster:
             self.knobs.draw_for_clocks()
         if seed not in seeds.WITH_PATIENT_LEADERS:
             self.knobs.draw_for_waits()
+        if self.evicting:
+            self.knobs.constants["state.keyspace.size_count.ACCESS_BYTES"] = CACHED_KEY_BYTES
         if seed not in seeds.WITH_ROOM:
             self.knobs.draw_in_flight()
             if self.searches is not None:
@@ -503,11 +508,6 @@ class Cluster:
             computer.crash()
             self.start_later(computer, 50)
 
-    def memory(self) -> int:
-        """Return the memory in use on the node that asks: that of its cache database."""
-        process = self.world.turn_of and self.world.turn_of.process
-        return evictable(process) * KEY_BYTES if process else 0
-
     def _keep_house(self) -> None:
         """Take a snapshot on one node. The node's next storage check trims the entries that it covers.
 
@@ -684,7 +684,7 @@ class Cluster:
         limits = self.knobs.chance("free memory")
         real_allowance = DiskMonitor.allowance
         has_room = pressure._has_room_for_snapshot
-        memory = Memory(self.memory, scenes.TIGHT_MACHINE_BYTES if self.is_tight else MACHINE_BYTES)
+        memory = Memory(scenes.TIGHT_MACHINE_BYTES if self.is_tight else MACHINE_BYTES)
         fragmentation = self.knobs.chance("fragmentation")
         memory.until_full = lambda: 0 if self.stormy and fragmentation.random() < 0.2 else MACHINE_BYTES
         with (

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from sys import getsizeof
-
 import pytest
 
 from ironkv.state import expiry
@@ -168,14 +166,13 @@ def test_a_new_expiry_time_stores_no_second_copy_of_the_name(
 
 
 @pytest.mark.parametrize("refresh", ["EXPIRE {} 200", "SET {} v EX 200"])
-def test_removing_and_setting_ttls_again_does_not_enlarge_the_tables(local: Local, refresh: str) -> None:
+def test_removing_and_setting_ttls_again_does_not_enlarge_the_data(local: Local, refresh: str) -> None:
     keys = [f"{{{size}}}session:{number}" for size in (4, 8, 21, 30) for number in range(size)]
     for key in keys:
         local.reply(f"SET {key} v EX 100".encode().split())
-    tables = [*filter(None, local.keyspace.database(0).deadlines)]
-    before = sum(map(getsizeof, tables))
+    before = local.keyspace.settled_bytes()
     for key in keys * 2:
         local.reply(f"SET {key} v".encode().split())
         local.reply(refresh.format(key).encode().split())
-    assert sum(map(getsizeof, tables)) == before
+    assert local.keyspace.settled_bytes() == before
     assert {local.reply([b"TTL", key.encode()]) for key in keys} == {200}

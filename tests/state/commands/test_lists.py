@@ -116,7 +116,6 @@ def test_long_list_has_no_object_for_each_element() -> None:
 def test_writes_all_over_a_long_list_leave_it_packed(write: str) -> None:
     """No write is charged for unpacking a block, and a few thousand of them would exhaust a container."""
     value = List.of([b"%d" % number for number in range(20_000)])
-    before = value.footprint(0)
     for number in range(0, 20_000, 500):
         if write == "insert":
             value.insert(b"%d" % number, b"new", after=True)
@@ -126,7 +125,7 @@ def test_writes_all_over_a_long_list_leave_it_packed(write: str) -> None:
             item = b"new" if write == "replace" else b"new" * 200
             value.replace(number, item)
             assert next(value.indexes_of_from_tail(item, len(value))) == number
-    assert value.footprint(0) < 1.2 * before
+    assert sum(len(block) for block in value._blocks if type(block) is list) < 0.1 * len(value)
 
 
 @pytest.mark.extended
@@ -137,7 +136,7 @@ def test_removing_most_elements_does_not_unpack_the_others_at_once() -> None:
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert list(value) == [b"open"] * 40_000
-    assert peak < 3 * value.footprint(0)
+    assert peak < 3 * value.size_bytes()
 
 
 def _do(value: List, model: list[bytes], what: str, *given: Any) -> None:

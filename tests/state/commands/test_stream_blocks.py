@@ -207,7 +207,7 @@ def test_streams_rebuilt_from_pieces_behave_like_the_original(maximum: int) -> N
     assert max(map(len, pieces)) <= max(maximum, 4), "a group with its consumers is one piece"
     again = Stream.from_pieces(b"stream", [item for piece in pieces for item in piece])
     check_invariants(again.entries)
-    other.db.values[slot][b"a"] = again
+    other.db.put(other.db.values[slot], b"a", again)
     for line in AFTER:
         assert original.do(line) == other.do(line), line
 

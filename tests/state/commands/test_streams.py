@@ -97,7 +97,8 @@ def _rebuild(local: Local) -> None:
     for values in local.db.values:
         for key, value in values.items():
             if type(value) is Stream:
-                values[key] = again = Stream.from_pieces(b"stream", list(chain(*value.pieces(3))))
+                again = Stream.from_pieces(b"stream", list(chain(*value.pieces(3))))
+                local.db.put(values, key, again)
                 assert list(chain(*again.pieces(3))) == list(chain(*value.pieces(3)))
 
 

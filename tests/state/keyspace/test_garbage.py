@@ -47,11 +47,11 @@ def freed_by_each_slice(keyspace: Keyspace) -> list[int]:
 
 
 def assert_freed_in_slices(keyspace: Keyspace) -> None:
-    assert keyspace.garbage.pending_bytes > 0
+    assert keyspace.garbage.is_pending
     freed = freed_by_each_slice(keyspace)
     assert sum(freed) > 200
     assert max(freed) < 100
-    assert keyspace.garbage.pending_bytes == 0
+    assert keyspace.garbage._bytes == 0
 
 
 @pytest.mark.slow
@@ -101,7 +101,7 @@ def test_a_value_in_use_stays_whole_and_does_not_count(name: bytes) -> None:
     value = local.db.look_at(KEY)
     before = repr([*value.pieces(100)])
     local.do("UNLINK key")
-    assert (local.keyspace.garbage.pending_values, local.keyspace.garbage.pending_bytes) == (0, 0)
+    assert local.keyspace.garbage.pending_values == 0
     freed_by_each_slice(local.keyspace)
     assert repr([*value.pieces(100)]) == before
 
@@ -129,7 +129,7 @@ def test_values_beyond_the_allowance_are_freed_at_once() -> None:
     local = large(b"hash")
     local.do("COPY key copy")
     local.do("DEL copy")
-    size = local.keyspace.garbage.pending_bytes
+    size = local.db.look_at(KEY).size_bytes()
     local.keyspace.garbage.allow(int(2.5 * size))
     for _ in range(5):
         local.do("COPY key copy")

@@ -12,6 +12,7 @@ from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import Cause
 from ironkv.state.slots import slot_of
+from tests.recount import count_again
 
 KEYS = [b"a", b"b", b"c", b"{a}1", b"{a}2", b"{b}1"]
 
@@ -87,6 +88,8 @@ def test_unchanged_slots_are_not_visited_again() -> None:
         assert (each.key_count(), each.deadline_count(), each.average_left_ms(0)) == (1, 1, 5_000)
         assert each.random_key(random.Random(1)) == b"a"
         each.keyspace.swap(0, 1)
+    keyspace.database(1).values[0] = {}  # the recount after the test visits all slots
+    keyspace.database(1).deadlines[0] = None
 
 
 @pytest.mark.parametrize("deletes", [False, True])
@@ -94,6 +97,7 @@ def test_scan_of_a_huge_slot_takes_few_calls(deletes: bool) -> None:
     database = Keyspace().database(0)
     keys = [b"{queue}%d" % number for number in range(100_000)]
     database.values[slot_of(keys[0])].update(dict.fromkeys(keys, b"v"))
+    count_again(database)
     cursor, found = walk(database, 0, 10)
     assert len(found) == 10
     calls = 1

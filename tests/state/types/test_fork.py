@@ -32,6 +32,7 @@ from ironkv.state.types.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES, Cu
 from ironkv.state.types.stream_groups import ConsumerGroup
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.zsets import LexBound, SortedSet
+from tests.recount import count_again
 from tests.state.commands.compare import written_out
 from tests.state.commands.local import Local
 from tests.state.commands.strategies import GROUPS
@@ -503,6 +504,7 @@ def derived(original: Local, *, forked: bool) -> Local:
                     target.deadlines[slot] = layered(deadlines) if forked else deadlines.copy()
                     for key, deadline in deadlines.items():
                         target.expiry_index.add(key, deadline)
+        count_again(target)
     return new
 
 

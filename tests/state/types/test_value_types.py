@@ -183,7 +183,7 @@ def test_a_fork_changes_like_the_original_and_without_it(local: Local, name: byt
     before = image(local)
     value = local.db.find(KEY)
     draft = empty()
-    draft.db.values[SLOT][KEY] = value if type(value) is bytes else value.fork()
+    draft.db.put(draft.db.values[SLOT], KEY, value if type(value) is bytes else value.fork())
     change(draft, name)
     assert draft.do("COPY key other") == 1
     assert draft.do("RENAME other key") == OK
@@ -377,7 +377,7 @@ def test_the_console_shows_the_contents(name: bytes) -> None:
 
 def test_a_forgotten_fact_fails_when_the_entry_is_created() -> None:
     methods = dict.fromkeys(ValueType.__abstractmethods__, print)
-    with pytest.raises(TypeError, match="footprint"):
+    with pytest.raises(TypeError, match="rdb_encode"):
         type("Incomplete", (ValueType,), {})()
     with pytest.raises(TypeError, match="Incomplete must define title, structures, category"):
         type("Incomplete", (ValueType,), {**methods, "name": b"new"})()

@@ -12,8 +12,7 @@ from functools import partial
 from ironkv.errors import CommandError
 from ironkv.modules.bloom.commands.options import Insertion, parse_add, parse_insert, parse_reserve, parsed
 from ironkv.modules.bloom.commands.reads import NOT_FOUND, find_filter
-from ironkv.modules.bloom.state.bloom_filter import BloomFilter, layout_after
-from ironkv.modules.bloom.state.bloom_type import memory_of
+from ironkv.modules.bloom.state.bloom_filter import BloomFilter, layout_after, memory_of
 from ironkv.modules.bloom.state.layout import Layout
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.arguments import integer

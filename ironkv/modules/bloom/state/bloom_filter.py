@@ -7,11 +7,21 @@ from itertools import chain, islice
 from typing import ClassVar, Final, Self
 
 from ironkv.modules.bloom.state.layout import Layer, Layout
-from ironkv.modules.bloom.state.paged_bits import PagedBits
+from ironkv.modules.bloom.state.paged_bits import PAGE_BYTES, PagedBits
 from ironkv.state.types.hyperloglog import murmur64
 
 _SEED: Final = 0xC6A4A7935BD1E995
 _MASK64: Final = (1 << 64) - 1
+_FILTER_BYTES: Final = 300
+_LAYER_BYTES: Final = 220
+_PAGE_OVERHEAD_BYTES: Final = 56
+"""Memory in addition to the bits: for a filter, for each layer, and for each page."""
+
+
+def memory_of(layout: Layout) -> int:
+    """Return the bytes of memory that a filter with this layout takes."""
+    pages = 1 + layout.size // PAGE_BYTES
+    return _FILTER_BYTES + _LAYER_BYTES * len(layout.layers) + _PAGE_OVERHEAD_BYTES * pages + layout.size
 
 
 def _hash_pair(item: bytes) -> tuple[int, int]:
@@ -86,6 +96,9 @@ class BloomFilter:
 
     def encoding(self) -> bytes:
         return b"raw"
+
+    def size_bytes(self) -> int:
+        return memory_of(self.layout)
 
     def copy(self) -> Self:
         return self.from_pieces(self.encoding(), [self.layout.header(), *self.bits.pages()])

@@ -7,8 +7,6 @@ from typing import Any, Final
 
 from ironkv.modules.bloom.state import rdb
 from ironkv.modules.bloom.state.bloom_filter import BloomFilter
-from ironkv.modules.bloom.state.layout import Layout
-from ironkv.modules.bloom.state.paged_bits import PAGE_BYTES
 from ironkv.state.tables.feature_level import BLOOM_FILTERS
 from ironkv.state.types.definitions.value_type import (
     MOVED_ITEM_BYTES,
@@ -19,17 +17,7 @@ from ironkv.state.types.definitions.value_type import (
     ValueType,
 )
 
-_FILTER_BYTES: Final = 300
-_LAYER_BYTES: Final = 220
-_PAGE_OVERHEAD_BYTES: Final = 56
-"""Memory in addition to the bits: for a filter, for each layer, and for each page."""
 _EXPORTED_CHUNK_BYTES: Final = 1 << 20
-
-
-def memory_of(layout: Layout) -> int:
-    """Return the bytes of memory that a filter with this layout takes."""
-    pages = 1 + layout.size // PAGE_BYTES
-    return _FILTER_BYTES + _LAYER_BYTES * len(layout.layers) + _PAGE_OVERHEAD_BYTES * pages + layout.size
 
 
 def _load_chunks(key: bytes, bloom: BloomFilter, chunk_bytes: int) -> Commands:
@@ -56,9 +44,6 @@ class BloomType(ValueType):
     rdb_decoders = {rdb.MODULE_ID: RdbDecoder(rdb.decode, rdb.count_objects)}
     console = ConsoleForm(Paging.SUMMARY, read=b"BF.INFO", length=b"BF.CARD")
     length_unit = "items"
-
-    def footprint(self, value: BloomFilter, samples: int) -> int:
-        return memory_of(value.layout)
 
     def length(self, value: BloomFilter) -> int:
         return value.layout.items

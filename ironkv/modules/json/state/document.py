@@ -12,6 +12,8 @@ CHUNK_BYTES: Final = 32 << 10
 """Bytes of text in each item of a document's pieces. Snapshots and digests depend on this number."""
 PIECE_CHUNKS: Final = 8
 """Maximum chunks in a piece, so that a pass over a large document copies little at a time."""
+_DOCUMENT_BYTES: Final = 32
+"""Memory of the object that holds the text."""
 
 
 class JsonDocument(Struct, eq=False, gc=False):
@@ -48,6 +50,9 @@ class JsonDocument(Struct, eq=False, gc=False):
 
     def encoding(self) -> bytes:
         return b"raw"
+
+    def size_bytes(self) -> int:
+        return _DOCUMENT_BYTES + self.size
 
     def copy(self) -> Self:
         return self

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from sys import getsizeof
 from typing import Final
 
 from ironkv.errors import CommandError
@@ -34,7 +33,6 @@ AS_CBOR: Final = ModuleId("ReJSON-RL", 4)
 """The encoding of Redis 8.8 and later, which is one string of CBOR."""
 VALUES_PER_ELEMENT: Final = 4
 """Values in a text that take about as much work and memory to load as one element of a collection."""
-_EMPTY_BYTES: Final = getsizeof(b"")
 
 
 def _read_string(source: ByteSource) -> bytes:
@@ -103,9 +101,6 @@ class JsonType(ValueType):
     }
     console = ConsoleForm(Paging.NONE, read=b"JSON.GET", length=None, write=(b"JSON.SET", b"$"))
     length_unit = "bytes"
-
-    def footprint(self, value: JsonDocument, samples: int) -> int:
-        return getsizeof(value) + _EMPTY_BYTES + value.size
 
     def length(self, value: JsonDocument) -> int:
         return value.size

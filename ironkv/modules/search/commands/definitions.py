@@ -33,7 +33,6 @@ from ironkv.modules.search.state.indexes import (
     IndexField,
 )
 from ironkv.resp.replies import OK, Reply
-from ironkv.state.commands.admin.memory import footprint
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.table import (
     WRITE,
@@ -44,14 +43,14 @@ from ironkv.state.commands.table import (
     prefixes_of,
 )
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.size_count import value_bytes
 from ironkv.state.tables import users
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.size_limits import INDEXES_BYTES, check_total
+from ironkv.state.types.packing import packed
 
 SAMPLED_KEYS: Final = 256
 """Keys from which the memory of a new index is estimated."""
-SAMPLED_FIELDS: Final = 256
-"""Fields from which the size of each of these keys is estimated."""
 OUTLIERS: Final = 3
 """Number of the largest sampled documents that are not taken as typical."""
 DOCUMENT_BYTES: Final = 250
@@ -236,8 +235,8 @@ def _cost_of_contents(db: Database, definition: IndexDefinition, fields: Sequenc
         key = next(islice(slots[number], (position - ends[number]) % SAMPLED_KEYS, None))
         value = document_at(indexed, definition.on, key, as_logged=True) if definition.covers(key) else None
         if value is not None:
-            value_bytes = footprint(slots[number][key], SAMPLED_FIELDS)
-            contents = min(vector_bytes, 4 * value_bytes) + has_text * value_bytes
+            stored = value_bytes(packed(slots[number][key]))
+            contents = min(vector_bytes, 4 * stored) + has_text * stored
             sizes.append(DOCUMENT_BYTES + FIELD_BYTES * len(fields) + contents)
     # If one huge document stood for thousands, keys would be evicted for an index that fits easily.
     usual_max = sorted(sizes)[-1 - OUTLIERS] if len(sizes) > OUTLIERS else 0

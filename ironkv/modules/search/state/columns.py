@@ -17,6 +17,7 @@ from pyroaring import BitMap
 
 from ironkv.modules.search.state.number_sets import Floats, Numbers, as_array, as_set, grown, set_of
 from ironkv.state.types.geohash import EARTH_RADIUS_M, Place, distances
+from ironkv.state.types.sparse_tables import table_bytes
 
 _PLACES_AT_ONCE: Final = 1 << 16
 """Places whose distances are computed in one step of a few milliseconds."""
@@ -36,7 +37,7 @@ class NumberColumn:
 
     @property
     def size_bytes(self) -> int:
-        return self._first.nbytes + sys.getsizeof(self._others) + self._counted_bytes
+        return self._first.nbytes + table_bytes(self._others) + self._counted_bytes
 
     def first_values(self, numbers: Numbers) -> Floats:
         return self._first.take(numbers)
@@ -86,7 +87,7 @@ class PlaceColumn:
 
     @property
     def size_bytes(self) -> int:
-        return 2 * self._latitudes.nbytes + sys.getsizeof(self._others) + self._counted_bytes
+        return 2 * self._latitudes.nbytes + table_bytes(self._others) + self._counted_bytes
 
     def near(self, center: Place, radius_m: float, among: BitMap) -> BitMap:
         """Return the documents of `among` that have a place within a circle, which includes its border."""

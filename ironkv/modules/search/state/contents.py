@@ -29,6 +29,7 @@ from ironkv.modules.search.state.number_sets import Floats, grown
 from ironkv.modules.search.state.postings import Postings, TextPostings
 from ironkv.modules.search.state.vectors import VectorRows
 from ironkv.state.types.field_expiry import NEVER
+from ironkv.state.types.sparse_tables import shrink_if_sparse, table_bytes
 from ironkv.state.types.values import Value
 
 FieldStore: TypeAlias = Postings | NumberColumn | PlaceColumn | VectorRows
@@ -166,7 +167,7 @@ class IndexContents:
     @property
     def size_bytes(self) -> int:
         """Memory of the contents. The time to compute it depends only on the number of fields."""
-        containers = sum(map(sys.getsizeof, (self.failures, self._deadlines)))
+        containers = table_bytes(self.failures, self._deadlines)
         entries = self.key_table_bytes + self._failure_bytes + _DEADLINE_BYTES * len(self._deadlines)
         stores = sum(store.size_bytes for store in self._all_stores())
         return containers + entries + stores + self.lengths.nbytes
@@ -203,7 +204,7 @@ class IndexContents:
     @property
     def key_table_bytes(self) -> int:
         """The part of `size_bytes` that the keys and their numbers take."""
-        return sys.getsizeof(self.number_of) + sys.getsizeof(self.keys) + self._key_bytes
+        return table_bytes(self.number_of) + sys.getsizeof(self.keys) + self._key_bytes
 
     @property
     def term_count(self) -> int:
@@ -332,6 +333,7 @@ class IndexContents:
         number = self.number_of.pop(key, None)
         if number is None:
             return
+        shrink_if_sparse(self.number_of)
         for store in self._all_stores():
             store.remove(number)
         for missing in self.missing.values():

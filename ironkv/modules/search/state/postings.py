@@ -17,6 +17,7 @@ from pyroaring import BitMap
 from sortedcontainers import SortedList
 
 from ironkv.modules.search.state.text import STEMMED_BYTES_MIN, stem_of
+from ironkv.state.types.sparse_tables import shrink_if_sparse, table_bytes
 
 VALUE_GAP: Final = 100
 """Positions between two values of a JSON array, so that no phrase spans them (MULTI_TEXT_SLOP in Redis)."""
@@ -78,7 +79,7 @@ class Postings:
 
     @property
     def size_bytes(self) -> int:
-        containers = sys.getsizeof(self._by_term) + sys.getsizeof(self._sequences)
+        containers = table_bytes(self._by_term) + sys.getsizeof(self._sequences)
         return containers + self._counted_bytes + _RECORD_BYTES * self.record_count
 
     @property
@@ -216,6 +217,7 @@ class Postings:
                 return
             self._counted_bytes -= _SHARED_TERM_BYTES + len(term) + _BITMAP_BYTES * len(posting.repeats)
         del self._by_term[term]
+        shrink_if_sparse(self._by_term)
         self._on_term_gone(term)
 
     def _on_new_term(self, term: bytes) -> None:
@@ -248,7 +250,7 @@ class TextPostings(Postings):
 
     @property
     def size_bytes(self) -> int:
-        return super().size_bytes + sys.getsizeof(self._variants) + sys.getsizeof(self._value_lengths)
+        return super().size_bytes + table_bytes(self._variants, self._value_lengths)
 
     @property
     def is_stemmed(self) -> bool:
@@ -317,6 +319,7 @@ class TextPostings(Postings):
         words = self._variants[stem]
         if len(words) == 1:
             del self._variants[stem]
+            shrink_if_sparse(self._variants)
         elif isinstance(words, dict):
             del words[term]
         else:

@@ -13,7 +13,6 @@ COSINE is 1 minus the cosine. A vector of zeros has no direction, and its cosine
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from itertools import accumulate, chain
 from math import isfinite, sqrt
@@ -25,6 +24,7 @@ from pyroaring import BitMap
 
 from ironkv.modules.search.state.indexes import VectorOptions
 from ironkv.modules.search.state.number_sets import Floats, Numbers, as_array, as_set, grown
+from ironkv.state.types.sparse_tables import table_bytes
 
 BLOCK_BYTES: Final = 1 << 20
 """Size of a full block of rows. One call into numpy handles one block, and an empty block is freed."""
@@ -140,7 +140,7 @@ class VectorRows:
     def size_bytes(self) -> int:
         blocks = len(self._blocks) * self._blocks[0].nbytes if self._blocks else 0
         columns = self._owners.nbytes + self._norms.nbytes + self._row_of.nbytes
-        return blocks + columns + sys.getsizeof(self._several) + self._counted_bytes
+        return blocks + columns + table_bytes(self._several) + self._counted_bytes
 
     # -- reading
 

@@ -189,9 +189,9 @@ class ShardContents(NamedTuple):
     def of(
         cls, keys_by_slot: Sequence[int], sizes: Sequence[int], nodes: Sequence[NodeStatus]
     ) -> ShardContents:
-        """Divide the memory that the nodes have measured among the slots, in proportion to `sizes`."""
+        """Divide the size of the data that the nodes report among the slots, in proportion to `sizes`."""
         there = [node for node in nodes if not node.why and not node.loading]
-        data = min((_counted(node) - node.number("used_memory_startup") for node in there), default=0)
+        data = min((node.counted_memory - node.number("used_memory_startup") for node in there), default=0)
         rooms = [room for node in there for room in _rooms(node)]
         scale = max(data, 0) / max(sum(sizes), 1)
         return cls(keys_by_slot, [scale * size for size in sizes], min(rooms, default=None))
@@ -217,16 +217,11 @@ def _sizes(leader: ClusterClient, keys_by_slot: Sequence[int]) -> Sequence[int]:
     return sizes
 
 
-def _counted(node: NodeStatus) -> int:
-    """Return the bytes that count against maxmemory."""
-    return node.number("used_memory") - max(node.number("mem_not_counted_for_evict"), 0)
-
-
 def _rooms(node: NodeStatus) -> Iterator[FreeMemory]:
     if (limit := node.number("maxmemory")) > 0:
         highest = import_limit(limit, node.number("used_memory_startup"))
         what = f"its import limit of {output.size(highest)} (maxmemory is {output.size(limit)})"
-        yield FreeMemory(max(highest - _counted(node), 0), node.id, what)
+        yield FreeMemory(max(highest - node.counted_memory, 0), node.id, what)
     for field, what in (("host_memory_limit", "container"), ("total_system_memory", "machine")):
         if (limit := node.number(field)) > 0:
             free = max(int(FULL * limit) - node.held_memory, 0)

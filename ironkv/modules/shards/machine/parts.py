@@ -19,8 +19,8 @@ from msgspec import Struct
 
 from ironkv.modules.shards.machine import pieces
 from ironkv.modules.shards.machine.pieces import Piece
-from ironkv.state.commands.admin.memory import SAMPLES, footprint
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.size_count import value_bytes
 from ironkv.state.keyspace.slot_codec import decode_slot, encode_slot
 from ironkv.state.slot_ranges import Ranges, Slot, slots_in
 from ironkv.state.slots import SLOTS, slot_of
@@ -136,7 +136,7 @@ class Backlog:
         """Estimate the memory of the values of `changed`, from at most `PART_KEYS` of them."""
         values = self._db.values
         sample = [*islice(self.changed, PART_KEYS)]
-        size = sum(footprint(values[slot_of(key)].get(key, b""), SAMPLES) for key in sample)
+        size = sum(value_bytes(values[slot_of(key)].get(key, b"")) for key in sample)
         return size * len(self.changed) // max(len(sample), 1)
 
     def note_writes(self, keys: Iterable[bytes]) -> None:
@@ -229,7 +229,7 @@ def _fitting(values: dict[bytes, Value], keys: Iterable[bytes]) -> int:
         if type(value) not in IMMUTABLE or pieces.is_large(value):
             return count or 1
         count += 1
-        size += len(key) + footprint(value, SAMPLES)
+        size += len(key) + value_bytes(value)
         if size >= PART_BYTES:
             break
     return count

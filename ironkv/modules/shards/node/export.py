@@ -43,7 +43,6 @@ from ironkv.replication.batch import Batch
 from ironkv.replication.group import ITEM_MAX
 from ironkv.resp.quoting import quoted
 from ironkv.server.admission import Need
-from ironkv.state.commands.admin.memory import slot_bytes
 from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.machine.items import commands_of
@@ -324,7 +323,7 @@ class Export(Observer):
     def _lack_of_room(self, move: Move, room: int | None) -> str:
         """Return an obstacle if the slots of a move probably need more than `room` bytes."""
         db = self._group.keyspace.database(0)
-        needed = sum(slot_bytes(db, slot) for slot in slots_in(move.slots))
+        needed = sum(db.bytes_of_slot(slot) for slot in slots_in(move.slots))
         if room is None or needed <= max(room, 0):
             return ""
         return (

@@ -21,7 +21,6 @@ from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
-from ironkv.state.commands.admin.memory import slot_bytes
 from ironkv.state.commands.table import Args
 from ironkv.state.slot_ranges import bits_of, format_ranges, parse_ranges, slots_in
 
@@ -113,7 +112,7 @@ class ShardStatus(Feature):
         if len(slots) > MOVE_SLOTS:
             raise CommandError(f"ERR SHARDS SIZES takes at most {MOVE_SLOTS} slots")
         db = self.keyspace.database(0)
-        return [slot_bytes(db, slot) for slot in slots]
+        return [db.bytes_of_slot(slot) for slot in slots]
 
     @serves("SHARDS|STATUS")
     def shards_status(self, client: Client, args: Args) -> Reply:

@@ -27,7 +27,7 @@ function card(node, me) {
       ["Ops/s", brief(told.commands.per_second)],
       ["CPU", make("span", { title: "Share of one core. A node runs all commands on one core, so the limit is about 100%" }, cpu(told.cpu_percent))],
       ["Keys", brief(told.keys.reduce((sum, each) => sum + each.keys, 0))],
-      ["Memory", size(told.memory.used)],
+      ["Data", make("span", { title: `Size of the data, which maxmemory limits. The whole process takes ${size(told.memory.resident)}` }, size(told.memory.used))],
       ["Clients", brief(told.clients.connected)],
       node.lag === null ? ["Term", count(told.raft.term)] : ["Lag", make("span", { title: "Log entries by which the node is behind the leader" }, brief(node.lag))],
       ["Uptime", duration(told.uptime)],

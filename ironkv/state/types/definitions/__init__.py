@@ -1,6 +1,6 @@
 """Definitions of the value types: one class for each type, whose instance is its entry in `value_types`.
 
-The methods of a definition that reads call (`footprint`, `rdb_encode`) may be interrupted at any
+The methods of a definition that reads call, such as `rdb_encode`, may be interrupted at any
 point (`ironkv.interruption`). So they must change nothing but their own variables.
 
 Reading order

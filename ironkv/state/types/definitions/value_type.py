@@ -83,8 +83,6 @@ class ConsoleForm(NamedTuple):
     """Command that replaces `read` while the user filters by a pattern, if `read` cannot filter."""
     cells: int = 1
     """Strings of a reply that form one row."""
-    memory_samples: int = 100
-    """SAMPLES of MEMORY USAGE, from whose reply the console chooses the number of rows on a page."""
     write: tuple[bytes, ...] = ()
     """Command that stores a whole text, with its arguments between key and text. It needs `Paging.NONE`."""
     has_field_ttls: bool = False
@@ -166,14 +164,6 @@ class ValueType(ABC):
             raise TypeError(f"{own_class.__name__}.event_class must be a letter of {keyspace_events.ALL}")
 
     # -- sizes
-
-    @abstractmethod
-    def footprint(self, value: Value, samples: int) -> int:
-        """Estimate the bytes of memory that a value takes, from about `samples` elements; 0 takes all.
-
-        This serves MEMORY USAGE, eviction, and the checks of free memory in migrations and moves. With few
-        samples, the time must not depend on the size of the value.
-        """
 
     def elements_to_free(self, value: Value) -> int:
         """Return the work of freeing a value, as a number of elements with a few small objects each.

@@ -19,7 +19,6 @@ from ironkv.modules.search.state.contents import IndexContents
 from ironkv.modules.search.state.indexer import CoveredKeys, LocalIndex
 from ironkv.modules.search.state.postings import Postings
 from ironkv.state.commands.table import find
-from ironkv.state.slots import slot_of
 from tests.modules.search.node.requests import COUNT, CREATE, fill, further_indexes, info, pairs
 from tests.node.exceptions import PlantedMemoryError
 from tests.node.virtual import Client, Cluster, Maker
@@ -207,12 +206,12 @@ def test_an_index_counts_as_memory_of_its_keys(client: Client, monkeypatch: pyte
         node.server.admission.forget()
         assert client.ask(create)[0].startswith("-OOM")
 
-    one_before = _size_of(db, slot_of(b"d:0001"), b"d:0001")
+    one_before = _size_of(db, b"d:0001")
     node.server.admission.forget()
     assert client.ask(create) == [b"OK"]
     size = int(info(client)["search_used_memory_indexes"])
     assert 600 * 4000 < size < 2 * estimate < 4 * size
-    assert _size_of(db, slot_of(b"d:0001"), b"d:0001") > one_before + 4000
+    assert _size_of(db, b"d:0001") > one_before + 4000
     client.ask(*(f"DEL d:{number:04}" for number in range(600)))
     assert int(info(client)["search_used_memory_indexes"]) < size / 20
 
