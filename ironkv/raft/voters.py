@@ -7,7 +7,8 @@ A node is *recovering* while it started with an empty directory and has not caug
 may have lost its disk, and with it the votes it gave and the entries it acknowledged. It may have been
 removed, and its directory deleted. The rules below keep it from breaking a forgotten promise. They hold if no
 second member loses its disk before the first has caught up. Removed nodes do not count as members: any number
-of them may run again with an empty directory and their old settings.
+of them may run again with an empty directory and their old settings. A node also becomes recovering if its
+leader finds that it was started from an older copy of its directory (`RaftCore.begin_recovery`).
 
 Elections
     Rule: from each set, a candidate needs a majority of voters that remember. In a set of two of which one

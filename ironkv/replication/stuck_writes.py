@@ -21,7 +21,7 @@ class StuckWrites:
 
     def __init__(self, group: Group) -> None:
         self._group = group
-        self._commit = 0
+        self._commit = -1
         self._since_s = 0.0
         """Monotonic time since which the commit index has stayed at `_commit` although entries wait."""
         group.cron.every(0.0, self._check)

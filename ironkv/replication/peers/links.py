@@ -757,6 +757,7 @@ class PeerLink(asyncio.Protocol):
         return self.transport.get_write_buffer_size() < QUEUED_MAX
 
     def count_silence(self, *, is_data_due: bool) -> None:
+        """Update `missed` at a check of the links."""
         if self.has_received:
             self.missed = 0
         elif is_data_due:
