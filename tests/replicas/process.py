@@ -1,16 +1,21 @@
 """Replica in a process of its own: applies the entries that it receives, and reports the results.
 
-Messages are msgpack: ["begin"], ["apply", data], ["image"] and ["load", image]. Each gets a reply.
+Each message is msgpack for a call of a method of `Replica`, such as ["apply", data], and gets a reply.
 """
 
 from __future__ import annotations
 
+import os
+import subprocess
 import sys
+from collections.abc import Mapping
 from hashlib import blake2b
+from pathlib import Path
 from typing import Any
 
 import msgpack
 
+import ironkv
 from ironkv.resp.replies import encode
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -31,10 +36,20 @@ class Replica:
 
     def apply(self, data: bytes) -> list[Any]:
         """Return [digest of the state, [reply on the wire, …]]."""
+        replies = self.run(data)
+        return [self.digest(), replies]
+
+    def run(self, data: bytes) -> list[bytes]:
+        """Apply an entry, and return its replies on the wire."""
         machine = self.machine
-        stamp_ms, items = entry_codec.decode(data)
-        replies = machine.run(machine.applied + 1, stamp_ms, items)
-        return [self.digest(), [encode(reply, 2) for reply in replies]]
+        replies = machine.run(machine.applied + 1, *entry_codec.decode_all(data))
+        return [encode(reply, 2) for reply in replies]
+
+    def pack(self) -> None:
+        self.machine.keyspace.pack_oldest()
+
+    def package(self) -> str:
+        return ironkv.__file__
 
     def digest(self) -> bytes:
         """Return a digest like `slot_codec.digest_of_keyspace`, but faster for small states."""
@@ -73,6 +88,38 @@ class Replica:
         self.machine.keyspace.adopt(new, Cause.SNAPSHOT)
         self.machine.applied = applied
         return "loaded"
+
+
+class ReplicaProcess:
+    """Connection to the process of a `Replica`."""
+
+    def __init__(self, environment: Mapping[str, str], package: Path | None = None) -> None:
+        """Start the process. `package` is a directory with the code of another version of IronKV."""
+        self._process = subprocess.Popen(
+            [sys.executable, "-m", __name__],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            cwd=package,  # Python looks there first
+            env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), **environment},
+            bufsize=0,  # with a buffer, a read would wait until it is full
+        )
+        self._unpacker = msgpack.Unpacker(self._process.stdout, max_buffer_size=1 << 30)
+
+    def send(self, *message: Any) -> None:
+        assert self._process.stdin is not None
+        self._process.stdin.write(msgpack.packb(message))
+        self._process.stdin.flush()
+
+    def receive(self) -> Any:
+        return self._unpacker.unpack()
+
+    def ask(self, *message: Any) -> Any:
+        self.send(*message)
+        return self.receive()
+
+    def close(self) -> None:
+        self._process.kill()
+        self._process.communicate()
 
 
 def main() -> None:

@@ -10,14 +10,11 @@ More examples: `IRONKV_EXAMPLES=500 pytest tests/replicas`.
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from hashlib import sha1
 from typing import Any
 
-import msgpack
 import pytest
 from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
@@ -27,6 +24,7 @@ from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.scripting.effects import EFFECTS, LIBRARIES, SCRIPT
 from ironkv.state.commands.table import Route, find
 from ironkv.state.machine import entry_codec
+from tests.replicas.process import ReplicaProcess
 from tests.state.commands.compare import MEANINGS, agree, written_out
 from tests.state.commands.oracle import Oracle
 from tests.state.commands.strategies import GROUPS, geo, hash_fields, hyperloglog, newer, sorting
@@ -94,42 +92,13 @@ logs = st.lists(st.tuples(st.lists(items, max_size=8), st.booleans()), min_size=
 """Entries, each with its items, and whether time jumps before it."""
 
 
-class Process:
-    """Connection to a replica's process."""
-
-    def __init__(self, seed: str) -> None:
-        environment = {**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(sys.path)}
-        if seed == SEEDS[-1]:
-            environment |= OTHER_PROCESSOR
-        self._process = subprocess.Popen(
-            [sys.executable, "-m", "tests.replicas.process"],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            env=environment,
-            bufsize=0,  # with a buffer, a read would wait until it is full
-        )
-        self._unpacker = msgpack.Unpacker(self._process.stdout, max_buffer_size=1 << 30)
-
-    def send(self, *message: Any) -> None:
-        assert self._process.stdin is not None
-        self._process.stdin.write(msgpack.packb(message))
-        self._process.stdin.flush()
-
-    def receive(self) -> Any:
-        return self._unpacker.unpack()
-
-    def ask(self, *message: Any) -> Any:
-        self.send(*message)
-        return self.receive()
-
-    def close(self) -> None:
-        self._process.kill()
-        self._process.communicate()
+def _environment(seed: str) -> dict[str, str]:
+    return {"PYTHONHASHSEED": seed, **(OTHER_PROCESSOR if seed == SEEDS[-1] else {})}
 
 
 @pytest.fixture(scope="module")
-def replicas() -> Iterator[list[Process]]:
-    running = [Process(seed) for seed in SEEDS]
+def replicas() -> Iterator[list[ReplicaProcess]]:
+    running = [ReplicaProcess(_environment(seed)) for seed in SEEDS]
     try:
         yield running
     finally:
@@ -202,7 +171,7 @@ def _is_plain(args: list[bytes]) -> bool:
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much],
 )
 @given(drawn=logs)
-def test_replicas_are_equal(replicas: list[Process], oracle: Oracle, drawn: list[Any]) -> None:
+def test_replicas_are_equal(replicas: list[ReplicaProcess], oracle: Oracle, drawn: list[Any]) -> None:
     for each in replicas:
         assert each.ask("begin") == "begun"
     oracle.ask([b"FLUSHALL"])
@@ -242,7 +211,7 @@ def _compare(oracle: Oracle, program: list[Any], replies: list[bytes], database:
         assert agree(item, ours, theirs), f"{item}\n  Redis   {theirs!r}\n  IronKV  {ours!r}"
 
 
-def test_replicas_make_the_same_random_choices_in_large_collections(replicas: list[Process]) -> None:
+def test_replicas_make_the_same_random_choices_in_large_collections(replicas: list[ReplicaProcess]) -> None:
     """Pop from and combine large sets and hashes, which Hypothesis is unlikely to build."""
     for each in replicas:
         each.ask("begin")
@@ -272,7 +241,7 @@ def test_replicas_make_the_same_random_choices_in_large_collections(replicas: li
         assert all(other == first for other in others), number
 
 
-def test_numbers_are_rounded_equally_on_other_processors(replicas: list[Process]) -> None:
+def test_numbers_are_rounded_equally_on_other_processors(replicas: list[ReplicaProcess]) -> None:
     """Nodes may have different C libraries or processors: see `OTHER_PROCESSOR`."""
     places = [b"%.6f %.6f m%d" % (12 + n % 57 / 10, 35 + n % 91 / 22, n) for n in range(3_000)]
     program: list[Any] = [

@@ -4,6 +4,7 @@
     test_refusals           it refuses older data that it would replay with another result
     test_remedy             such data loads once the previous version has taken a snapshot of it
     test_acl_names          both versions agree about each ACL rule that a leader logs
+    test_one_log            this version and 0.7.0 apply a random log with equal replies and states
     test_rolling_upgrade    the nodes of a running cluster are upgraded one by one (nightly)
     test_full_cache         a full cache keeps its limit when the meaning of `maxmemory` changes (nightly)
     record                  writes those directories; it runs with the previous version's package
