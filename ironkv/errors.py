@@ -81,6 +81,10 @@ class OutcomeUnknown(ReplyError):
     """The write was added to the log, and this node does not know whether it was committed."""
 
 
+class SuspectUnknown(OutcomeUnknown):
+    """The same for a write that may have crashed two leaders. A close in its place would invite a retry."""
+
+
 class FatalError(IronKVError):
     """The node cannot trust its disk or state, and must exit. The message tells the operator what to do."""
 

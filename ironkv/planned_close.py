@@ -42,6 +42,11 @@ BLOCKED_MAX_S: Final = 1.0
 """Seconds after the gathering for which the blocking commands within a pipeline may still wait."""
 SILENT_S: Final = SILENT_LOOKS * LOOK_EVERY_S
 """Seconds between two calls of `RecentWriters.look`."""
+PIECE_BYTES: Final = 1024
+"""Bytes from which a chunk may be only a piece of its pipeline, although it ends with a whole request.
+
+redis-py divides a pipeline after 6,000 bytes, and TCP delivers those in segments of at least this size.
+"""
 
 
 class PipelineEnd:
@@ -87,6 +92,7 @@ class PipelineSender(Protocol):
 
         A blocking command that is first in its pipeline does not count as in progress. A worker often sends
         its BLPOP right after the reply to a write, and must survive an outage that begins hours later.
+        Right after a chunk of `PIECE_BYTES`, however, the BLPOP may be the rest of a pipeline.
         """
 
 

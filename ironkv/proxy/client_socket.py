@@ -19,6 +19,7 @@ import logging
 import socket
 from collections import deque
 from ipaddress import ip_address
+from math import inf
 from typing import Final, Protocol, cast
 
 from ironkv import planned_close
@@ -151,9 +152,10 @@ class ClientSocket(asyncio.Protocol):
     """Connection from an application to the proxy."""
 
     __slots__ = (
-        "_buffered", "_input", "_input_max", "_is_reading", "_out", "_progress_at", "_pushes", "_transport",
-        "address", "blocks_until", "closing", "ending", "input_bytes", "is_gathering", "is_half_closed",
-        "is_local", "is_slow", "owner", "parser", "partial", "proxy", "slow_since",
+        "_buffered", "_input", "_input_max", "_is_reading", "_large_input_at", "_out", "_progress_at",
+        "_pushes", "_transport", "address", "blocks_until", "closing", "ending", "follows_large_input",
+        "input_bytes", "is_gathering", "is_half_closed", "is_local", "is_slow", "owner", "parser", "partial",
+        "proxy", "slow_since",
     )  # fmt: skip
 
     _transport: asyncio.Transport
@@ -178,6 +180,9 @@ class ClientSocket(asyncio.Protocol):
         """(Unparsed bytes, unsent bytes) at the last `check_progress`."""
         self._progress_at = 0.0
         """Time at which the client last made progress while the proxy was not reading from it."""
+        self._large_input_at = -inf
+        self.follows_large_input = False
+        """Whether the newest unparsed chunk may be the rest of a pipeline (`planned_close.PIECE_BYTES`)."""
 
         # Output.
         self._out: list[bytes] = []
@@ -214,8 +219,13 @@ class ClientSocket(asyncio.Protocol):
         self.owner.on_open()
 
     def data_received(self, data: bytes) -> None:
+        large_input_at = self._large_input_at
+        if len(data) >= planned_close.PIECE_BYTES:
+            self._large_input_at = self.proxy.now
         if self.owner.take_input(data) or self.closing or self.ending or self.blocks_until is not None:
             return
+        if not self.owner.is_blocked:
+            self.follows_large_input = self.proxy.now - large_input_at <= planned_close.SILENT_S
         chunks = self._input
         if chunks and len(chunks[-1]) + len(data) <= CHUNK_MAX:
             chunks[-1] += data

@@ -229,13 +229,13 @@ class Dispatcher(ClientPart):
             move = self._proxy.shards.table.move_of(self._requests[0], self._state.bound_slot)
         backend.drop_link()
         self._queue.waiting_choice = None
-        if backend.is_in_outage:
-            # Libraries, too, send PING and INFO, when they connect or check a connection.
-            commands = map(command_of, self._requests)
+        if backend.is_in_outage and self._is_retry_safe():
+            # Libraries retry after LOADING as they do after a close, but that error can name the reason.
+            commands = [*map(command_of, self._requests)]
             if not self._client.id or all(each and CHECKS_HEALTH in each.own_traits for each in commands):
                 error = as_loading(error)
-            elif self._may_close_for_outage():
-                self._socket.close_for_outage(len(self._requests))
+            elif not (all(map(is_for_operators, commands)) or self._needs_other_shards()):
+                self._socket.close_for_outage(len(commands))
         if not self._client.id:
             self._client.reject(error)
         backend.abandon_group(TIMED_OUT)
@@ -250,20 +250,20 @@ class Dispatcher(ClientPart):
                 self._backends.follow_bound_slot(plan.shard)  # a live link must not keep what fails here
                 self._responder.refuse(plan.size, error)
 
-    def _may_close_for_outage(self) -> bool:
-        """Return whether to close the connection in place of errors, so that the library waits and retries.
+    def _is_retry_safe(self) -> bool:
+        """Return whether the client's library may send its whole pipeline again.
 
-        The library sends the whole pipeline again, so none of its writes may have happened. There are two
-        exceptions: a blocking pop only asks for the next job, and `on_unknown_outcome = "close"` accepts the
-        risk (`ironkv.planned_close`).
+        None of the pipeline's writes may have happened. There are two exceptions: a blocking pop only asks
+        for the next job, and `on_unknown_outcome = "close"` accepts the risk (`ironkv.planned_close`).
         """
         backend = self._backends.current
-        if backend.has_suspect_request or all(map(is_for_operators, map(command_of, self._requests))):
+        if backend.has_suspect_request:
             return False
-        is_blocked_first = self._client.is_blocked_first
-        others = [shard for shard in self._proxy.shards.all if shard is not backend.shard]
-        if any(shard.tracker.leader is not None for shard in others) and not is_blocked_first:
-            return False  # the connection may be shared by threads whose requests the other shards can serve
-        if is_blocked_first or backend.closes_if_unknown:
+        if self._client.is_blocked_first or backend.closes_if_unknown:
             return True
         return not (backend.is_busy or backend.has_answered_write)
+
+    def _needs_other_shards(self) -> bool:
+        """Return whether threads may share the connection, and have requests for shards that still serve."""
+        others = [shard for shard in self._proxy.shards.all if shard is not self._backends.current.shard]
+        return any(shard.tracker.leader is not None for shard in others) and not self._client.is_blocked_first

@@ -57,6 +57,9 @@ class LinkKeeper(ClientPart):
     def close(self, last: bytes = b"") -> None:
         self._socket.close(last)
 
+    def close_after_pipeline(self) -> None:
+        self._proxy.network.call_later(0, self._socket.wind_down)  # the caller may be within `advance`
+
     def guard(self, work: Callable[[], None]) -> None:
         self._proxy.guard(self._client.served, work)
 

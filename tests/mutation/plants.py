@@ -2266,8 +2266,8 @@ PLANTS: Final = (
     Plant(
         "outage: the proxy closes the client of a poison request",
         "proxy/dispatcher.py",
-        "if backend.has_suspect_request or all(",
-        "if all(",
+        "if backend.has_suspect_request:",
+        "if False:",
         OUTAGES,
     ),
     Plant(

@@ -75,3 +75,16 @@ def test_only_links_that_wait_for_a_reply_are_probed_often(
     assert probes[end] == link.WAITING_PROBES
     cluster.advance(2_100)
     assert probes[end] == link.IDLE_PROBES
+
+
+def test_a_write_on_a_link_that_a_firewall_resets_gets_its_reply(
+    cluster: Cluster, proxy: VirtualProxy, app: Application
+) -> None:
+    """The reset may also mean CLIENT KILL, so the client is closed afterwards."""
+    assert app.ask("INCR n") == [1]
+    [end] = request_links(proxy)
+    end.is_cut = True
+    app.send("INCR n")
+    end.reset(ConnectionResetError())
+    cluster.advance(1_000)
+    assert (app.take(), app.is_closed) == ([2], True)

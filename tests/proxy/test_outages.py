@@ -78,7 +78,7 @@ def test_a_worker_that_asks_for_a_job_right_after_a_write_gets_a_close(
 ) -> None:
     assert outage.client.ask("RPUSH jobs a", "SET heartbeat now") == [1, b"OK"]
     if is_blocked:
-        outage.client.ask("BLPOP other 0")
+        outage.client.ask("BLPOP" + " other" * 200 + " 0")
         outage.begin()
     else:  # the leader logs a pop that it cannot commit
         outage.begin()
@@ -103,6 +103,31 @@ def test_a_later_piece_of_a_pipeline_gets_an_error(outage: Outage, write: str) -
         outage.cluster.advance(150)
         outage.client.send("ECHO piece")
     assert outage.codes("INCR m")[-1] == "-CLUSTERDOWN"
+    assert not outage.is_closed
+
+
+@pytest.mark.parametrize("way", ["follower", "leader"])
+def test_a_request_behind_a_publishing_transaction_gets_an_error(make_cluster: Maker, way: str) -> None:
+    outage = Outage(make_cluster, way)
+    outage.begin()
+    outage.cluster.advance(1_000)
+    assert outage.codes("MULTI", "PUBLISH news hello", "EXEC", "GET k")[-2:] == [[0], "-CLUSTERDOWN"]
+
+
+def test_a_ping_behind_a_write_gets_no_error_at_which_libraries_retry(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "proxy")
+    assert outage.client.ask("INCR n") == [1]
+    outage.begin()
+    assert outage.codes("PING") == ["-CLUSTERDOWN"]
+
+
+def test_a_blocking_command_right_after_a_large_write_gets_an_error(outage: Outage) -> None:
+    """redis-py sends such a pipeline in two pieces, and the first may be answered in between."""
+    assert outage.client.ask("RPUSH calls " + "x" * 7_000) == [1]
+    outage.client.ask("BLPOP results 0")
+    outage.cluster.advance(3_000)
+    outage.begin()
+    assert outage.codes() in (["-UNKNOWN"], ["-CLUSTERDOWN"])
     assert not outage.is_closed
 
 

@@ -33,7 +33,7 @@ class LocalProxy(BackgroundProgram):
             with Client(HOST, self.port, ANSWER_S, self._node.access.context) as client:
                 client.call("PING")
         except ErrorReply as error:
-            return error.code != "CLUSTERDOWN"
+            return error.code not in ("LOADING", "CLUSTERDOWN")
         except (OSError, InvalidReply):
             return False
         return True

@@ -301,7 +301,6 @@ class PubSub(Feature, Observer):
             client.enter(DirectMessage())
         loop = self.server.loop
         if not client.pending:
-            self.server.clients.recent_writers[client] = None  # the message must not be published twice
             return loop.run_local(client, command, args)
         # All deferred messages of a batch are published in one go, and each may meet thousands of patterns.
         # Unless that work is charged to the batch, a long pipeline could stall the node.
@@ -333,6 +332,8 @@ class PubSub(Feature, Observer):
         if self.published.callbacks and not sharded:
             self.published(channel, message)
         self.throttle.charge(publisher, len(channel) + len(message))
+        if publisher is not None:  # a close in an outage must not make it publish the message again
+            self.server.clients.recent_writers[publisher] = None
 
     def message_logged(self, sharded: bool, channel: bytes, message: bytes) -> None:
         """Deliver a message of the entry that is being applied. Every node does this for its own clients."""
