@@ -14,7 +14,7 @@ from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from ironkv.errors import LOADING, NotAvailable
+from ironkv.errors import LOADING, NotAvailable, OutOfSpace
 from ironkv.raft.configuration import Configuration
 from ironkv.replication.address_book import AddressBook
 from ironkv.replication.batch import Decision, ReplyReceiver
@@ -358,6 +358,8 @@ class Group:
             return NotAvailable(f"CLUSTERDOWN no leader is known: {advice}")
         if refusal := self.full_disks.refusal():
             return refusal
+        if self.write_refusal:
+            return OutOfSpace(self.write_refusal)
         if not self.loading and (leader := self.leader()) is not None:
             return NotAvailable(f"CLUSTERDOWN the leader is {leader}, but {self._why_not_served(leader)}")
         reaches_most = 2 * (len(self.reachable()) + 1) > len(self.links.peers) + 1

@@ -118,3 +118,23 @@ def test_a_single_server_whose_disk_hangs(make_cluster: Maker) -> None:
     cluster.automatic_disk = True
     cluster.advance(100)
     assert client.ask("GET k", "SET k w") == [b"v", b"OK"]
+
+
+def test_pops_scripts_and_transactions_behind_a_hanging_disk(make_cluster: Maker) -> None:
+    cluster = make_cluster(1).boot()
+    node = cluster.elect()
+    worker, producer, scripter, watcher = (node.client() for _ in range(4))
+    worker.ask("BLPOP jobs 0")
+    watcher.ask("WATCH jobs", "MULTI", "SET seen 1")
+    cluster.automatic_disk = False
+    producer.ask("RPUSH jobs a b", "LLEN jobs")
+    scripter.ask("EVAL return(redis.call('INCR','runs')) 0")
+    watcher.ask("EXEC")
+    cluster.advance(STUCK_MS + 500)
+    codes = [
+        [str(reply).split()[0] for reply in each.take()] for each in (worker, producer, scripter, watcher)
+    ]
+    assert codes == [["-UNKNOWN"], ["-UNKNOWN", "-MISCONF"], ["-MISCONF"], ["-MISCONF"]]
+    cluster.automatic_disk = True
+    cluster.advance(100)
+    assert worker.ask("BLPOP jobs 0", "MGET runs seen") == [[b"jobs", b"b"], [None, None]]
