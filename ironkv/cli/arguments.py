@@ -194,8 +194,11 @@ def index_or_time(text: str) -> int:
 
 
 def log_position(text: str) -> tuple[int, int]:
-    """Parse `4711:2` into a log index and the position of a command in that entry. `4711` has position 0."""
-    if not (found := re.fullmatch(r"([0-9]{1,18})(?::([1-9][0-9]{0,9}))?", text)):
+    """Parse `4711:2` into a log index and the position of a command in that entry. `4711` has position 0.
+
+    The `?` with which `dump --log` marks an unconfirmed entry is ignored.
+    """
+    if not (found := re.fullmatch(r"([0-9]{1,18})(?::([1-9][0-9]{0,9}))?\??", text)):
         raise argparse.ArgumentTypeError("must be a log index such as 4711, or 4711:2 for its second command")
     return int(found[1]), int(found[2] or 0)
 

@@ -19,7 +19,6 @@ so only once, and the client sees the reply of the retry.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.replication.barriers import Barriers
@@ -35,19 +34,11 @@ from ironkv.server.reads import Reads
 from ironkv.server.states import Executor
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.scripting.redis_call import REPEATED_BY_UNDO
 from ironkv.state.commands.table import Args, Command, find
-from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from ironkv.state.machine.items import NeedsState, cost_of_size
 from ironkv.system import clock
-
-REPEATED_BY_UNDO: Final = OwnTrait("repeated_by_undo")
-"""Trait of a write that is logged even as a no-op while a flush can be undone. Examples: DEL, SREM.
-
-A logout deletes a session that a mistaken FLUSHALL has already removed. If the log lacked that DEL, the undo
-would bring the session back. LPOP does not have the trait, because an undo must not remove elements that no
-client has received.
-"""
 
 
 class FutureReceiver(ReplyReceiver):

@@ -63,7 +63,48 @@ def test_only_the_commands_with_other_results_are_listed(builder: Builder, capsy
     builder.write(transaction("SETNX a 2", "SET same 1"), script("INCR b", "RPUSH c x", "SET d 2"))
     values, result = export(capsys, builder.stop(), "2")
     assert values == {b"a": b"1", b"b": b"2", b"c": b"text", b"d": b"2", b"same": b"1"}
-    assert [each["key"] for each in result["results_differ"]] == ["a", "b", "c"]
+    assert [each["key"] for each in result["results_differ"]] == ["a", "b", "c", "d"]
+
+
+@pytest.mark.parametrize("mistake", ["FLUSHALL", "DEL order jobs"])
+@pytest.mark.parametrize("in_same_entry", [False, True])
+def test_a_rescued_key_is_listed_even_if_the_reply_is_the_same(
+    builder: Builder, capsys: Capture, mistake: str, in_same_entry: bool
+) -> None:
+    builder.write("SET order alice", "RPUSH jobs a b c")
+    later = "SET order carol", "LTRIM jobs 2 -1", "SET new 1"
+    for commands in [(mistake, *later)] if in_same_entry else [(mistake,), later]:
+        builder.write(*commands)
+    _, result = export(capsys, builder.stop(), "2:1")
+    assert [each["key"] for each in result["results_differ"]] == ["order", "jobs"]
+
+
+def test_a_pop_that_has_returned_nothing_is_not_repeated(builder: Builder, capsys: Capture) -> None:
+    builder.write("RPUSH jobs a b c d e", "ZADD ranks 1 a", "SET token t")
+    builder.write("FLUSHALL")
+    builder.write("LPOP jobs", "RPOP jobs 2", transaction("LMOVE jobs taken LEFT LEFT", "ZPOPMIN ranks"))
+    builder.write("GETDEL token", "GETSET new 1")
+    values, _ = export(capsys, builder.stop(), "2")
+    assert {key: len(value) for key, value in values.items()} == {b"jobs": 5, b"ranks": 1, b"new": 1}  # type: ignore[arg-type]
+
+
+def test_the_mark_of_an_unconfirmed_entry_may_be_copied(builder: Builder, capsys: Capture) -> None:
+    builder.write("SET a 1")
+    builder.write("FLUSHALL", commit=False)
+    assert export(capsys, builder.stop(), "2?")[0] == {b"a": b"1"}
+
+
+def test_a_change_of_users_is_refused(builder: Builder, capsys: Capture) -> None:
+    builder.write("ACL SETUSER app on nopass")
+    builder.write("ACL DELUSER app")
+    assert main(["dump", str(builder.stop()), "--without", "2"]) == 1
+    assert "ACL SETUSER" in capsys.readouterr().err
+
+
+def test_the_history_of_a_key_is_not_printed_as_commands(builder: Builder, capsys: Capture) -> None:
+    builder.write("SET a 1", "FLUSHALL")
+    assert main(["dump", str(builder.stop()), "--log", "--key", "a", "--format", "resp"]) == 64
+    assert not capsys.readouterr().out
 
 
 def test_keys_that_only_the_mistake_has_made_are_exported_as_expired(

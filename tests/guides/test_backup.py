@@ -20,6 +20,7 @@ from ironkv.cli.__main__ import main
 from ironkv.cli.online.node_queries import read_status
 from ironkv.modules.archive.store import backup_file, encryption
 from ironkv.modules.migration.cli import backup_import, import_target
+from ironkv.state.rdb import file as rdb_file
 from ironkv.testing import Cluster, Node, Server, ShardedCluster
 from tests.guides.sections import Section, shell
 
@@ -180,6 +181,81 @@ def test_nothing_is_changed_before_all_checks_have_passed(
     assert is_unchanged(server)
 
 
+@pytest.mark.parametrize(
+    ("setting", "text"),
+    [
+        (["CONFIG", "SET", "proto-max-bulk-len", "1mb"], "but proto-max-bulk-len is 1,048,576"),
+        (["CONFIG", "SET", "limits.max_json_document_bytes", 100], "max_json_document_bytes is 100"),
+        (["ACL", "SETUSER", "default", "-restore"], "+@all"),
+        (["ACL", "SETUSER", "default", "resetkeys", "~user:*"], "~*"),
+    ],
+)
+def test_a_restore_that_the_cluster_would_reject_deletes_nothing(
+    server: Server, tmp_path: Path, capsys: Capture, setting: list[Argument], text: str
+) -> None:
+    send(server, [["SET", "long", os.urandom(2 << 20)], ["JSON.SET", "document", "$", str([0] * 200)]])
+    words = [str(tmp_path / "large.backup"), "-p", str(server.port)]
+    assert main(["backup", *words]) == 0
+    send(server, [["DEL", "long", "document"], setting])
+    assert main(["import", *words, "--flush", "--yes"]) == 1
+    assert text in capsys.readouterr().err
+    assert is_unchanged(server)
+
+
+def test_a_restore_respects_the_disk_quota(backup: str, tmp_path: Path, capsys: Capture) -> None:
+    with Server(parent=tmp_path, settings={"disk": {"quota": "1gb"}}) as server:
+        send(server, TUESDAY)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(backup_import, "DISK_FACTOR", (1 << 30) / os.path.getsize(backup) + 1)
+            assert main(["import", backup, "--flush", "--yes", "-p", str(server.port)]) == 1
+        assert "but disk.quota is 1.00 GiB" in capsys.readouterr().err
+        assert is_unchanged(server)
+
+
+def test_a_restore_that_passes_the_memory_check_fits(server: Server, tmp_path: Path, capsys: Capture) -> None:
+    words = [str(tmp_path / "cache.backup"), "-p", str(server.port)]
+    send(server, [["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"], ["CHANGEFEED", "DROP", "all"]])
+    send(server, [["FLUSHALL"], *(["SET", f"k{number}", number] for number in range(2_000))])
+    assert main(["backup", *words]) == 0
+    for limit in range(250_000, 600_000, 20_000):
+        send(server, [["CONFIG", "SET", "maxmemory", limit]])
+        status = main(["import", *words, "--flush", "--yes"])
+        if "nothing was changed" not in (errors := capsys.readouterr().err):
+            break
+    assert status == 0, errors
+    with server.connect() as client:
+        assert client.call("DBSIZE") >= 2_000
+
+
+def test_a_failed_restore_does_not_advise_a_mere_repetition(
+    server: Server, backup: str, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backup_import, "MEMORY_FACTOR", 0)
+    send(server, [["CONFIG", "SET", "maxmemory", 100_000]])
+    assert main(["import", backup, "--flush", "--yes", "-p", str(server.port)]) == 1
+    assert "Correct the error below" in capsys.readouterr().err
+
+
+def test_a_failed_import_of_a_large_key_leaves_no_part_behind(
+    server: Server, tmp_path: Path, capsys: Capture
+) -> None:
+    send(server, [["RPUSH", "large", *(os.urandom(10_000) for _ in range(1_000))]])
+    words = [str(tmp_path / "large.backup"), "-p", str(server.port)]
+    assert main(["backup", *words]) == 0
+    send(server, [["DEL", "large"], ["CONFIG", "SET", "maxmemory", "4mb"]])
+    assert main(["import", *words, "--keys", "large"]) == 1
+    assert "OOM" in capsys.readouterr().err
+    assert is_unchanged(server)
+
+
+def test_an_expired_key_does_not_count_as_written(server: Server, tmp_path: Path, capsys: Capture) -> None:
+    with (tmp_path / "old.rdb").open("wb") as stream:
+        rdb_file.write(stream, [rdb_file.RdbKey(0, b"old", b"v", 1_000)])
+    assert main(["import", str(tmp_path / "old.rdb"), "--json", "-p", str(server.port)]) == 0
+    result = json.loads(capsys.readouterr().out)
+    assert (result["written"], result["expired"]) == (0, 1)
+
+
 def test_an_import_of_some_keys_names_those_that_it_leaves_out(
     server: Server, backup: str, capsys: Capture
 ) -> None:
@@ -233,6 +309,7 @@ def test_the_tools_show_a_backup_like_its_directory(
     assert main(["dump", str(tmp_path / "copy.age")]) == exit_status.NO_PERMISSION
     assert main(["dump", backup, "--log"]) == 1
     assert main(["dump", backup, "--at", "1"]) == 1
+    assert main(["export", backup, backup, "--force"]) == exit_status.USAGE
     assert Path(backup).read_bytes() == before
 
 

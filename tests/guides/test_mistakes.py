@@ -15,9 +15,11 @@ from typing import Any
 import pytest
 
 from ironkv import exit_status
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Argument, info
 from ironkv.storage import skips
-from ironkv.testing import TIMEOUT, Cluster, Node, Server, wait_for
+from ironkv.testing import TIMEOUT, Cluster, Node, Server, ShardedCluster, wait_for
 from tests.guides.by_hand import move_away
 from tests.guides.history import assert_has_all_data
 from tests.guides.sections import Section, commands_in, shell
@@ -104,21 +106,84 @@ def test_undo_a_flush(cluster: Cluster, state: str) -> None:
     assert re.fullmatch(rf"{flush}(:\d+)?", place)
     assert "db0 orders" in section.run("ironkv export", {**directory, "4711": place})
     follower.start()
-    section.run("ironkv import", options=f"--port {leader.port}")
+    section.run("ironkv import", options=f"--port {leader.port} --yes")
     cluster.start()
     assert_has_all_data(cluster)
     assert cluster.write("MGET", "rewritten", "deleted") == [b"new", None]
     assert cluster.write("LRANGE", "orders", 0, -1) == [b"%d" % number for number in range(1, 103)]
 
 
+def export_without(node: Node, command: str, folder: Path) -> str:
+    """Stop a node, export its data as repaired.rdb without the last such command, and start the node."""
+    assert node.stop()
+    place = shell(f"ironkv dump {node.data_dir} --log | grep {command} | tail -1", folder).split()[0]
+    printed = shell(f"ironkv export {node.data_dir} repaired.rdb --without {place}", folder)
+    node.start()
+    return printed
+
+
+def test_an_undo_does_not_overwrite_later_writes_unasked(cluster: Cluster) -> None:
+    cluster.write("SET", "balance", 100)
+    cluster.write("DEL", "balance")
+    cluster.wait_until_level()
+    follower = cluster.followers()[0]
+    export_without(follower, "DEL", cluster.directory)
+    cluster.write("SET", "balance", 7)
+    command = f"ironkv import repaired.rdb --replace --port {cluster.wait_for_leader().port}"
+    assert "overwrites their writes" in shell(command, cluster.directory, status=exit_status.USAGE)
+    assert cluster.write("GET", "balance") == b"7"
+
+
+def test_a_change_feed_records_every_key_of_an_undo(tmp_path: Path) -> None:
+    keys = [f"user:{number}" for number in range(3_000)]
+    read = "XREADGROUP", "GROUP", "g", "c", "NOACK", "STREAMS", "changes", ">"
+    with Server(parent=tmp_path) as server:
+        with server.connect(TIMEOUT) as client:
+            client.call("CHANGEFEED", "CREATE", "changes", "PREFIX", "user:", "MAXLEN", 100_000)
+            client.call("XGROUP", "CREATE", "changes", "g", 0, "MKSTREAM")
+            client.call("MSET", *(word for key in keys for word in (key, 1)))
+            client.call("DEL", *keys)
+            client.call(*read)
+        assert "CHANGEFEED CREATE" not in export_without(server, "DEL", tmp_path)
+        shell(f"ironkv import repaired.rdb --replace --yes --port {server.port}", tmp_path)
+        with server.connect(TIMEOUT) as client:
+            reply: Any = client.call(*read)
+    assert len(reply[0][1]) == len(keys)
+
+
+@pytest.mark.slow
+def test_an_undo_names_the_slots_that_have_moved_away(tmp_path: Path) -> None:
+    keys = [f"k{number}" for number in range(100)]
+    with ShardedCluster(2, 1, parent=tmp_path) as sharded:
+        first = sharded.nodes[0]
+        with ClusterClient(Access(*sharded.addresses[0]), any_node=True) as cluster:
+            cluster.pipeline([["SET", key, 1] for key in keys])
+        with first.connect(TIMEOUT) as client:
+            client.call("FLUSHALL")
+        shell(f"ironkv shards move 0-3999 --to shard2 -y -q -p {first.port}", tmp_path)
+        printed = export_without(first, "FLUSHALL", tmp_path)
+        assert "lacks the keys of 4,000 slots" in printed
+        assert first.stop()
+        before = re.findall(r"--at \d+", printed)[0]
+        shell(f"ironkv export {first.data_dir} before.rdb {before}", tmp_path)
+        first.start()
+        shell(f"ironkv import repaired.rdb --replace -p {first.port}", tmp_path)
+        shell(f"ironkv import before.rdb -p {first.port}", tmp_path)
+        with ClusterClient(Access(*sharded.addresses[0]), any_node=True) as cluster:
+            assert cluster.pipeline([["EXISTS", key] for key in keys]) == [1] * len(keys)
+
+
 def load_of_a_shop(chance: Random, count: int) -> list[list[Argument]]:
-    """Return writes of several types. None depends on a reply, so any server can repeat them."""
+    """Return writes of several types. None depends on a reply, so any server can repeat them.
+
+    Each LPOP finds an element, because the undo does not repeat a pop that has returned nothing.
+    """
     commands: list[list[Argument]] = []
     for number in range(count):
         name = chance.randrange(40)
         choices: list[list[list[Argument]]] = [
             [["RPUSH", f"list:{name}", number]],
-            [["LPOP", f"list:{name}"]],
+            [["LPUSH", f"list:{name}", "a", "b"], ["LPOP", f"list:{name}"]],
             [["HINCRBY", f"hash:{name}", number % 5, 1]],
             [["SETNX", f"string:{name}", number]],
             [["DEL", f"{chance.choice(['list', 'hash', 'string'])}:{name}"]],
@@ -160,7 +225,7 @@ def test_an_undo_after_a_load_equals_a_server_that_never_got_the_mistake(
     (line,) = listing.splitlines()
     section.run("ironkv export", {"data/node2": follower.data_dir, "4711": line.split()[0]})
     follower.start()
-    section.run("ironkv import", options=f"--port {leader.port}")
+    section.run("ironkv import", options=f"--port {leader.port} --yes")
     assert contents(leader) == expected
 
 

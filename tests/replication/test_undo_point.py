@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from pathlib import Path
 from types import SimpleNamespace
@@ -161,7 +162,23 @@ def test_a_deletion_of_a_flushed_key_is_logged_but_a_pop_is_not(make_cluster: Ma
 
     assert not is_logged("DEL k0")
     flush(node, 3)
-    assert [*map(is_logged, ["DEL k0", "EXPIRE k1 5", "LPOP k2"])] == [True, True, False]
+    assert [*map(is_logged, ["DEL k0", "EXPIRE k1 5", "GETDEL k1", "LPOP k2"])] == [True, True, True, False]
+
+
+@pytest.mark.system
+def test_the_undo_repeats_the_deletions_of_scripts_and_their_transactions(
+    make_cluster: Maker, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster = make_cluster(1).boot()
+    node = cluster.elect()
+    index = flush(node, 3)
+    client = node.client()
+    assert client.call(b"EVAL", b"return redis.call('DEL', 'k0')", b"0") == 0
+    assert client.ask("MULTI", "EVAL return(1) 0", "UNLINK k1 other", "EXEC")[-1] == [1, 0]
+    path = str(node.persistence.directory.path)
+    cluster.crash("node1")
+    assert main(["dump", path, "--without", str(index), "--keys", "*", "--json"]) == 0
+    assert [json.loads(line)["key"] for line in capsys.readouterr().out.splitlines()] == ["k2"]
 
 
 def findings_about_flushes(node: VirtualNode) -> list[Finding]:

@@ -101,3 +101,11 @@ def test_a_saturated_node_pauses_between_snapshots_unless_the_journal_is_long() 
     assert policy.due(30_000.0)
     policy.advanced(3, 128 * MB)
     assert policy.due(10_000.0)
+
+
+def test_the_interval_begins_with_the_first_change() -> None:
+    policy = SnapshotPolicy(SnapshotSection(interval_s=10), 0.0)
+    assert not policy.due(50_000.0)
+    policy.advanced(1, 40)
+    assert not policy.due(59_999.0)
+    assert policy.due(60_000.0)

@@ -137,6 +137,11 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage("--at cannot be combined with --log: use --from and --to to select entries")
     if options.log and options.without:
         raise WrongUsage("--without cannot be combined with --log")
+    if options.log and options.format == "resp" and (options.key, options.keys) != (None, None):
+        raise WrongUsage(
+            "--log --format resp cannot be combined with --key or --keys, because commands such as FLUSHALL "
+            "would change other keys, too"
+        )
     if not options.log and (options.first, options.last, options.tail) != (0, NO_LIMIT, None):
         raise WrongUsage("--from, --to and --tail need --log")
     if type(options.first) is type(options.last) and options.first > options.last:

@@ -5,8 +5,9 @@ the flush has 100 elements, and the cluster has 2. The replay without the flush 
 
 The later commands then meet other data than they did in the cluster: the first RPUSH returns 101 instead of
 1, and a SETNX may now do nothing. The log holds no replies. So the log is replayed twice, first as it is, and
-the tool lists the keys of the commands whose replies differ. Only one of the two states is in memory at a
-time.
+the tool lists the keys of the commands whose replies differ. It also lists a key that a command finds in only
+one of the replays, because a SET replies OK whether it creates a key or overwrites a rescued one. Only one of
+the two states is in memory at a time.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from array import array
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from itertools import repeat
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.data_source import DataSource
@@ -24,12 +25,20 @@ from ironkv.cli.offline.log_listing import LogLine, commands_in, lines_of, writt
 from ironkv.cli.output import Report, counted, note, shown, warn
 from ironkv.errors import LOCAL_FAILURES, FatalError
 from ironkv.raft.messages import BATCH
-from ironkv.resp.replies import Reply, encode
+from ironkv.resp.replies import NULL_ARRAY, Reply, encode
 from ironkv.state.commands.scripting.effects import EFFECTS, handler_of
+from ironkv.state.commands.scripting.redis_call import REPEATED_BY_UNDO
+from ironkv.state.commands.table import command_named
 from ironkv.state.commands.transactions import EXEC, execute
-from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.slots import SLOTS
+
+_NOTHING: Final[Sequence[Any]] = (EXEC, 0, [])
+"""Replacement for a write. An empty transaction has a reply, too, so the two replays stay in step."""
+_EMPTY_REPLIES: Final = frozenset(map(hash, (encode(None), encode(NULL_ARRAY), encode([]))))
+"""Hashes of the replies of a pop that has found no element."""
 
 
 class Omission(NamedTuple):
@@ -40,25 +49,54 @@ class Omission(NamedTuple):
     line: LogLine
 
 
+class _Result(NamedTuple):
+    """What one write has met and replied in a replay."""
+
+    database: int
+    keys: list[bytes]
+    reply_hash: int
+    presence_hash: int
+    """Hash of which of the keys existed before the write's entry."""
+
+
+class _History(NamedTuple):
+    """What has happened in the cluster since the mistake. The sequences have one number for each write."""
+
+    reply_hashes: Sequence[int]
+    presence_hashes: Sequence[int]
+    final_keys: dict[int, list[bytes]]
+    lost_slots: int
+    """Number of slots that this shard has given to others."""
+
+
 class Undone(NamedTuple):
     """Result of `replay_without`."""
 
     machine: StateMachine
     omissions: list[Omission]
     differing: list[KeyName]
-    """Keys of the commands whose replies differ from those in the cluster."""
+    """Keys of the commands that have other replies than in the cluster, or find other keys."""
     surplus: list[KeyName]
     """Keys that the cluster has, but `machine` does not, such as the new name after a mistaken RENAME."""
+    lost_slots: int = 0
+    """Number of slots that have moved to other shards since the mistake. `machine` lacks their old keys."""
 
     def explain(self) -> None:
         """Print on stderr what was left out, and which keys the operator should check."""
         for entry, position, line in self.omissions:
             words = " ".join(shown(word, 60) for word in line.words[:8])
             note(f"left out command {position} of entry {entry}: db{line.database} {words}")
+        if self.lost_slots:
+            warn(
+                f"the undo is incomplete: it lacks the keys of {counted(self.lost_slots, 'slot')} that have "
+                "moved to other shards since the mistake. To get these keys, make another export with "
+                f"--at {self.omissions[0].entry - 1} instead of --without, and import it last, without "
+                "--replace. That also brings back keys that clients have deleted since"
+            )
         if self.differing:
             warn(
-                "later commands now have other results than their clients got. Check the "
-                f"{counted(len(self.differing), 'key')} of these commands:"
+                "later commands now meet other data, or have other results than their clients got. Check "
+                f"the {counted(len(self.differing), 'key')} of these commands:"
             )
             print_names(self.differing)
 
@@ -73,21 +111,23 @@ def replay_without(
     if not places:
         return Undone(source.state(last, report), [], [], [])
     omissions = [_find(source, entry, position, last) for entry, position in sorted(places)]
-    start = omissions[0].entry - 1
-    old_replies, old_keys = _replay_unchanged(source, start, last, report)
-    machine = source.state(start, report)
-    differing: dict[KeyName, None] = {}
-    results = _replay(source, machine, last, omissions, report)
-    for (database, write, reply), old_reply in zip(results, old_replies, strict=True):
-        if hash(encode(reply)) != old_reply:
-            differing.update(dict.fromkeys(KeyName(database, key) for key in written_keys(write)))
+    history = _replay_unchanged(source, omissions, last, report)
+    machine = source.state(omissions[0].entry - 1, report)
+    with_other_reply: dict[KeyName, None] = {}
+    with_other_presence: dict[KeyName, None] = {}
+    results = _replay(source, machine, last, omissions, iter(history.reply_hashes), report)
+    for result, reply, presence in zip(results, history.reply_hashes, history.presence_hashes, strict=True):
+        if (result.reply_hash, result.presence_hash) != (reply, presence):
+            names = with_other_presence if result.reply_hash == reply else with_other_reply
+            names.update(dict.fromkeys(KeyName(result.database, key) for key in result.keys))
+    differing = with_other_reply | with_other_presence  # a cache rewrites many keys, so these come last
     surplus = [
         KeyName(database, key)
-        for database, keys in old_keys.items()
+        for database, keys in history.final_keys.items()
         for key in keys
         if machine.keyspace.database(database).look_at(key) is None
     ]
-    return Undone(machine, omissions, [*differing], surplus)
+    return Undone(machine, omissions, [*differing], surplus, history.lost_slots)
 
 
 def _find(source: DataSource, index: int, position: int, last: int) -> Omission:
@@ -109,39 +149,103 @@ def _find(source: DataSource, index: int, position: int, last: int) -> Omission:
     line = lines[position - 1]
     if sum(each.write is line.write for each in lines) > 1:  # such as a part of a migration's stream
         raise Refused(f"command {position} of entry {index} was logged as one with others, so it must stay")
+    if line.words[0].upper() == b"ACL":
+        raise Refused(
+            f"command {position} of entry {index} changes users, but an export has no users: correct the "
+            "mistake with ACL SETUSER"
+        )
     return Omission(index, position, line)
 
 
 def _replay_unchanged(
-    source: DataSource, start: int, last: int, report: Report
-) -> tuple[Sequence[int], dict[int, list[bytes]]]:
-    """Return the hash of each reply after entry `start`, and the keys that each database has in the end."""
-    machine = source.state(start, report)
+    source: DataSource, omissions: Sequence[Omission], last: int, report: Report
+) -> _History:
+    """Replay the log from the first mistake on, as the cluster has applied it."""
+    machine = source.state(omissions[0].entry - 1, report)
+    reply_hashes = array("q")
+    presence_hashes = array("q")
     with closing(machine.keyspace) as keyspace:
-        results = _replay(source, machine, last, (), report)
-        replies = array("q", (hash(encode(reply)) for _, _, reply in results))
-        return replies, {db.index: [*db.keys()] for db in keyspace.used()}
+        ownership = keyspace.slot_ownership
+        owned = kept = (1 << SLOTS) - 1 if ownership is None else ownership.owned_bits
+        for result in _replay(source, machine, last, omissions, None, report):
+            reply_hashes.append(result.reply_hash)
+            presence_hashes.append(result.presence_hash)
+            if keyspace.slot_ownership is not None:  # a slot that leaves and returns has lost its keys, too
+                kept &= keyspace.slot_ownership.owned_bits
+        final_keys = {db.index: [*db.keys()] for db in keyspace.used()}
+    return _History(reply_hashes, presence_hashes, final_keys, (owned ^ kept).bit_count())
 
 
 def _replay(
-    source: DataSource, machine: StateMachine, last: int, omissions: Sequence[Omission], report: Report
-) -> Iterator[tuple[int, list[Any], Reply]]:
-    """Apply the entries up to `last`, and yield (database, write, reply) for each write in them."""
+    source: DataSource,
+    machine: StateMachine,
+    last: int,
+    omissions: Sequence[Omission],
+    old_replies: Iterator[int] | None,
+    report: Report,
+) -> Iterator[_Result]:
+    """Apply the entries up to `last`, and yield the result of each write in them.
+
+    The first replay has no `old_replies`, and applies all writes. The second one gets the hashes of the first
+    one's replies. It leaves out the `omissions`, and the pops whose clients have received no element.
+    """
     machine.handlers = {**machine.handlers, EFFECTS: _apply_effects}
-    doing = "replaying the journal" + (" without the command" if omissions else "")
+    doing = "replaying the journal" + ("" if old_replies is None else " without the command")
     first = machine.applied + 1
     for entry in source.entries(first, last):
         if entry.kind is not BATCH:
             machine.apply(entry)
             continue
         stamp_ms, items = entry_codec.decode(entry.data)
+        writes = [(database, write) for database, write, _ in _pair(items, repeat(None), 0)]
+        mistakes = []
         if positions := [each.position for each in omissions if each.entry == entry.index]:
-            writes = [line.write for line in commands_in(items) if line.write]
-            for position in positions:
-                # An empty transaction does nothing, but has a reply, so the two replays stay in step.
-                writes[position - 1][:] = [EXEC, 0, []]
-        yield from _pair(items, iter(machine.run(entry.index, stamp_ms, items)), 0)
+            numbered = [line.write for line in commands_in(items) if line.write]
+            mistakes = [numbered[position - 1] for position in positions]
+        if old_replies is not None:
+            for _, write in writes:
+                if next(old_replies) in _EMPTY_REPLIES and _is_skipped_if_empty(write):
+                    write[:] = _NOTHING
+            for write in mistakes:
+                write[:] = _NOTHING
+            mistakes = []
+        found = [*_presence(machine.keyspace, writes, mistakes)]
+        replies = _pair(items, iter(machine.run(entry.index, stamp_ms, items)), 0)
+        for (database, _, reply), (keys, presence_hash) in zip(replies, found, strict=True):
+            yield _Result(database, keys, hash(encode(reply)), presence_hash)
         report(doing, (entry.index + 1 - first) / (last + 1 - first))
+
+
+def _is_skipped_if_empty(write: list[Any]) -> bool:
+    """Return whether the undo leaves out this write if its reply was empty. Examples: LPOP, LMOVE.
+
+    GETSET must stay, because it has written something. GETDEL stays, because it names what it deletes.
+    """
+    command = command_named(write[0])
+    if command is None or REPEATED_BY_UNDO in command.own_traits:
+        return False
+    return command.deletes or command.fills is not None
+
+
+def _presence(
+    keyspace: Keyspace, writes: Sequence[tuple[int, list[Any]]], mistakes: Sequence[list[Any]]
+) -> Iterator[tuple[list[bytes], int]]:
+    """Yield the keys of each write of an entry that is about to be applied, and a hash of which ones exist.
+
+    An entry is applied as a whole, so the state between two of its writes cannot be seen. For the writes
+    after one of the `mistakes`, its keys count as missing. After a mistake without keys, such as FLUSHALL,
+    all keys do.
+    """
+    removed: set[bytes] = set()
+    is_flushed = False
+    for database, write in writes:
+        db = keyspace.database(database)
+        keys = written_keys(write)
+        exist = (db.look_at(key, as_logged=True) is not None and key not in removed for key in keys)
+        yield keys, hash(tuple(each and not is_flushed for each in exist))
+        if any(write is mistake for mistake in mistakes):
+            removed.update(keys)
+            is_flushed |= not keys
 
 
 def _pair(

@@ -361,6 +361,7 @@ class Runner:
         context.is_cluster = self._is_cluster and call.client.in_cluster_mode
         context.redirect = call.redirect
         context.logs_messages = call.client.in_session
+        context.can_undo_flush = self._group.persistence.undo_point.flush is not None
         context.permissions = self._authorizer.rights_of(call.client)
         if self.unfit_for_shards.callbacks:
             context.looks_for_misfit = True

@@ -79,6 +79,8 @@ class SnapshotPolicy:
         """Log position when the newest snapshot began."""
         self._begun = self._last
         self._last_at = now
+        self._unchanged_at = now
+        """Last time at which `due` has found no entry after the newest snapshot."""
         self._failed_at = -inf
         self._paused_until = -inf
         self._work_ms = 0.0
@@ -168,8 +170,11 @@ class SnapshotPolicy:
         """
         settings = self._settings
         entries = self.entries_since
+        if entries <= 0:
+            self._unchanged_at = now
+            return False
         is_urgent = short_of_room or wanted
-        if entries <= 0 or now < self._failed_at + (SHORT_RETRY_MS if is_urgent else RETRY_MS):
+        if now < self._failed_at + (SHORT_RETRY_MS if is_urgent else RETRY_MS):
             return False
         if wanted or self.bytes_since >= self._growth_max:
             return True
@@ -177,11 +182,14 @@ class SnapshotPolicy:
             return now - self._last_at >= SHORT_RETRY_MS
         work_ms = self.applied.work_ms - self._last.work_ms
         is_much_work = work_ms >= max(settings.after_work_ms, WORK_FACTOR * self._work_ms)
+        # The interval begins with the first change. Otherwise a mistaken DEL on a quiet server would itself
+        # start the snapshot that makes it impossible to undo.
+        waited_ms = now - max(self._last_at, self._unchanged_at)
         return (
             (is_much_work and now >= self._paused_until)
             or self.bytes_since >= self._enough
             or 0 < settings.after_entries <= entries
-            or 0 < 1000 * settings.interval_s <= now - self._last_at
+            or 0 < 1000 * settings.interval_s <= waited_ms
         )
 
     def begun(self, now: float) -> None:

@@ -182,8 +182,8 @@ def json_merge(db: Database, args: Args, now_ms: int) -> Reply:
 # -- JSON.DEL, JSON.CLEAR
 
 
-@json_write("JSON.FORGET", -2, optional_path, "+never_grows")
-@json_write("JSON.DEL", -2, optional_path, "+never_grows")
+@json_write("JSON.FORGET", -2, optional_path, "+never_grows +repeated_by_undo")
+@json_write("JSON.DEL", -2, optional_path, "+never_grows +repeated_by_undo")
 def json_del(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete the values at a path, and return their number: JSON.DEL key [path].
 

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Iterator
-from typing import Final, cast
+from typing import Final
 
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.connection import ErrorReply, mapped
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
 from ironkv.cli.failure import Refused, confirm
 from ironkv.cli.online.node_queries import read_status
@@ -22,22 +22,30 @@ from ironkv.modules.archive.cli.backup_source import BackupSource
 from ironkv.modules.archive.store import backup_file, encryption
 from ironkv.modules.feeds.client import list_feeds
 from ironkv.modules.feeds.state.change_feeds import FEEDS, FeedRule
+from ironkv.modules.json.state import size_limit
+from ironkv.modules.json.state.document import JsonDocument
 from ironkv.modules.migration.cli import index_copy
 from ironkv.modules.migration.cli.export_rdb import items
-from ironkv.modules.migration.cli.import_target import run_batch, run_command
+from ironkv.modules.migration.cli.import_target import longest_argument, run_batch, run_command
 from ironkv.modules.search.state.indexes import INDEXES
 from ironkv.modules.shards.state.sharding import SHARDING
-from ironkv.state.commands.admin.memory import memory_usage
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.size_count import ACCESS_BYTES, EMPTY_BYTES
 from ironkv.state.rdb.file import RdbKey
 from ironkv.state.rdb.saved_indexes import SavedIndexes
 from ironkv.state.slots import slot_of
 from ironkv.storage.disk_space import FRAGMENTATION, JOURNAL_SHARE
+from ironkv.system.cgroups import safe_maxmemory
 
 MAGICS: Final = (backup_file.MAGIC, encryption.MAGIC)
 """First bytes of a backup, and of an encrypted one."""
 DISK_FACTOR: Final = 2 * FRAGMENTATION / (1 - JOURNAL_SHARE)
 """Disk space that a node sets aside for each byte of its snapshot (`storage.disk_space`)."""
+MEMORY_FACTOR: Final = 1.1
+"""Margin for the memory. A value that RESTORE has built may count a little more than it did in the backup."""
+LARGE_BYTES: Final = 256 << 10
+"""Size of a key below which its payload cannot reach 1 MiB, the lowest limit for an argument."""
+ARGUMENT_LIMITS: Final = ("proto-max-bulk-len", "client-query-buffer-limit")
 
 
 class BackupReading:
@@ -55,7 +63,11 @@ class BackupReading:
         self.empty_keys = 0
         self.keys = 0
         self.memory_bytes = 0
-        """Sum of MEMORY USAGE over all keys."""
+        """Bytes that the keys count against `maxmemory`."""
+        self.largest_document = 0
+        """Bytes of the largest JSON document."""
+        self.longest_argument = 0
+        """Bytes of the longest argument for a key that counts at least `LARGE_BYTES`."""
         with source.reader() as reader:
             for keyspace in backup_file.load_in_parts(reader):
                 self._take(keyspace)
@@ -63,10 +75,13 @@ class BackupReading:
 
     def _take(self, part: Keyspace) -> None:
         """Measure the keys of a part, and copy its tables. Only the last part has any tables."""
-        for db in part.used():
-            for key in [*db.keys()]:
-                self.keys += 1
-                self.memory_bytes += cast("int", memory_usage(db, [b"MEMORY", b"USAGE", key], part.stamp_ms))
+        self.memory_bytes += part.settled_bytes() - EMPTY_BYTES
+        for item in items(part):
+            self.keys += 1
+            if type(item.value) is JsonDocument:
+                self.largest_document = max(self.largest_document, item.value.size)
+            if part.database(item.db).bytes_of_key(item.key) >= LARGE_BYTES:
+                self.longest_argument = max(self.longest_argument, longest_argument(item))
         self.libraries = [library.text for library in part.tables.libraries]
         self.catalog = INDEXES.of(part)
         self.feeds = [feed.rule for feed in FEEDS.of(part)]
@@ -96,12 +111,19 @@ def prepare_flush(cluster: ClusterClient, backup: BackupReading, options: argpar
             "--flush works neither with the backup of a shard nor with a sharded cluster, so nothing was "
             "changed: use `ironkv restore`, or import the file without --flush"
         )
-    nodes = read_status(cluster.access, parameters=["disk.quota"])
+    _check_permissions(cluster)
+    nodes = read_status(cluster.access, parameters=["disk.quota", size_limit.SETTING, *ARGUMENT_LIMITS])
     for node in nodes:
         if not node.is_loaded:
             warn(f"cannot check whether the data fits on {node.id}: {node.why or 'it is loading'}")
-        elif shortage := _memory_shortage(node, backup) or _disk_shortage(node, backup):
+        elif (
+            shortage := _low_limit(node, backup)
+            or _memory_shortage(node, backup)
+            or _disk_shortage(node, backup)
+        ):
             raise Refused(f"the backup does not fit on {node.id}, so nothing was changed: {shortage}")
+    if backup.catalog.definitions:
+        warn("the keys fit, but the search indexes need further memory, which the tool cannot estimate")
     keys = (leader_of(nodes) or max(nodes, key=lambda node: node.keys)).keys
     header = backup.source.header
     note("the restore is not atomic: stop all clients first, or they will see and change incomplete data")
@@ -113,15 +135,35 @@ def prepare_flush(cluster: ClusterClient, backup: BackupReading, options: argpar
     )
 
 
+def _check_permissions(cluster: ClusterClient) -> None:
+    """Raise Refused unless the user may run all commands on all keys. A restore needs about twenty."""
+    (user,) = run_batch(cluster, 0, [[b"ACL", b"GETUSER", (cluster.access.user or "default").encode()]])
+    rules = {} if user is None or isinstance(user, ErrorReply) else mapped(user)
+    if (rules.get("commands"), rules.get("keys")) != ("+@all", "~*"):
+        raise Refused("--flush needs a user with the permissions +@all and ~*, so nothing was changed")
+
+
+def _low_limit(node: NodeStatus, backup: BackupReading) -> str:
+    """Return which setting of a node would reject a value of the backup, or an empty string."""
+    sizes = dict.fromkeys(ARGUMENT_LIMITS, backup.longest_argument)
+    sizes[size_limit.SETTING] = backup.largest_document
+    for name, needed in sizes.items():
+        if needed > (limit := int(node.config.get(name, needed))):
+            return f"a value has {needed:,} bytes, but {name} is {limit:,}. Raise that setting on every node"
+    return ""
+
+
 def _memory_shortage(node: NodeStatus, backup: BackupReading) -> str:
     """Return why the keys would not fit into the memory of an emptied node, or an empty string."""
     has_limit = node.number("maxmemory") > 0
-    limit = node.number("maxmemory" if has_limit else "total_system_memory")
+    limit = node.number("maxmemory") if has_limit else safe_maxmemory(node.number("total_system_memory"))
     available = limit - node.number("used_memory_startup")
-    if backup.memory_bytes <= available:
+    # Any database may have an LRU or LFU policy, which keeps a record for each key.
+    needed = int(MEMORY_FACTOR * backup.memory_bytes) + ACCESS_BYTES * backup.keys
+    if needed <= available:
         return ""
     return (
-        f"the keys need about {size(backup.memory_bytes)} of memory, but the node can hold only "
+        f"the keys need about {size(needed)} of memory, but the node can hold only "
         f"{size(max(available, 0))}. {'Raise maxmemory' if has_limit else 'Use a larger machine'}"
     )
 

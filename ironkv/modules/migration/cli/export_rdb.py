@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from itertools import chain
 
 from ironkv.cli import arguments, output
-from ironkv.cli.failure import Refused
+from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import Destination
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
@@ -111,6 +111,8 @@ def _warn_of_indexes(catalog: IndexCatalog) -> None:
 def run(options: argparse.Namespace) -> int:
     """Export the state, and return the exit status. Raises FatalError, Refused, OSError."""
     began = time.monotonic()
+    if options.file is not None and options.file.resolve() == options.directory.resolve():
+        raise WrongUsage(f"{options.file} is the input of the export: give the RDB file another name")
     destination = Destination(options.file, force=options.force)
     source = open_backup(options.directory, options.identity) or OfflineNode(options.directory)
     with source, output.progress(options.quiet) as report:
@@ -126,13 +128,15 @@ def run(options: argparse.Namespace) -> int:
         version = _version(machine.keyspace, options)
         if (sharding := SHARDING.of(machine.keyspace)) is not None:
             print(f"warning: the file has only the keys of the shard {sharding.name}", file=sys.stderr)
+        elif options.without:  # the import compares `ironkv-index` with the log, but each shard has its own
+            aux["ironkv-undo"] = "1"
         if (migration := MIGRATION.of(machine.keyspace)) is not None and migration.lacks_keys:
             print(
                 f"warning: the migration from Redis at {migration.address} had not copied all keys yet, so "
                 "the file is incomplete",
                 file=sys.stderr,
             )
-        if FEEDS.of(machine.keyspace).by_stream:
+        if FEEDS.of(machine.keyspace).by_stream and not options.without:  # after an undo, they still run
             print(
                 "warning: the file contains the streams that change feeds have written, but not the feeds "
                 "themselves. A server that loads the file adds nothing more to these streams until you run "

@@ -18,22 +18,25 @@ import io
 import json
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from pathlib import Path
 from typing import Final, TypeAlias
 
 from ironkv.admin.client.cluster_client import ClusterClient
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.cli import arguments, output
-from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.failure import Refused, WrongUsage, confirm
 from ironkv.cli.files import reading
 from ironkv.cli.offline.create import build, founders, load_libraries
 from ironkv.cli.offline.key_listing import print_names
 from ironkv.cli.online import connection_options
 from ironkv.cli.online.connection_options import access_from, add_options
+from ironkv.cli.online.node_queries import read_status
 from ironkv.cli.output import Report
 from ironkv.errors import CommandError
 from ironkv.modules.archive.cli.backup_source import BackupSource, refuse_folder
+from ironkv.modules.feeds.client import list_feeds
 from ironkv.modules.json.state.large_documents import LargeDocuments
 from ironkv.modules.migration.cli import backup_import, index_copy
 from ironkv.modules.migration.cli.append_only import AppendOnlyReading, is_append_only
@@ -48,6 +51,7 @@ from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.rdb import file
 from ironkv.state.rdb.formats.corrupt import Corrupt, Unsupported
+from ironkv.state.types.streams import Stream
 from ironkv.state.types.write_limits import WriteLimits
 
 SHOWN_MAX: Final = 100
@@ -92,7 +96,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="with a backup: first delete the cluster's keys, functions, search indexes and change feeds",
     )
-    parser.add_argument("-y", "--yes", action="store_true", help="with --flush: do not ask for confirmation")
+    parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     parser.add_argument("--keys", metavar="PATTERN", help="import only the keys that match a glob pattern")
     parser.add_argument(
         "--db",
@@ -165,15 +169,25 @@ def _is_partial(options: argparse.Namespace) -> bool:
     return options.keys is not None or options.db is not None
 
 
-def _items(
-    options: argparse.Namespace, contents: Contents, report: Report, keys: Callable[[], int]
+def _begin_reading(contents: Contents) -> Iterator[file.RdbKey]:
+    """Return all keys. The first one is read immediately, because `contents.aux` is empty until then."""
+    items = iter(contents)
+    first = [*islice(items, 1)]
+    _check_whole(contents)
+    return chain(first, items)
+
+
+def _selected(
+    options: argparse.Namespace,
+    contents: Contents,
+    items: Iterable[file.RdbKey],
+    report: Report,
+    keys: Callable[[], int],
 ) -> Iterator[file.RdbKey]:
     """Yield the keys that the options select, and show the progress. `keys` returns how many are in."""
     size = 0 if options.file is None else options.file.stat().st_size
     matches = None if options.keys is None else matcher(options.keys.encode("utf-8", "surrogateescape"))
-    for number, item in enumerate(contents):
-        if number == 0:
-            _check_whole(contents)
+    for number, item in enumerate(items):
         if options.db in (None, item.db) and (matches is None or matches(item.key)):
             yield item
         if number % BATCH_KEYS == 0:
@@ -183,7 +197,6 @@ def _items(
             else:
                 share = number / max(contents.keys, 1)
             report(f"importing: {keys():,} keys", share)
-    _check_whole(contents)  # there may be no key in front of the commands
 
 
 def _check_whole(contents: Contents) -> None:
@@ -222,25 +235,32 @@ def _into_cluster(options: argparse.Namespace) -> int:
     with client_for_import(access_from(options)) as cluster, contextlib.ExitStack() as stack:
         with output.progress(options.quiet) as report:
             contents = stack.enter_context(_opened(options, skipped, report))
+            items = _begin_reading(contents)  # a wrong file shows before any connection
         catalog = _catalog(options, contents)
+        if options.flush and not isinstance(contents, BackupReading):
+            raise Refused(f"--flush needs an IronKV backup, but {options.file or 'the input'} is none")
         index_copy.check_target(cluster, catalog)
-        if options.flush:
-            if not isinstance(contents, BackupReading):
-                raise Refused(f"--flush needs an IronKV backup, but {options.file or 'the input'} is none")
-            check_is_node(cluster)
+        check_is_node(cluster)
+        if isinstance(contents, BackupReading) and options.flush:
             backup_import.prepare_flush(cluster, contents, options)
         elif isinstance(contents, BackupReading) and contents.sharding is not None:
             output.warn(f"the backup has only the keys of the shard {contents.sharding.name}")
+        if options.replace and b"ironkv-undo" in contents.aux:
+            _confirm_later_entries(cluster, int(contents.aux[b"ironkv-index"]), options)
         began = time.monotonic()
         todo = Import(cluster, replace=options.replace or options.flush)
         try:
             with interruptible_by_signals(), output.progress(options.quiet) as report:
-                catalog, problems = _send(options, cluster, todo, contents, catalog, report)
-        except BaseException:
+                items = _selected(options, contents, items, report, lambda: todo.keys)
+                catalog, problems = _send(options, cluster, todo, contents, items, catalog)
+        except BaseException as error:
             if options.flush:
+                is_interrupted = isinstance(error, KeyboardInterrupt)
+                advice = "Run" if is_interrupted else "Correct the error below, and then run"
                 print(
-                    "the restore was interrupted, so the cluster may have only a part of its data. Keep the "
-                    "clients stopped, and run the same command again",
+                    f"the restore {'was interrupted' if is_interrupted else 'has failed'}, so the cluster "
+                    f"may have only a part of its data. Keep the clients stopped. {advice} the same command "
+                    "again",
                     file=sys.stderr,
                 )
             elif todo.keys:
@@ -255,22 +275,58 @@ def _into_cluster(options: argparse.Namespace) -> int:
     return 1 if todo.different or problems else 0
 
 
+def _confirm_later_entries(cluster: ClusterClient, index: int, options: argparse.Namespace) -> None:
+    """Ask the user if the cluster's log continues after the entry of an undo's file. Raises Refused."""
+    last = max(node.number("ironkv_journal_last_index") for node in read_status(cluster.access))
+    if last > index:
+        output.warn(
+            f"the file ends at log entry {index:,}, but the cluster is at entry {last:,}. A restart or an "
+            "election adds a few entries. But if clients have written since the exported node was stopped, "
+            "the import overwrites their writes: stop the clients, and export again"
+        )
+        confirm(options, "Import the file?")
+
+
+def _without_feed_streams(cluster: ClusterClient, items: Iterable[file.RdbKey]) -> Iterator[file.RdbKey]:
+    """Leave out the streams of the cluster's change feeds. Raises ErrorReply, OSError.
+
+    Replacing such a stream would delete unread records, including those of the keys that were just imported.
+    """
+
+    def streams(near: bytes | None) -> set[tuple[int, bytes]]:
+        try:
+            return {(feed.db, feed.stream) for feed in list_feeds(cluster, near=near)}
+        except ErrorReply as error:
+            if error.code != "NOPERM":  # a user who may only write keys can still import them
+                raise
+            return set()
+
+    is_sharded = False
+    with contextlib.suppress(Refused):  # the user may not run INFO
+        is_sharded = index_copy.is_sharded(cluster)
+    known = streams(None)
+    for item in items:
+        if is_sharded and type(item.value) is Stream:  # each shard has its own feeds
+            known = streams(item.key)
+        if known and (item.db, item.key) in known:
+            output.note(f"left out db{item.db} {output.shown(item.key)}, because a change feed writes to it")
+        else:
+            yield item
+
+
 def _send(
     options: argparse.Namespace,
     cluster: ClusterClient,
     todo: Import,
     contents: Contents,
+    items: Iterable[file.RdbKey],
     catalog: IndexCatalog,
-    report: Report,
 ) -> tuple[IndexCatalog, list[str]]:
     """Write the file's contents to the cluster. Return the indexes, and messages about what has failed."""
-    items = _items(options, contents, report, lambda: todo.keys)
-    first = [*islice(items, 1)]  # a wrong file shows before any connection
-    check_is_node(cluster)
     if options.flush:
         backup_import.flush(cluster)
     evictions = EvictionWatch(cluster)
-    for item in chain(first, items):
+    for item in _without_feed_streams(cluster, items) if options.replace else items:
         todo.add(item)
     todo.flush()
     if todo.too_large.count:
@@ -306,7 +362,10 @@ def _into_directories(options: argparse.Namespace) -> int:
     machine.keyspace.advance(time.time_ns() // 1_000_000)
     with output.progress(options.quiet) as report, _opened(options, skipped, report) as contents:
         catalog = _catalog(options, contents)
-        for item in _items(options, contents, report, lambda: sum(map(len, machine.keyspace.used()))):
+        items = _begin_reading(contents)
+        for item in _selected(
+            options, contents, items, report, lambda: sum(map(len, machine.keyspace.used()))
+        ):
             if item.deadline_ms is not None and item.deadline_ms <= machine.keyspace.stamp_ms:
                 expired += 1
             else:

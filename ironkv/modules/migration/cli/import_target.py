@@ -8,8 +8,8 @@ to the next until each key has reached its owner.
 
 from __future__ import annotations
 
-import contextlib
 import re
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, count
 from typing import Final
@@ -20,6 +20,7 @@ from ironkv.admin.client.connection import ErrorReply, InvalidReply, Reply
 from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.key_listing import KeyName
+from ironkv.cli.output import shown, warn
 from ironkv.modules.json.state.large_documents import LargeDocuments, is_too_large
 from ironkv.state.rdb import file, payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
@@ -38,6 +39,8 @@ TIMEOUT_S: Final = 120.0
 """Seconds to wait for a leader."""
 ANSWER_S: Final = 60.0
 """Seconds to wait for the replies to a batch."""
+CLEANUP_S: Final = 5.0
+"""Seconds that a failed import waits for the deletion of its temporary key."""
 
 TEMPORARY: Final = b"ironkv-import:"
 """Prefix of a large key until all its parts are there."""
@@ -106,7 +109,7 @@ class Import:
         self.different_libraries: list[str] = []
         """Names of the function libraries that exist with other code, and were not changed."""
         self.expired = 0
-        """Skipped keys with a deadline of 0 or less, which RESTORE reads as none, and large expired keys."""
+        """Keys whose deadlines have passed. With `replace`, the cluster's keys of these names are deleted."""
         self.libraries = 0
         """Function libraries that were loaded."""
         self.too_large = LargeDocuments()
@@ -132,7 +135,7 @@ class Import:
 
     def add(self, item: file.RdbKey) -> None:
         """Add a key to the batch, and send the batch if it is full. Raises Refused."""
-        if item.deadline_ms is not None and item.deadline_ms <= 0:
+        if item.deadline_ms is not None and item.deadline_ms <= 0:  # RESTORE would read that as no deadline
             self.expired += 1
             return
         if item.db != self._db:
@@ -187,6 +190,8 @@ class Import:
                 self.too_large.add(item.db, item.key, type_of(item.value).length(item.value))
             elif isinstance(reply, ErrorReply):
                 raise Refused(f"key {each[0].key!r} in database {self._db}: {reply}")
+            elif each[0].deadline_ms is not None and each[0].deadline_ms <= 1000 * time.time():
+                self.expired += 1
             else:
                 self.written += 1
         if there:
@@ -221,12 +226,28 @@ class Import:
             if there and not self._replace:
                 self.different_keys.append(KeyName(item.db, item.key))
                 return
-            with contextlib.suppress(Interrupted):
-                if self._write_in_parts(item, attempts):
-                    self.written += 1
-                else:
-                    self.expired += 1
-                return
+            try:
+                is_written = self._write_in_parts(item, attempts)
+            except Interrupted:
+                continue
+            except BaseException:
+                self._delete_parts(item)
+                raise
+            if is_written:
+                self.written += 1
+            else:
+                self.expired += 1
+            return
+
+    def _delete_parts(self, item: file.RdbKey) -> None:
+        """Delete what a failed import has built of a large key, or else it could keep the memory full."""
+        name = temporary_name(item.key)
+        access = self._cluster.access
+        try:  # the import's own connection may still be waiting for a reply
+            with ClusterClient(access, patience_s=CLEANUP_S, answer_s=CLEANUP_S, any_node=True) as cluster:
+                run_command(cluster, b"DEL", name, db=item.db)
+        except (Refused, OSError, ErrorReply):
+            warn(f"the incomplete key db{item.db} {shown(name)} may be left: delete it, or repeat the import")
 
     def _write_in_parts(self, item: file.RdbKey, attempts: CommandAttempts) -> bool:
         """Build and rename a key. Return False if its deadline has passed, so that PEXPIREAT deletes it."""
@@ -267,6 +288,13 @@ def _is_same(item: file.RdbKey, held: object, deadline: object) -> bool:
         return False
     value_type = type_of(value)
     return value_type is type_of(item.value) and value_type.are_equal(value, item.value)
+
+
+def longest_argument(item: file.RdbKey) -> int:
+    """Return the bytes of the longest argument that an import sends for a key."""
+    whole = payload.dump(item.value, VERSION_72)
+    building = parts(item.key, item.value) if len(whole) > WHOLE_MAX else None
+    return max(map(len, chain.from_iterable(building or [[item.key, whole]])))
 
 
 def parts(key: bytes, value: Value) -> Iterator[list[bytes]] | None:

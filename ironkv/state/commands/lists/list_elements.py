@@ -183,7 +183,7 @@ def parse_lrem(args: Args) -> int:
     "LREM",
     4,
     Route.WRITE,
-    "write @list +deletes +heavy +counts_changes +checks_first",
+    "write @list +deletes +heavy +counts_changes +checks_first +repeated_by_undo",
     keys=ONE_KEY,
     key_flags="RW delete",
     check=parse_lrem,

@@ -368,7 +368,7 @@ def parse_zremrangebylex(args: Args) -> Find:
     "ZREMRANGEBYLEX",
     4,
     Route.WRITE,
-    "write @sortedset +deletes +heavy +counts_changes",
+    "write @sortedset +deletes +heavy +counts_changes +repeated_by_undo",
     keys=ONE_KEY,
     key_flags="RW delete",
     check=parse_zremrangebylex,

@@ -220,7 +220,7 @@ def _id_after(last: Id, pattern: IdPattern) -> Id:
     "XDEL",
     -3,
     Route.WRITE,
-    "write fast @stream +deletes +counts_changes +plain",
+    "write fast @stream +deletes +counts_changes +plain +repeated_by_undo",
     keys=ONE_KEY,
     key_flags="RW delete",
     check=lambda args: parse_ids(args[2:]),
