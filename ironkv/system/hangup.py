@@ -18,6 +18,8 @@ _HUNG_UP: Final[int] = getattr(select, "POLLRDHUP", select.POLLHUP)
 _IS_DARWIN: Final = sys.platform.startswith("darwin")
 _SO_NWRITE: Final = 0x1024
 """Darwin's socket option for the number of bytes in the send buffer."""
+_TCP_INFO: Final = struct.Struct("=16xI208xI")
+"""The fields `tcpi_snd_mss` and `tcpi_snd_wnd` of Linux's `struct tcp_info`. The latter needs Linux 5.4."""
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
 """Value of SO_LINGER with which closing a socket resets its connection."""
 _FEW_BYTES: Final = 4 << 10
@@ -102,6 +104,22 @@ def in_send_buffer(transport: asyncio.BaseTransport) -> int:
     """Return the bytes that the kernel still holds for the peer of a transport; 0 once it is closed."""
     sock = transport.get_extra_info("socket")
     return unacknowledged(sock) if sock is not None and sock.fileno() >= 0 else 0
+
+
+def is_window_closed(transport: asyncio.BaseTransport) -> bool:
+    """Return whether the peer's TCP receive window has no room for a full segment.
+
+    The bytes then arrive faster than the other process reads them, so the network is not the bottleneck. The
+    result is also True if the system does not report the window, as on macOS.
+    """
+    sock = transport.get_extra_info("socket")
+    if sock is None or sock.fileno() < 0 or not hasattr(socket, "TCP_INFO"):
+        return True
+    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    if len(info) < _TCP_INFO.size:
+        return True
+    segment_bytes, window_bytes = _TCP_INFO.unpack(info)
+    return bool(window_bytes < segment_bytes)
 
 
 @singledispatch

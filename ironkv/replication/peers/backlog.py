@@ -4,13 +4,17 @@ Nobody sends a published message again. So publishers wait while a link has a ba
 (`features.pubsub.throttle`), and a burst arrives whole. But there are two nodes that they stop waiting for:
 
 - A node that has stalled. The connection of a frozen process stays open while nothing is read from it.
-- A node that is slower than the majority. If one of three nodes has a link of 4 Mbit/s, all subscribers of
-  the cluster would otherwise get only 0.5 MB/s. Such a node may delay the publishers for `DELAY_MAX_S` in a
-  minute. Only the time counts in which a majority has nothing left to receive, so nodes that are equally slow
-  are waited for without a limit.
+- A node whose link is slower than those of the majority. If one of three nodes has a link of 4 Mbit/s, all
+  subscribers of the cluster would otherwise get only 0.5 MB/s. Such a link has an allowance of `DELAY_MAX_S`
+  for delaying the publishers, which is a token bucket that refills while the link is idle. Only the time
+  counts in which a majority has nothing left to receive, so equally slow links are always waited for.
 
 The messages for such a node are dropped until its link has caught up. The node then notices the gap, and
 closes its subscribers (`features.pubsub.exchange`).
+
+A node that has all the subscribers reads more slowly than the others, although it is just as fast. The
+messages then wait in that node's kernel, which closes the TCP receive window. Behind a slow link, the window
+stays open. So a delay with a closed window does not use up the allowance.
 
 Publishers never wait for Raft's own messages on the same link. While a follower catches up over a slow
 network, megabytes of entries are unsent for minutes.
@@ -23,7 +27,7 @@ from collections.abc import Collection
 from typing import Final
 
 from ironkv.system import clock
-from ironkv.system.hangup import in_send_buffer
+from ironkv.system.hangup import in_send_buffer, is_window_closed
 
 BACKLOG_BYTES: Final = 2 << 20
 """Unsent bytes of published messages from which a link has a backlog. Raft messages wait behind them."""
@@ -32,8 +36,11 @@ CAUGHT_UP_BYTES: Final = 128 << 10
 STALLED_S: Final = 3.0
 """Seconds for which a backlog may fail to shrink before the other node counts as stalled."""
 DELAY_MAX_S: Final = 3.0
-"""Seconds for which one link may delay the publishers within `DELAY_PERIOD_S`, while a majority keeps up."""
-DELAY_PERIOD_S: Final = 60.0
+"""Seconds for which one link may delay the publishers while a majority keeps up."""
+REFILL_S: Final = 60.0
+"""Seconds for which a link must be idle to regain all of `DELAY_MAX_S`."""
+WINDOW_S: Final = 1.0
+"""Seconds for which a receive window still counts as closed. It opens briefly whenever the node reads."""
 STEP_MAX_S: Final = 0.1
 """Maximum seconds that count between two checks. During a pause of this node, nothing can be sent."""
 
@@ -63,10 +70,11 @@ class LinkBacklog:
         self._stuck_s = 0.0
         """Seconds for which the backlog has not shrunk."""
         self._is_delaying = False
-        """Whether the last check has found a backlog here while a majority kept up."""
+        """Whether the last check has found a backlog that uses up the allowance."""
         self._delayed_s = 0.0
-        """Seconds for which that was so in the period that ends at `_period_ends_s`."""
-        self._period_ends_s = 0.0
+        """Used part of the allowance, in seconds."""
+        self._measured_s = 0.0
+        self._window_closed_until_s = 0.0
         self._is_dropping = False
         """Whether messages are dropped until the link has caught up."""
 
@@ -88,7 +96,7 @@ class LinkBacklog:
         """
         self._measure()
         is_idle = self._published + in_send_buffer(self._transport) < CAUGHT_UP_BYTES
-        return is_idle and self._delayed_s < DELAY_MAX_S
+        return is_idle and not self._was_left_behind
 
     def holds_up_publishers(self, majority_keeps_up: bool) -> bool:
         """Return whether there is a backlog for which publishers must wait. Otherwise, begin to drop.
@@ -100,23 +108,29 @@ class LinkBacklog:
         step_s = min(now_s - self._asked_s, STEP_MAX_S)
         self._asked_s = now_s
         self._stuck_s += step_s
-        if now_s >= self._period_ends_s or not self._delayed_s:  # a period begins with its first delay
-            self._period_ends_s = now_s + DELAY_PERIOD_S
-            self._delayed_s = 0.0
         if self._is_delaying:
-            self._delayed_s += step_s
+            self._delayed_s = min(self._delayed_s + step_s, DELAY_MAX_S)
         self._measure()
         has_backlog = self._published >= BACKLOG_BYTES
-        self._is_delaying = has_backlog and majority_keeps_up
+        if has_backlog and is_window_closed(self._transport):
+            self._window_closed_until_s = now_s + WINDOW_S
+        is_node_busy = now_s < self._window_closed_until_s and not self._was_left_behind
+        self._is_delaying = has_backlog and majority_keeps_up and not is_node_busy
         if self._is_delaying and self._delayed_s >= DELAY_MAX_S:
             self._is_dropping = True
-            # A link that stays too slow must not stop the publishers again every minute.
-            self._period_ends_s = now_s + DELAY_PERIOD_S
         if has_backlog and self._stuck_s >= STALLED_S:
             self._is_dropping = True
+            # A frozen node has a closed window, too. It must not get another `STALLED_S` at each freeze.
+            self._delayed_s = DELAY_MAX_S
         return has_backlog and not self._is_dropping
 
+    @property
+    def _was_left_behind(self) -> bool:
+        """Whether most of the allowance is used up. A short idle time after a drop does not change that."""
+        return self._delayed_s > DELAY_MAX_S / 2
+
     def _measure(self) -> None:
+        now_s = clock.boot_s()
         unsent = self._transport.get_write_buffer_size()
         if self._unsent < BACKLOG_BYTES or unsent < self._unsent:
             self._stuck_s = 0.0
@@ -125,3 +139,6 @@ class LinkBacklog:
         self._unsent = unsent
         if self._published < CAUGHT_UP_BYTES:
             self._is_dropping = False
+            refilled_s = (now_s - self._measured_s) * DELAY_MAX_S / REFILL_S
+            self._delayed_s = max(self._delayed_s - refilled_s, 0.0)
+        self._measured_s = now_s

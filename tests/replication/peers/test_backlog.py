@@ -21,6 +21,7 @@ class Wire:
     def __init__(self) -> None:
         self.unsent = 0
         self.in_kernel = 0
+        self.is_window_closed = False
         self.dropped = 0
         transport: Any = self
         self.backlog = LinkBacklog(transport)
@@ -69,6 +70,9 @@ class Publisher:
 @pytest.fixture
 def publisher(monkeypatch: pytest.MonkeyPatch) -> Iterator[Publisher]:
     monkeypatch.setattr("ironkv.replication.peers.backlog.in_send_buffer", lambda wire: wire.in_kernel)
+    monkeypatch.setattr(
+        "ironkv.replication.peers.backlog.is_window_closed", lambda wire: wire.is_window_closed
+    )
     publisher = Publisher()
     with VirtualClock(lambda: 1000.0 * publisher.now_s).applied():
         yield publisher
@@ -78,7 +82,7 @@ def publisher(monkeypatch: pytest.MonkeyPatch) -> Iterator[Publisher]:
 def test_a_slow_minority_delays_publishers_only_once(publisher: Publisher, bandwidths: list[Any]) -> None:
     assert publisher.run(55, 2, bandwidths) < 3.2
     assert publisher.have_missed == [bandwidth < 2 for bandwidth in bandwidths]
-    assert publisher.run(130, 2, bandwidths) < 0.1
+    assert publisher.run(130, 2, bandwidths) < 0.5
 
 
 @pytest.mark.parametrize("bandwidths", [[0.5, 0.5], [0.5], [None, 0.5], [100, 0.5, 0.5, 0.5]])
@@ -114,6 +118,36 @@ def test_a_node_may_be_slow_for_a_moment_every_minute(publisher: Publisher) -> N
         assert publisher.run(3, 4, [100, 0.5]) > 1
         publisher.run(60, 0.1, [100, 100])
     assert not any(publisher.have_missed)
+
+
+def test_recurring_bursts_arrive_whole_again_after_one_was_too_large(publisher: Publisher) -> None:
+    publisher.run(10, 40, [100, 10])
+    assert publisher.have_missed == [False, True]
+    for _ in range(5):
+        publisher.run(25, 0.01, [100, 10])
+        publisher.wires[1].dropped = 0
+        assert publisher.run(1, 40, [100, 10]) > 0.3
+        assert not any(publisher.have_missed)
+
+
+def test_a_node_that_is_busy_with_its_subscribers_gets_the_whole_burst(publisher: Publisher) -> None:
+    """Its window opens whenever it has read a part of the messages."""
+    for _ in range(60):
+        publisher.run(0.4, 10, [100, 2])
+        publisher.wires[1].is_window_closed = True
+        publisher.run(0.4, 10, [100, 2])
+        publisher.wires[1].is_window_closed = False
+    assert not any(publisher.have_missed)
+
+
+def test_a_node_that_keeps_freezing_does_not_set_the_pace(publisher: Publisher) -> None:
+    publisher.run(0.1, 2, [100, 100])
+    publisher.wires[1].is_window_closed = True
+    waited_s = 0.0
+    for _ in range(6):
+        waited_s += publisher.run(9, 2, [100, 0])
+        waited_s += publisher.run(1, 2, [100, 100])
+    assert waited_s < 4
 
 
 def test_publishers_do_not_wait_for_a_frozen_majority(publisher: Publisher) -> None:

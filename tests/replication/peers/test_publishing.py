@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from typing import Any
 
 import pytest
 
 from ironkv.raft.messages import Vote
 from ironkv.replication.peers import backlog, wire
+from ironkv.system.hangup import is_window_closed
 from tests.replication.peers.test_links import before_b, ends, run, until
 
 pytestmark = pytest.mark.system
@@ -93,6 +95,24 @@ def test_peer_misses_messages_only_after_it_has_stalled(
             await until(lambda: len(heard) == len(sent), "the peer gets messages again")
             assert heard == sent
             assert a.links.missed == stalls
+
+    run(test)
+
+
+@pytest.mark.system
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the receive window")
+def test_the_window_is_closed_only_while_the_peer_does_not_read() -> None:
+    async def test() -> None:
+        async with ends("a", "b") as (a, b):
+            await until(lambda: a.ups and b.ups, "connected")
+            transport = a.links._dialled["b"].transport
+            for accepted in b.links._accepted:
+                accepted.transport.pause_reading()
+            a.links.publish(wire.Published([(False, b"a", bytes(6 << 20))] * 3, 77, 0))
+            await until(lambda: is_window_closed(transport), "the peer's kernel is full")
+            for accepted in b.links._accepted:
+                accepted.transport.resume_reading()
+            await until(lambda: not is_window_closed(transport), "the peer reads again")
 
     run(test)
 
