@@ -180,6 +180,7 @@ class Environment:
         group.membership.poll()
         group.membership_record.update(core.configuration, recovering=core.recovering)
         group.links.cluster_id = applied.cluster_id
+        group.links.learners = core.configuration.learners
         group.links.set_peers(book.peers, book.founders)
         if book.is_removed and not was_removed:
             if index:

@@ -4301,6 +4301,13 @@ PLANTS: Final = (
         ("tests/replication/peers/test_backlog.py",),
     ),
     Plant(
+        "pace: a standby counts toward the majority",
+        "replication/peers/links.py",
+        "self.peers.keys() - self.learners",
+        "self.peers.keys()",
+        ("tests/replication/peers/test_publishing.py",),
+    ),
+    Plant(
         "pace: the allowance of a link is never renewed",
         "replication/peers/backlog.py",
         "max(self._delayed_s - refilled_s, 0.0)",
@@ -4339,8 +4346,8 @@ PLANTS: Final = (
     Plant(
         "first message: publishers do not wait for links that are connecting",
         "replication/peers/links.py",
-        "len(self.peers)) or self._is_connecting()",
-        "len(self.peers))",
+        "learners) or self._is_connecting()",
+        "learners)",
         ("tests/replication/peers/test_links.py",),
     ),
     Plant(

@@ -45,15 +45,18 @@ STEP_MAX_S: Final = 0.1
 """Maximum seconds that count between two checks. During a pause of this node, nothing can be sent."""
 
 
-def must_publishers_wait(backlogs: Collection[LinkBacklog], peers: int) -> bool:
+def must_publishers_wait(
+    backlogs: Collection[LinkBacklog], peers: int, learners: Collection[LinkBacklog] = ()
+) -> bool:
     """Check the links to the connected nodes, and return whether publishers must wait for one of them.
 
-    `peers` is the number of all nodes that should get the messages, including those that are down.
+    `peers` is the number of other nodes that count toward a majority, including those that are down, and
+    `backlogs` has the links to them. As with commits, the `learners` do not count, which includes standbys.
     """
     keeping_up = 1 + sum(backlog.keeps_up() for backlog in backlogs)  # this node has all messages
     majority_keeps_up = 2 * keeping_up > 1 + peers
     # Ask every link, so that the time is counted for all of them at once.
-    answers = [backlog.holds_up_publishers(majority_keeps_up) for backlog in backlogs]
+    answers = [backlog.holds_up_publishers(majority_keeps_up) for backlog in (*backlogs, *learners)]
     return any(answers)
 
 

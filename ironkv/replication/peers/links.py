@@ -154,6 +154,8 @@ class Links:
         self.node_id = node_id
         self.peers = dict(peers)
         """Addresses of the peers to dial."""
+        self.learners: frozenset[str] = frozenset()
+        """Members that do not vote, including standbys."""
         self._replies_to_caller = replies_to_caller
         self.ever_dialled: set[str] = set()
         """Peers that have answered a call of this node since its start."""
@@ -421,8 +423,10 @@ class Links:
 
     def has_backlog(self) -> bool:
         """Return whether publishers must wait for a peer that is connecting, or is behind (`backlog`)."""
-        backlogs = [link.backlog for link in self._dialled.values()]
-        return must_publishers_wait(backlogs, len(self.peers)) or self._is_connecting()
+        voters = self.peers.keys() - self.learners
+        backlogs = [link.backlog for peer, link in self._dialled.items() if peer in voters]
+        learners = [link.backlog for peer, link in self._dialled.items() if peer not in voters]
+        return must_publishers_wait(backlogs, len(voters), learners) or self._is_connecting()
 
     def _is_connecting(self) -> bool:
         """Return whether this node has just started, and has neither reached nor failed to reach a peer.

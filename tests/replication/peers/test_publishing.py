@@ -100,6 +100,27 @@ def test_peer_misses_messages_only_after_it_has_stalled(
 
 
 @pytest.mark.system
+@pytest.mark.parametrize("is_standby", [False, True])
+def test_a_single_voter_is_a_majority_without_its_slow_standby(
+    monkeypatch: pytest.MonkeyPatch, is_standby: bool
+) -> None:
+    monkeypatch.setattr(backlog, "DELAY_MAX_S", 0.0)
+    monkeypatch.setattr(backlog, "is_window_closed", lambda transport: False)
+
+    async def test() -> None:
+        async with ends("a", "b") as (a, b):
+            await until(lambda: a.ups and b.ups, "connected")
+            a.links.learners = frozenset({"b"} if is_standby else ())
+            for accepted in b.links._accepted:
+                accepted.transport.pause_reading()
+            a.links.publish(wire.Published([(False, b"a", bytes(6 << 20))] * 3, 77, 0))
+            assert a.links.has_backlog() is not is_standby
+            a.links._dialled["b"].transport.abort()
+
+    run(test)
+
+
+@pytest.mark.system
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the receive window")
 def test_the_window_is_closed_only_while_the_peer_does_not_read() -> None:
     async def test() -> None:
