@@ -957,6 +957,13 @@ PLANTS: Final = (
         ("tests/replication/test_bounded_waits.py",),
     ),
     Plant(
+        "a dead link is forgotten without a large probe",
+        "replication/peers/links.py",
+        "self.suspects.add(peer)",
+        "pass",
+        ("tests/replication/peers/test_dead_links.py",),
+    ),
+    Plant(
         "a leader gives up followers behind a slow link",
         "raft/delivery.py",
         "if not (is_alive and owes_replies) or wait.breaks > BREAKS_MAX:",

@@ -74,6 +74,8 @@ MISSED_IF_DEAD: Final = 2
 """Such checks after which a link counts as dead once it is closed. The kernel may close it first."""
 PROBES_MISSED_MAX: Final = 10
 """Checks without an answer after which the connection for probes is replaced. The peer may just be busy."""
+LARGE_PROBE_FRAMES: Final = 1_000
+"""Probes in one write that test a link with full packets. Their 11 kB exceed even a jumbo frame."""
 RETRY_FIRST_S: Final = 0.05
 RETRY_MAX_S: Final = 0.5
 STALE_INCARNATION_S: Final = 10.0
@@ -192,6 +194,8 @@ class Links:
         )
         self._dialled: dict[str, _Dialled] = {}
         self._probing: dict[str, _Probing] = {}
+        self.suspects: set[str] = set()
+        """Peers to which a link was dead, and which have not answered a large probe since."""
         self._inbound: dict[str, _AcceptedLink] = {}
         """Identified nodes that this node does not dial.
 
@@ -344,6 +348,9 @@ class Links:
                 link.transport.abort()
             if probing is not None:
                 probing.check(is_data_due=True)
+                # A large probe may block its connection, and is not needed while the failure is recent.
+                if peer in self.suspects and DEAD_LINK + peer not in self.failures.recent():
+                    probing.send_large_probe()
                 if probing.missed >= PROBES_MISSED_MAX:
                     probing.transport.abort()
         for accepted in self._accepted:
@@ -476,7 +483,13 @@ class Links:
         return peer in self._dialled or peer in self._inbound
 
     def has_dead_link(self) -> bool:
-        """Return whether a link of this node has recently carried no data."""
+        """Return whether a link of this node has recently carried no data, or may still lose large packets.
+
+        A follower sends little, so its links seem to work behind a wrong MTU. A peer that is down does not
+        count after a minute.
+        """
+        if not self.suspects.isdisjoint(self._dialled):
+            return True
         return any(target.startswith(DEAD_LINK) for target in self.failures.recent())
 
     def obstacle(self) -> str:
@@ -558,6 +571,7 @@ class Links:
             self.events.on_disconnect(peer)
 
     def _report_dead_link(self, peer: str) -> None:
+        self.suspects.add(peer)
         self.failures.add(
             DEAD_LINK + peer,
             f"the link from {self.node_id} to {peer} carries no data, although {peer} answers probes. Check "
@@ -1056,6 +1070,9 @@ class _Dialled(PeerLink):
 class _Probing(_Dialled):
     """Second connection to a peer, only for probes, so that they never wait behind a large frame."""
 
+    _answers_due = 0
+    """Number of answers that are missing for the large probe."""
+
     def _ready(self) -> None:
         transport = self.transport
         links = self.links
@@ -1067,7 +1084,17 @@ class _Probing(_Dialled):
         links.probes(self.peer, self)
         ask()  # so that the peer knows where to send busy heartbeats
 
+    def send_large_probe(self) -> None:
+        """Send enough probes at once to fill whole packets. Nodes of version 0.7.0 would reject padding."""
+        if not (self._answers_due or self.transport.is_closing()):
+            self._answers_due = LARGE_PROBE_FRAMES
+            self.transport.write(wire.busy_heartbeat(self.links.leads()) * LARGE_PROBE_FRAMES)
+
     def _on_busy_heartbeat(self, term: int) -> None:
+        if self._answers_due:
+            self._answers_due -= 1
+            if not self._answers_due:
+                self.links.suspects.discard(self.peer)
         self.probe.answered()
         super()._on_busy_heartbeat(term)
 

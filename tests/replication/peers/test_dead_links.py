@@ -10,6 +10,7 @@ import pytest
 
 from ironkv.raft.messages import Append, Entry, EntryKind
 from ironkv.replication.peers import links
+from ironkv.system import failures
 from ironkv.testing import free_ports
 from tests.replication.peers.test_links import End, ends, run, until
 
@@ -30,6 +31,8 @@ class Relay:
         """Ports of the callers whose bytes are discarded."""
         self.pause_s = 0.0
         """Pause after each kilobyte."""
+        self.has_small_mtu = False
+        """Whether a connection carries nothing more once a full kilobyte has arrived at once."""
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         caller = writer.get_extra_info("peername")[1]
@@ -37,6 +40,8 @@ class Relay:
         async def copy(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
             with contextlib.closing(target), contextlib.suppress(OSError):
                 while data := await source.read(1_000):
+                    if self.has_small_mtu and len(data) == 1_000:
+                        self.forgotten.add(caller)
                     if caller not in self.forgotten:
                         target.write(data)
                     await asyncio.sleep(self.pause_s)
@@ -81,6 +86,28 @@ def test_a_silently_dead_link_is_named_and_replaced(forgets_probes: bool) -> Non
             a.say("b")
             await until(lambda: len(b.mail) == 2, "messages arrive again")
             assert dead == ["a"], "a leader must know that it gets no acknowledgements on such a link"
+
+    run(test)
+
+
+def test_a_link_counts_as_dead_until_it_carries_large_packets(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a priority would hand the leadership back to the node behind a wrong MTU."""
+    monkeypatch.setattr(failures, "KEPT_S", CHECK_S)
+
+    async def test() -> None:
+        async with relayed() as (a, b, relay):
+            relay.has_small_mtu = True
+            entry = Entry(1, 1, EntryKind.BATCH, bytes(3_000))
+            a.links.send([Append("a", "b", 1, 0, 0, 0, 1, (entry,))], 0.0)
+            await until(lambda: len(a.ups) == 2, "the link is replaced")
+            await until(lambda: not a.links.failures.recent(), "the failure is no longer reported")
+            assert a.links.has_dead_link()
+            await until(lambda: len(relay.forgotten) >= 3, "two large probes are lost")
+            assert a.links.has_dead_link()
+            a.say("b")
+            await until(lambda: b.mail, "small messages still arrive")
+            relay.has_small_mtu = False
+            await until(lambda: not a.links.has_dead_link(), "a large probe is answered")
 
     run(test)
 
