@@ -24,7 +24,7 @@ from itertools import islice, takewhile
 from typing import Final
 
 from ironkv.errors import LOADING, UNKNOWN, NotAvailable, OutcomeUnknown, OutOfSpace, ReplyError
-from ironkv.raft.messages import Entry
+from ironkv.raft.messages import BATCH, Entry
 from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
 from ironkv.replication.events import GroupEvents
 from ironkv.replication.stats import ReplicationStats
@@ -128,7 +128,7 @@ class InFlight:
         elif batches and batches[0].index == entry.index and batches[0].term == entry.term:
             self._run(batches[0])
         else:
-            self._machine.apply(entry)
+            self._apply_without_batch(entry)
             return
         self._deliver_replies()
 
@@ -138,12 +138,17 @@ class InFlight:
         if mine:
             self._run(mine[0])
         else:
-            self._machine.apply(entry)
+            self._apply_without_batch(entry)
         for batch in open_ended:
             if (batch.index == entry.index and batch.term != entry.term) or (
                 batch.index > entry.index and batch.term < entry.term
             ):
                 self._fail(batch, not_done())
+
+    def _apply_without_batch(self, entry: Entry) -> None:
+        self._machine.apply(entry)
+        if self._events.applied_without_batch.callbacks and entry.kind is BATCH:
+            self._events.applied_without_batch()
 
     def _run(self, batch: Batch) -> None:
         stats = self._stats

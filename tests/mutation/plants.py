@@ -2376,6 +2376,13 @@ PLANTS: Final = (
         ("tests/proxy/test_dead_links.py",),
     ),
     Plant(
+        "a slot move misses a write whose batch was given up",
+        "modules/shards/node/export.py",
+        "group.events.applied_without_batch.subscribe(self._abandon)",
+        "pass",
+        ("tests/modules/shards/node/test_moves.py",),
+    ),
+    Plant(
         "the shortcut for GETs ignores the gates",
         "server/shortcut.py",
         "if client.gates and not passes_gates(client, command, [[name, key] for key in keys]):",

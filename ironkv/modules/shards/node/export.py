@@ -243,9 +243,10 @@ class Export(Observer):
         self._transfer = _SlotTransfer(
             move, attempt, parts.Backlog(db, move.slots), keys, self._frozen_at_ms()
         )
-        # This leader has applied the entries of all earlier leaders (`OwnLog.leads`). So every further write
-        # is in one of its own batches, and the event misses none.
+        # The backlog learns of writes only from this leader's batches. If any other write is applied, the
+        # copy would lack it, so the attempt must begin again.
         group.events.batch_applied.subscribe(self._on_applied)
+        group.events.applied_without_batch.subscribe(self._abandon)
         log.info("slot move %d: copying %d keys to %s", move.id, keys, move.target)
         return self._transfer
 
@@ -258,6 +259,7 @@ class Export(Observer):
 
     def _abandon(self) -> None:
         self._group.events.batch_applied.unsubscribe(self._on_applied)
+        self._group.events.applied_without_batch.unsubscribe(self._abandon)
         self._transfer = None
 
     def _on_exception(self, transfer: _SlotTransfer, error: Exception) -> None:

@@ -9,6 +9,7 @@ import pytest
 from ironkv.modules.shards.machine import parts
 from ironkv.modules.shards.node import export, gate
 from ironkv.modules.shards.node.messages import Envelope, Heartbeat, MapNews, PartAck, PartOffer
+from ironkv.replication.group import STUCK_MS
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.slots import slot_of
 from tests.modules.shards.node.virtual import Shard, Shards
@@ -319,3 +320,25 @@ def test_state_of_a_move_survives_snapshots_and_restarts(shards: Shards, first: 
     assert second.sharding.is_undecided
     resume(shards)
     assert second.ask("GET a") == [b"1"]
+
+
+def test_write_that_a_hanging_disk_has_left_unknown_moves_with_its_slot(
+    shards: Shards, first: Shard, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The leader gives up the write's batch, but stays the leader, and later applies the entry."""
+    source = shards.add(1)
+    shards.move(str(A), source)
+    assert source.ask("SET {a}k old") == [b"OK"]
+    with monkeypatch.context() as patch:
+        patch.setattr(export, "SKEW_MAX_MS", -1)
+        begin(shards, first, lambda envelope, to: True)
+        assert stored(first) == 1
+        source.automatic_disk = False
+        writer = source.client().send("SET {a}k new")
+        shards.advance(STUCK_MS + 500)
+        assert writer.take()[0].startswith("-UNKNOWN")
+        source.automatic_disk = True
+        shards.advance(200)
+        assert source.ask("GET {a}k") == [b"new"]
+    resume(shards)
+    assert first.ask("GET {a}k") == [b"new"]
