@@ -64,7 +64,8 @@ def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Fi
     for node in nodes:
         if not node.why:
             continue
-        result = _result(len(voters), len(working))
+        # While a voter is down, the replies of a recovering one do not count (`raft.voters`).
+        result = _result(len(voters), len(working - emptied if has_majority else working))
         if node.id in learners:
             result = "It is not a voter, so writes do not depend on it"
         if node.id in connected & silent:

@@ -104,7 +104,8 @@ def _membership(node: NodeStatus) -> Iterator[Finding]:
         yield trouble(
             "state",
             f"{node.id} is recovering: it started with an empty or outdated data directory, and is still "
-            "copying the data from the leader",
+            "copying the data from the leader. It also needs all other voters, so start or remove any that "
+            "is down",
         )
     if node.info.get("shard_unjoined") == "1":
         yield trouble(
