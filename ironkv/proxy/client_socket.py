@@ -19,7 +19,6 @@ import logging
 import socket
 from collections import deque
 from ipaddress import ip_address
-from math import inf
 from typing import Final, Protocol, cast
 
 from ironkv import planned_close
@@ -180,7 +179,8 @@ class ClientSocket(asyncio.Protocol):
         """(Unparsed bytes, unsent bytes) at the last `check_progress`."""
         self._progress_at = 0.0
         """Time at which the client last made progress while the proxy was not reading from it."""
-        self._large_input_at = -inf
+        self._large_input_at: float | None = None
+        """Time at which the newest chunk arrived, if that chunk was large, or the tail of a large request."""
         self.follows_large_input = False
         """Whether the newest unparsed chunk may be the rest of a pipeline (`planned_close.PIECE_BYTES`)."""
 
@@ -222,10 +222,13 @@ class ClientSocket(asyncio.Protocol):
         large_input_at = self._large_input_at
         if len(data) >= planned_close.PIECE_BYTES:
             self._large_input_at = self.proxy.now
+        elif large_input_at is not None and self.parser.idle:
+            self._large_input_at = None
         if self.owner.take_input(data) or self.closing or self.ending or self.blocks_until is not None:
             return
         if not self.owner.is_blocked:
-            self.follows_large_input = self.proxy.now - large_input_at <= planned_close.SILENT_S
+            is_soon = large_input_at is not None and self.proxy.now - large_input_at <= planned_close.SILENT_S
+            self.follows_large_input = is_soon
         chunks = self._input
         if chunks and len(chunks[-1]) + len(data) <= CHUNK_MAX:
             chunks[-1] += data

@@ -101,9 +101,14 @@ def unacknowledged(sock: socket.socket) -> int:
 
 
 def in_send_buffer(transport: asyncio.BaseTransport) -> int:
-    """Return the bytes that the kernel still holds for the peer of a transport; 0 once it is closed."""
+    """Return the bytes that the kernel still holds for the peer of a transport; 0 if it does not tell."""
     sock = transport.get_extra_info("socket")
-    return unacknowledged(sock) if sock is not None and sock.fileno() >= 0 else 0
+    if sock is None or sock.fileno() < 0:
+        return 0
+    try:
+        return unacknowledged(sock)
+    except OSError:  # an exception would keep publishers and scripts waiting for ever
+        return 0
 
 
 def is_window_closed(transport: asyncio.BaseTransport) -> bool:

@@ -33,7 +33,7 @@ def test_memory_reports_the_state_of_the_server(session: Session) -> None:
     assert "Nothing stands out" in str(session.do("MEMORY DOCTOR"))
     assert session.do("MEMORY PURGE") == b"OK"
     stats = session.do("MEMORY STATS")
-    assert stats[stats.index(b"total.allocated") + 1] > 1_000_000
+    assert b"used_memory:%d\r\n" % stats[stats.index(b"total.allocated") + 1] in session.do("INFO memory")
 
 
 def test_function_kill_and_help_reply_as_in_redis(session: Session, oracle: Oracle) -> None:

@@ -76,7 +76,8 @@ def test_a_request_that_finds_no_leader_gets_a_close(outage: Outage, requests: s
 def test_a_worker_that_asks_for_a_job_right_after_a_write_gets_a_close(
     outage: Outage, is_blocked: bool
 ) -> None:
-    assert outage.client.ask("RPUSH jobs a", "SET heartbeat now") == [1, b"OK"]
+    assert outage.client.ask("RPUSH jobs a", "SET result " + "x" * 7_000) == [1, b"OK"]
+    assert outage.client.ask("SET heartbeat now") == [b"OK"]
     if is_blocked:
         outage.client.ask("BLPOP" + " other" * 200 + " 0")
         outage.begin()

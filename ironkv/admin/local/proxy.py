@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply
+from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.nodes import Node
 
@@ -33,7 +34,7 @@ class LocalProxy(BackgroundProgram):
             with Client(HOST, self.port, ANSWER_S, self._node.access.context) as client:
                 client.call("PING")
         except ErrorReply as error:
-            return error.code not in ("LOADING", "CLUSTERDOWN")
+            return outcome_of(error) is Outcome.FINAL
         except (OSError, InvalidReply):
             return False
         return True

@@ -128,6 +128,7 @@ class Thresholds(Knobs):
         self.settings = {}
         self.encodings = {}
         self.sizes = {}
+        self.undo_journal_bytes = None
 
 
 class Shard:

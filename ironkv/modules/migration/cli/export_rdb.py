@@ -8,6 +8,7 @@ outcome.
 from __future__ import annotations
 
 import argparse
+import os
 import re
 import sys
 import time
@@ -111,7 +112,7 @@ def _warn_of_indexes(catalog: IndexCatalog) -> None:
 def run(options: argparse.Namespace) -> int:
     """Export the state, and return the exit status. Raises FatalError, Refused, OSError."""
     began = time.monotonic()
-    if options.file is not None and options.file.resolve() == options.directory.resolve():
+    if options.file is not None and os.path.realpath(options.file) == os.path.realpath(options.directory):
         raise WrongUsage(f"{options.file} is the input of the export: give the RDB file another name")
     destination = Destination(options.file, force=options.force)
     source = open_backup(options.directory, options.identity) or OfflineNode(options.directory)

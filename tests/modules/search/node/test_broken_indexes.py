@@ -159,7 +159,7 @@ def test_a_read_that_indexes_leaves_the_thread_of_scripts(node: VirtualNode, rea
 
 def test_a_migration_does_not_switch_to_a_broken_index(client: Client) -> None:
     with (
-        mock.patch.object(index_copy, "_run", return_value=client.ask("INFO search")[0]),
+        mock.patch.object(index_copy, "run_command", return_value=client.ask("INFO search")[0]),
         pytest.raises(Refused, match="the search index i is broken"),
     ):
         index_copy.wait_until_indexed(mock.Mock())
