@@ -143,6 +143,13 @@ PLANTS: Final = (
         SIZE_COUNT,
     ),
     Plant(
+        "size: a cache whose data counts too little refuses writes forever",
+        "features/memory/eviction.py",
+        "if is_too_large else UNLIMITED",
+        "if False else UNLIMITED",
+        ("tests/features/memory/test_eviction.py",),
+    ),
+    Plant(
         "a write is refused for memory that garbage holds",
         "server/admission.py",
         "self._keyspace.free_garbage_now()",

@@ -49,6 +49,11 @@ def free_for_full_cache(maxmemory: int) -> int:
     return HEADROOM + (maxmemory - _floor(maxmemory)) // SLOPE
 
 
+def process_of_full_cache(maxmemory: int) -> int:
+    """Return the bytes that the process of a full cache allocates if the count of its data is right."""
+    return PROCESS_BYTES + BUFFERS + maxmemory
+
+
 def _floor(maxmemory: int) -> int:
     beside_old_pages = machine_memory.usable_in_container() - PROCESS_BYTES - HEADROOM - BUFFERS - maxmemory
     return max(min(maxmemory * 2 // 3, beside_old_pages), maxmemory // 4)

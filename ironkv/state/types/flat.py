@@ -24,6 +24,8 @@ from __future__ import annotations
 from collections.abc import Collection, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from typing import Any, ClassVar, Final
 
+from ironkv.state.types.sparse_tables import shrink_if_sparse
+
 NAME: Final = b"\xff"
 """Separator in front of each member or field, and at the end of the string."""
 VALUE: Final = b"\xfe"
@@ -147,7 +149,10 @@ class FlatTable:
     def pop(self, name: bytes, default: Any) -> Any:
         position = self._find(name)
         if position is None:
-            return self._dict_for_write().pop(name, default)
+            table = self._dict_for_write()
+            value = table.pop(name, default)
+            shrink_if_sparse(table)
+            return value
         if position < 0:
             return default
         value = self.get(name)

@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import gc
+import sys
 import tracemalloc
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 
 from ironkv.state.keyspace import database, keyspace
 from ironkv.state.keyspace.accesses import AccessTimes
+from ironkv.state.types.hashes import Hash
+from ironkv.state.types.packing import PackedValue, packed
+from ironkv.state.types.sets import Set
+from ironkv.state.types.zsets import SortedSet
 from tests.state.commands.local import Local
 
 COUNT = 6_000
@@ -61,6 +67,28 @@ def test_the_count_follows_the_allocated_memory_up_and_down(shape: str) -> None:
         assert tracemalloc.get_traced_memory()[0] < 1.5 * counted + 100_000
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize("is_packed_first", [False, True])
+@pytest.mark.parametrize(("structure", "rest"), [(Hash, [b"1"]), (Set, []), (SortedSet, [1.0])])
+def test_a_collection_that_is_worked_off_frees_its_tables_and_keeps_its_order(
+    structure: Any, rest: list[Any], is_packed_first: bool
+) -> None:
+    """The collection has a compact encoding. If a hash or set is packed first, its table is flat."""
+    items = [item for number in range(400, 0, -1) for item in (b"m%d" % number, *rest)]
+    value = structure.from_pieces(b"listpack", items)
+    if is_packed_first and isinstance(stored := packed(value), PackedValue):
+        value = stored.unpacked()
+    for number in range(1, 398):
+        value.remove(b"m%d" % number)
+    assert _allocated(value) < 3_000
+    assert [*value.pieces(10)] == [items[: 3 * (1 + len(rest))]]
+
+
+def _allocated(value: object) -> int:
+    """Return the bytes of an object and of all that it refers to, except classes."""
+    parts = [part for part in gc.get_referents(value) if not isinstance(part, type)]
+    return sys.getsizeof(value) + sum(map(_allocated, parts))
 
 
 def test_a_slot_keeps_its_order_when_it_shrinks() -> None:
