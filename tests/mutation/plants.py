@@ -361,7 +361,14 @@ PLANTS: Final = (
         DEFAULT_LIMIT,
     ),
     Plant(
-        "default maxmemory: a full cache loses it at a restart",
+        "default maxmemory: a full cache loses it at an upgrade",
+        "features/memory/default_limit.py",
+        "if has_fitted and self._is_cache():",
+        "if False:",
+        DEFAULT_LIMIT,
+    ),
+    Plant(
+        "default maxmemory: a full node loses it at a restart",
         "features/memory/default_limit.py",
         "COUNTED_OVER_MEASURED * (default + margin) if has_fitted else default",
         "default",

@@ -69,6 +69,28 @@ def test_the_count_follows_the_allocated_memory_up_and_down(shape: str) -> None:
         tracemalloc.stop()
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        lambda n: f"SADD {{t}}:{n // 160} member{n}",
+        lambda n: f"ZADD {{t}}:{n // 160} {n} member{n}",
+        lambda n: f"XGROUP CREATECONSUMER s g consumer{n}",
+    ],
+    ids=["sets of 160", "sorted sets of 160", "idle consumers"],
+)
+def test_the_count_is_not_far_above_the_allocated_memory(command: Callable[[int], str]) -> None:
+    local = Local(NOW_MS)
+    local.do("XGROUP CREATE s g 0 MKSTREAM")
+    empty = run(local, command, [*range(160)])
+    tracemalloc.start()
+    try:
+        counted = run(local, command, [*range(160, 800)]) - empty
+        gc.collect()
+        assert 0.72 < tracemalloc.get_traced_memory()[0] / counted < 1.2
+    finally:
+        tracemalloc.stop()
+
+
 @pytest.mark.parametrize("is_packed_first", [False, True])
 @pytest.mark.parametrize(("structure", "rest"), [(Hash, [b"1"]), (Set, []), (SortedSet, [1.0])])
 def test_a_collection_that_is_worked_off_frees_its_tables_and_keeps_its_order(
