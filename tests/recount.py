@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 from unittest import mock
 
+from ironkv.modules.search.state.indexer import Indexer
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.size_count import DEADLINE_BYTES, SizeCount, value_bytes
 from ironkv.state.types.hashes import Hash
@@ -32,6 +33,19 @@ def check_size(keyspace: Keyspace) -> None:
     """Raise AssertionError unless the count is right. This settles nothing, so it cannot hide a fault."""
     for database in keyspace.used():
         _check_database(database)
+    if (indexer := keyspace.observers.find(Indexer)) is not None:
+        _check_indexes(indexer)
+
+
+def _check_indexes(indexer: Indexer) -> None:
+    indexes = indexer._indexes.values()
+    assert indexer._counted_bytes == sum(index.counted_bytes for index in indexes), (
+        "K6: wrong total of indexes"
+    )
+    assert indexer._resized.keys() <= {*indexes}, "K6: a dropped index will be counted"
+    for index in indexes:
+        size = 0 if index.contents is None else index.contents.size_bytes
+        assert index in indexer._resized or index.counted_bytes == size, "K6: an index has changed unnoticed"
 
 
 def _check_database(database: Database) -> None:

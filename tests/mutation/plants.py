@@ -136,6 +136,13 @@ PLANTS: Final = (
         COUNTED_SIZE,
     ),
     Plant(
+        "size: a dropped search index still counts",
+        "modules/search/state/indexer.py",
+        "self._counted_bytes -= index.counted_bytes",
+        "pass",
+        COUNTED_SIZE,
+    ),
+    Plant(
         "size: deletes leave their hash tables",
         "state/types/sparse_tables.py",
         "if table.__sizeof__() >",

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.modules.search.state.contents import IndexContents
 from ironkv.state.keyspace.size_count import EMPTY_BYTES
 from ironkv.storage.snapshots import encoder
 from tests.features.memory.test_eviction import OOM
@@ -119,3 +121,23 @@ def test_search_indexes_count(leader: VirtualNode) -> None:
     client.ask(INDEX)
     leader.cluster.advance(1_100)
     assert info(client, "used_memory") - of_keys == info(client, "search_used_memory_indexes") > 0
+    for change in ("HSET k0 text more", "DEL k1", "FT.DROPINDEX i", INDEX, "FLUSHALL"):
+        client.ask(change)
+        leader.cluster.advance(1_100)
+        of_keys = EMPTY_BYTES + sum(database.size_bytes() for database in leader.keyspace.used())
+        assert info(client, "used_memory") - of_keys == info(client, "search_used_memory_indexes")
+
+
+def test_only_the_indexes_that_have_changed_are_counted_again(leader: VirtualNode) -> None:
+    """A cache asks for its size after each entry."""
+    client = leader.client()
+    client.ask(*(f"FT.CREATE i{n} PREFIX 1 k{n} SCHEMA text TEXT" for n in range(5)))
+    client.ask(*(f"HSET k{n} text old" for n in range(5)))
+    leader.cluster.advance(500)
+    leader.keyspace.size_bytes()
+    client.ask("HSET k3 text new", "FT.SEARCH i3 new")
+    with mock.patch.object(
+        IndexContents, "_all_stores", autospec=True, side_effect=IndexContents._all_stores
+    ) as stores:
+        leader.keyspace.size_bytes()
+    assert stores.call_count <= 1
