@@ -25,7 +25,7 @@ from typing import Final
 
 from ironkv.state.slots import BRACE, slot_of
 from ironkv.state.types.long_strings import EditedString
-from ironkv.state.types.packing import PackedValue, packed_bytes
+from ironkv.state.types.packing import ELEMENTS_MAX, PackedValue, packed_bytes
 from ironkv.state.types.values import Value
 
 EMPTY_BYTES: Final = 1_024
@@ -74,17 +74,24 @@ class SizeCount:
             return self.unpacked.pop(key)
         return value_bytes(value)
 
-    def settle(self, by_slot: list[dict[bytes, Value]], index: int, waiting: Container[object]) -> None:
+    def settle(
+        self, by_slot: list[dict[bytes, Value]], index: int, waiting: Container[object]
+    ) -> list[bytes]:
         """Count what writes have changed within structures. No handler may be running.
 
         `by_slot` has the values of the database with the number `index`. `waiting` has (index, key) for each
-        structure that is waiting to be packed.
+        structure that is waiting to be packed. Return the keys of the other structures that have become small
+        enough to be packed. Whether a longer hash or set has a flat form is not known without trying.
         """
+        shrunk = []
         for key, counted in self.opened.items():
             value = by_slot[slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF][key]
             if (index, key) in waiting and (size := packed_bytes(value)) is not None:
                 self.unpacked[key] = size
             else:
                 size = value.size_bytes()
+                if len(value) <= ELEMENTS_MAX and packed_bytes(value) is not None:
+                    shrunk.append(key)
             self.bytes += size - counted
         self.opened.clear()
+        return shrunk

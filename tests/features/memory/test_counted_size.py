@@ -114,6 +114,16 @@ def test_used_memory_is_the_sum_of_the_keys(leader: VirtualNode) -> None:
     assert info(client, "used_memory_peak") == EMPTY_BYTES + sum(before_packing)
 
 
+def test_a_capped_collection_is_packed_again_after_it_was_too_long(leader: VirtualNode) -> None:
+    client = leader.client()
+    sizes = []
+    for write in (f"ZADD top {scored(64, 1)}", "ZADD top 2 member64", "ZREM top member64"):
+        client.ask(write)
+        leader.cluster.advance(1_500)
+        sizes.append(info(client, "used_memory"))
+    assert sizes[0] == sizes[2] < sizes[1] / 2
+
+
 def test_search_indexes_count(leader: VirtualNode) -> None:
     client = leader.client()
     write_all(client, "indexed hashes", 0)
