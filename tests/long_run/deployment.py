@@ -313,7 +313,8 @@ class Deployment:
         for name, shard in self.shards.items():
             for node in shard.nodes:
                 self.stop(node, signal.SIGTERM)
-                self.offline_tool("compact", node.data_dir, host=node)
+                # The run has emptied the cache with FLUSHDB, which `compact` would otherwise keep undoable.
+                self.offline_tool("compact", "--force", node.data_dir, host=node)
                 aside = node.data_dir.rename(self.directory / "moving")
                 self._disks.enter_context(containers.disk(self.disk_of(node), DISK_MB))
                 shutil.move(aside, node.data_dir)
