@@ -228,6 +228,21 @@ def path_or_stream(text: str) -> Path | None:
     return None if text == STANDARD_STREAM else path(text)
 
 
+class Once(argparse.Action):
+    """Option that selects data, and is refused when it is repeated. By default, only the last would count."""
+
+    def __call__(
+        self,
+        parser: argparse.ArgumentParser,
+        options: argparse.Namespace,
+        value: object,
+        flag: str | None = None,
+    ) -> None:
+        if getattr(options, self.dest) is not None:
+            raise argparse.ArgumentError(self, "may be given only once. Run the command once for each value")
+        setattr(options, self.dest, value)
+
+
 class NodeDirectories(argparse.Action):
     """Repeatable option `ID=DIR`, whose value is a dictionary of directories by node id."""
 

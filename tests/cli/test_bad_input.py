@@ -278,3 +278,18 @@ def test_closed_standard_streams(port: int) -> None:
     command = f'"$0" -m ironkv.cli members remove n1 -p {port} <&- >&-'
     done = subprocess.run(["sh", "-c", command, sys.executable], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr.count("\n")) == (exit_status.USAGE, 1), done.stderr
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "dump data --log --key a --key b",
+        "dump data --keys a --keys b",
+        "dump data --db 0 --db 1",
+        "import backup --keys a --keys b",
+        "import backup --db 0 --db 1",
+    ],
+)
+def test_a_repeated_selection_is_refused(words: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(words.split()) == exit_status.USAGE
+    assert "may be given only once" in capsys.readouterr().err

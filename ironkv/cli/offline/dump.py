@@ -87,9 +87,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="list the log entries, one command per line; with --key or --keys, the writes of these keys",
     )
     what = parser.add_mutually_exclusive_group()
-    what.add_argument("--keys", metavar="PATTERN", help="list the keys that match a glob pattern")
     what.add_argument(
-        "--key", metavar="KEY", help="show one key with its type, encoding, expiry time and value"
+        "--keys", action=arguments.Once, metavar="PATTERN", help="list the keys that match a glob pattern"
+    )
+    what.add_argument(
+        "--key",
+        action=arguments.Once,
+        metavar="KEY",
+        help="show one key with its type, encoding, expiry time and value",
     )
     parser.add_argument(
         "--from",
@@ -115,7 +120,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     arguments.add_replay_options(parser)
     parser.add_argument(
-        "--db", type=arguments.integer(0, DATABASES - 1), metavar="N", help="show only this database"
+        "--db",
+        action=arguments.Once,
+        type=arguments.integer(0, DATABASES - 1),
+        metavar="N",
+        help="show only this database",
     )
     parser.add_argument("--full", action="store_true", help="do not truncate long values")
     parser.add_argument(

@@ -97,9 +97,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="with a backup: first delete the cluster's keys, functions, search indexes and change feeds",
     )
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
-    parser.add_argument("--keys", metavar="PATTERN", help="import only the keys that match a glob pattern")
+    parser.add_argument(
+        "--keys",
+        action=arguments.Once,
+        metavar="PATTERN",
+        help="import only the keys that match a glob pattern",
+    )
     parser.add_argument(
         "--db",
+        action=arguments.Once,
         type=arguments.integer(0, DATABASES - 1),
         metavar="N",
         help="import only the keys of this database",
