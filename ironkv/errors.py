@@ -82,7 +82,10 @@ class OutcomeUnknown(ReplyError):
 
 
 class SuspectUnknown(OutcomeUnknown):
-    """The same for a write that may have crashed two leaders. A close in its place would invite a retry."""
+    """The outcome is unknown for a write that may have crashed two leaders.
+
+    The client always gets this error, because it would retry the write after a closed connection.
+    """
 
 
 class FatalError(IronKVError):

@@ -25,7 +25,10 @@ IDLE_PROBES: Final = (range(10, 15), 2, 6)
 A firewall that forgets connections after 30 s keeps such a link, and a dead link is closed within 26 s.
 """
 WAITING_PROBES: Final = (range(2, 4), 1, 5)
-"""The same for a link that waits for a reply. It is closed within 8 s, in time to resume the request."""
+"""Keepalive settings of a link that waits for a reply.
+
+A dead link is closed within 8 s, which leaves time to resume the request.
+"""
 
 OnReply: TypeAlias = Callable[[bytes], None]
 """Receives the encoded reply to a request of the proxy itself."""

@@ -1,7 +1,7 @@
 """Campaign: one large key goes through all that copies a value, on nodes that have little memory.
 
 The first shard has one node, and the second one has three. Each node has 512 MB (RLIMIT_DATA) and a
-`maxmemory` of 192 MB. A stage raises AssertionError if a node ends, or if the key is not what it was.
+`maxmemory` of 192 MB. A stage raises AssertionError if a node exits, or if the key is not what it was.
 """
 
 from __future__ import annotations

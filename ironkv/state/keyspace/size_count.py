@@ -64,7 +64,7 @@ class SizeCount:
         self.opened: dict[bytes, int] = {}
         """For each structure that a write may have changed: the amount that `bytes` includes for it."""
         self.unpacked: dict[bytes, int] = {}
-        """The same for the settled structures that count as if they were packed."""
+        """For each settled structure that counts as if it were packed: the amount in `bytes`."""
 
     def close(self, key: bytes, value: Value) -> int:
         """Return the amount that `bytes` includes for a key's value, which the caller is about to replace."""
