@@ -1,6 +1,7 @@
-"""Search: indexes over hashes and JSON documents, and the FT.* commands of Redis's query engine.
+"""The search module: indexes over hashes and JSON documents, and the FT.* commands of Redis 8.
 
-Read DESIGN.md, then `modules.search.state.indexes`, `commands`, `state` and `node`.
+Start with DESIGN.md. Then read `state/indexes.py` (the definitions of indexes), `commands/` (the command
+handlers), the rest of `state/` (the query engine) and `node/` (background indexing).
 """
 
 from ironkv.modules.module import Module

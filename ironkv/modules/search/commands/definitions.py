@@ -1,7 +1,10 @@
-"""Writes that change the definitions of indexes: FT.CREATE, FT.ALTER and the aliases.
+"""Write commands that define search indexes: FT.CREATE, FT.ALTER and the alias commands.
 
-Each of them only replaces the catalog (`modules.search.state.indexes`). The nodes then build or drop the
-contents by themselves. The error texts are those that libraries compare.
+These commands do not index any document. They only update the *catalog*, which is the replicated list of
+index definitions and aliases (`modules.search.state.indexes`). Each node notices the change, and builds or
+drops its own copy of the index in the background.
+
+Client libraries match on the error texts, so keep those unchanged.
 """
 
 from __future__ import annotations
@@ -52,13 +55,16 @@ from ironkv.state.types.packing import packed
 SAMPLED_KEYS: Final = 256
 """Keys from which the memory of a new index is estimated."""
 OUTLIERS: Final = 3
-"""Number of the largest sampled documents that are not taken as typical."""
+"""Number of the largest sampled documents that are treated as outliers, and are not extrapolated."""
 DOCUMENT_BYTES: Final = 250
 """Memory of a document in an index, without its fields."""
 FIELD_BYTES: Final = 50
 """Memory of one field of a document, without its text or vector."""
 PREFIXES_MAX: Final = 50_000
-"""Maximum prefixes of all indexes together. Each takes 220 bytes in `CoveredKeys`, unseen by dry runs."""
+"""Maximum number of key prefixes in all indexes together.
+
+Each prefix needs 220 bytes in `CoveredKeys`, and the memory limit of a write does not count those bytes.
+"""
 
 _WRITE: Final = f"write {OF_SEARCH} +uses_index"
 
@@ -79,7 +85,7 @@ def _store(db: Database, definitions: dict[bytes, IndexDefinition], aliases: dic
 
 
 def _preview(args: Args) -> IndexDefinition:
-    """Parse FT.CREATE before its dry run, where nothing would bound the time. Raises CommandError."""
+    """Parse FT.CREATE quickly, for checks that run without a time limit. Raises CommandError."""
     return parse_create(args, LongPaths.SKIP)
 
 
@@ -182,7 +188,10 @@ def _created_prefixes(tables: Tables, args: Args) -> tuple[Sequence[bytes], int]
 
 @prefixes_of("FT.ALIASADD", "FT.ALIASUPDATE")
 def _aliased_prefixes(tables: Tables, args: Args) -> tuple[Sequence[bytes], int]:
-    """Return the prefixes of both indexes: the one that loses the alias, and the one that gets it."""
+    """Return the key prefixes to which the user needs read access in order to set an alias.
+
+    These are the prefixes of the index that gets the alias, and of the index that had the alias before.
+    """
     return _prefixes_of_names(tables, args[1:]), users.READ
 
 
@@ -217,9 +226,10 @@ def _cost_of_alter(db: Database, args: Args) -> Cost:
 
 
 def _cost_of_contents(db: Database, definition: IndexDefinition, fields: Sequence[IndexField]) -> Cost:
-    """Estimate the memory that these fields of an index will need for the keys that exist, from a sample.
+    """Estimate how much memory it takes to index `fields` for the keys that already exist.
 
-    The work of indexing does not count, because it happens later and in slices.
+    The estimate is extrapolated from a sample of the keys. It includes no CPU time, because the keys are
+    indexed later, in the background.
     """
     indexed = db.keyspace.database(INDEXED_DATABASE)
     slots = [*filter(None, indexed.values)]

@@ -1,12 +1,15 @@
-"""FT.DROPINDEX and FT.DROP, which may also delete the documents of an index.
+"""FT.DROPINDEX and FT.DROP, which drop an index and can also delete the keys that it contains.
 
-A key that has failed to index is no document, and must stay. Only the contents of the index tell which keys
-those are, and apply must not read them. So the leader decides on a draft, and the log gets the decision:
+A key that has the right prefix but could not be indexed is not in the index, and must not be deleted. Only
+the index's contents show which keys those are. But each node builds the contents by itself, so applying a log
+entry must not depend on them. The leader therefore chooses the keys before it logs the command, and logs
+plain deletions:
 
     FT.DROPINDEX books DD   is logged as   FT.DROPINDEX books, DEL book:1 book:3
 
-The decision is a query for all documents (`views`). So it sees every earlier write, also one of the same
-batch or transaction, and it fails before any change if the index is incomplete or broken.
+To choose the keys, the leader queries the index for all documents (`views`). That query sees all earlier
+writes, including uncommitted ones of the same batch or transaction. If the index is incomplete or broken, the
+query fails and nothing is changed.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from ironkv.state.tables import users
 from ironkv.state.tables.registry import Tables
 
 KEYS_PER_DEL: Final = 1_000
-"""Keys of one logged DEL. Between two of them, a long drop can leave the event loop."""
+"""Maximum keys in one logged DEL. Between two DELs, a long drop can move from the event loop to a thread."""
 DELETE_NS: Final = 4_000
 """Estimated work of each replica for deleting one document."""
 KEYS_BYTES_MAX: Final = 64 << 20
@@ -72,8 +75,9 @@ def _dropped_index(db: Database, name: bytes) -> IndexDefinition:
 def ft_dropindex(db: Database, args: Args, now_ms: int) -> Reply:
     """Drop an index and its aliases, and with DD its documents: FT.DROPINDEX index [DD].
 
-    Only a leader of version 0.4.0 logs DD. Its entry must give the same result as on the nodes of that
-    version, which delete every key with the prefix and the type.
+    This handler applies the logged command. A current leader replaces DD by explicit deletions, so DD only
+    appears in entries that version 0.4.0 has logged. To give the same result as that version, DD here deletes
+    every key that has the index's prefix and type, even if the key could not be indexed.
     """
     dropped = _dropped_index(db, args[1])
     remove_index(db, dropped)
@@ -104,7 +108,7 @@ def ft_drop(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
 
 
 def _decide(context: Context, db: Database, args: Args) -> list[bytes]:
-    """Return the keys to delete. Raises CommandError."""
+    """Query the index on the leader, and return the keys that the drop must delete. Raises CommandError."""
     limit_ns = None if context.meter is None else context.meter.limits.write_ns
     read = partial(_documents, db, args[1], limit_ns)
     if context.env is None:

@@ -1,8 +1,10 @@
-"""FT.INFO, FT._LIST and FT.ALIASLIST.
+"""FT.INFO, FT._LIST and FT.ALIASLIST, which describe the search indexes.
 
-Libraries rebuild their schema from FT.INFO, and read its RESP2 form by position. So it has all fields of
-Redis, in the same order. A figure that IronKV does not keep is 0. For example, node-redis 4 fails unless the
-reply has 50 elements. https://redis.io/docs/latest/commands/ft.info/
+Client libraries reconstruct an index's schema from FT.INFO, and read the RESP2 reply by position. For
+example, node-redis 4 fails unless the reply has 50 elements. So the reply has all of Redis's fields in
+Redis's order, and reports 0 for statistics that IronKV does not collect.
+
+https://redis.io/docs/latest/commands/ft.info/
 """
 
 from __future__ import annotations
@@ -33,7 +35,10 @@ if TYPE_CHECKING:
 
 MEGABYTE: Final = 1 << 20
 COUNTED_APART_MAX: Final = 20
-"""Maximum documents that FT.INFO indexes by itself. Clients repeat it often while an index is being built."""
+"""Maximum documents that FT.INFO indexes on the spot in order to count them, if the index is not built.
+
+The limit is low, because clients poll FT.INFO while they wait for an index.
+"""
 
 _GC_STATS: Final = (
     b"bytes_collected total_ms_run total_cycles average_cycle_time_ms last_run_time_ms "
@@ -115,7 +120,11 @@ def _described_rule(definition: IndexDefinition) -> dict[bytes, Reply]:
 
 
 def _described_field(field: IndexField) -> ByProtocol:
-    """Return a field as pairs and flags. In RESP2 the flags follow the pairs without a name."""
+    """Return FT.INFO's description of one field of the schema.
+
+    The description consists of name-value pairs, and of flags such as SORTABLE. RESP3 lists the flags under
+    the name `flags`, while RESP2 appends them to the pairs.
+    """
     pairs: dict[bytes, Reply] = {
         b"identifier": field.identifier,
         b"attribute": field.name,

@@ -1,7 +1,8 @@
-"""The queries: FT.SEARCH, FT.AGGREGATE and FT.TAGVALS.
+"""Handlers of the query commands FT.SEARCH, FT.AGGREGATE and FT.TAGVALS.
 
-`modules.search.state` runs them, and is imported only once there is an index. `modules.search.node.cursors`
-serves FT.CURSOR.
+The handlers call the query engine in `modules.search.state`. They import the engine inside the function, so
+that a node without indexes never loads numpy. FT.CURSOR and FT.CONFIG are only declared here, and are
+implemented in `modules.search.node`.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ def ft_search(db: Database, args: Args, now_ms: int) -> Reply:
 
 @command("FT.AGGREGATE", -3, READ, _QUERY)
 def ft_aggregate(db: Database, args: Args, now_ms: int) -> Reply:
-    """Return the rows that some steps make of the documents that match a query.
+    """Run a query, and transform its matches with a pipeline of steps such as GROUPBY and SORTBY.
 
     FT.AGGREGATE index query [VERBATIM] [LOAD numfields field [field ...]] [ADDSCORES] [SCORER scorer]
     [APPLY expression AS name] [FILTER expression]
@@ -50,7 +51,8 @@ def ft_aggregate(db: Database, args: Args, now_ms: int) -> Reply:
     [WITHCURSOR [COUNT count] [MAXIDLE milliseconds]] [TIMEOUT timeout]
     [PARAMS count name value [name value ...]] [DIALECT dialect]
 
-    With a cursor, the result is a `PagedResult`, which `Reads.open_cursor` turns into the reply.
+    With WITHCURSOR, the handler returns all rows as a `PagedResult`. The caller passes that to
+    `Reads.open_cursor`, which opens a cursor and replies with the first page.
     """
     view = view_of(db, args[1])
 

@@ -1,7 +1,10 @@
-"""Schema: parses the arguments of FT.CREATE and FT.ALTER into the definition of an index.
+"""Parser that turns the arguments of FT.CREATE and FT.ALTER into an `IndexDefinition`.
 
-Every replica parses them again when it applies the command. So a result must never depend on a library.
-As in Redis, the error texts have no `ERR`. https://redis.io/docs/latest/commands/ft.create/
+Every replica parses the arguments again when it applies the command, and all must get the same definition. So
+the parser must not depend on a third-party library, whose version could differ between nodes. As in Redis,
+most error texts do not begin with `ERR`.
+
+https://redis.io/docs/latest/commands/ft.create/
 """
 
 from __future__ import annotations
@@ -64,18 +67,22 @@ _TUNING_OF: Final = {
 
 
 class LongPaths(Enum):
-    """What the parser does with JSON paths beyond their limits. Compiling 1,000 of them can take seconds."""
+    """How to treat JSON paths above the length limits. Compiling 1,000 long paths can take seconds."""
 
     REFUSE = auto()
-    """For a client's write on the leader's draft."""
+    """Reject the command. The leader does this for a new request from a client."""
     COMPILE = auto()
-    """For a logged write, which may come from an older version or from the source of a migration."""
+    """Accept the paths. A logged command may come from an older version or from a migrated Redis server."""
     SKIP = auto()
-    """For code that inspects a request before its dry run. `check` must not refuse what a log may contain."""
+    """Accept the paths without compiling them.
+
+    This is for code that inspects a request before its dry run. Such a check must be fast, and must not
+    reject a command that a log may contain.
+    """
 
 
 class _SchemaReader:
-    """The arguments that are not parsed yet. `what` names an argument in the error if it is wrong."""
+    """Reads a command's arguments from left to right. `what` is an argument's name for error messages."""
 
     def __init__(self, args: Args, start: int, long_paths: LongPaths) -> None:
         self.long_paths = long_paths
@@ -141,13 +148,13 @@ class _SchemaReader:
         return number
 
     def counted(self, what: str) -> list[bytes]:
-        """Take a number, and so many arguments."""
+        """Read a count, followed by that many arguments, as in `PREFIX 2 a: b:`."""
         count = self.whole_number(what, 0, LISTED_MAX)
         return [self.word(what) for _ in range(count)]
 
 
 def checked_word(word: bytes, what: str) -> bytes:
-    """Return a name that a definition will hold. Raises CommandError if it is too long."""
+    """Return a name, path or prefix unchanged. Raises CommandError if it exceeds `WORD_BYTES_MAX`."""
     if len(word) > WORD_BYTES_MAX:
         raise _bad_argument(what, f"an argument is longer than {WORD_BYTES_MAX} bytes")
     return word
@@ -284,9 +291,10 @@ def _check_path(reader: _SchemaReader, path: bytes, name: bytes) -> None:
 
 
 def _parse_field_options(reader: _SchemaReader, field_type: FieldType) -> dict[str, Any]:
-    """Parse the options behind a field's type, by the attributes of `IndexField`.
+    """Parse the options that follow a field's type, such as `WEIGHT 2 SORTABLE` after TEXT.
 
-    The first word that is no option of this type begins the next field.
+    Returns them as keyword arguments for `IndexField`. Parsing stops at the first word that is not an option
+    of this field type, because that word is the name of the next field.
     """
     given: dict[str, Any] = {}
     if field_type is FieldType.VECTOR:

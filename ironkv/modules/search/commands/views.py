@@ -1,21 +1,23 @@
-"""Views: what a query sees of an index. It is exactly the state on which the query runs.
+"""Gives a query an exact view of an index, although indexing runs in the background and lags behind.
 
-The contents of an index lag behind the keys, and know nothing of time or of drafts. `view_of` closes the gap:
+A query must see precisely the keys of the state on which it runs. A node's index can differ from that state
+in three ways, and `view_of` corrects each of them:
 
-    dirty keys      are indexed now, one at a time.
-    expired keys    have no event until they are purged, so the contents keep the deadline of each document.
-                    A document whose deadline has passed is read again. If no entry has logged that time
-                    yet, the read raises ExpiryNotLogged, as a GET of the key would.
-    a draft's keys  must not enter the contents, because the draft may never be committed. The view hides
-                    them, and indexes them apart for this one query.
+- *Dirty keys* were written, but are not indexed yet. They are indexed now, one at a time.
+- Expired keys stay in the index until they are purged. So the index stores each document's expiry time, and
+  the view reads the document again once that time has passed. If no log entry has reached that time yet, the
+  read raises ExpiryNotLogged, as a GET of the key would.
+- A query may run on a *draft*, the leader's private view of the keyspace with uncommitted writes. Those
+  writes must not enter the index, because they may never be committed. The view hides the old versions of the
+  keys, and puts the new versions in a temporary index for this one query.
 
-A query normally waits until its index is built (`modules.search.node.indexing`). It cannot wait for an index
-that its own transaction has created, or that has been replaced since the query joined a batch. Then all
-documents are indexed apart, if they are few. Otherwise the query fails. It never returns a part of its
-result.
+A query normally waits until its index is built (`modules.search.node.indexing`). It cannot wait if its own
+transaction has created the index, or if the index was replaced after the query had joined a batch. In that
+case all documents go into the temporary index if they are few, and otherwise the query fails. A query never
+returns a partial result.
 
-A transaction may run in the thread of scripts. The event loop then neither applies entries nor indexes, so
-the contents have one user at a time.
+A long transaction may run in the script thread. In that time the event loop neither applies entries nor
+indexes keys, so only one thread uses an index at a time.
 """
 
 from __future__ import annotations
@@ -44,9 +46,9 @@ if TYPE_CHECKING:
     from ironkv.modules.search.state.view import IndexView
 
 APART_MAX: Final = 2_000
-"""Maximum documents that a query indexes by itself if the index is not built."""
+"""Maximum documents that a query puts in a temporary index if the real index is not built."""
 SEARCHED_KEYS_MAX: Final = 200_000
-"""Maximum keys among which a query looks for these documents."""
+"""Maximum size of a database, in keys, that a query scans to fill a temporary index."""
 DOCUMENT_NS: Final = 100_000
 """Estimated work for indexing one document."""
 
@@ -71,9 +73,10 @@ def no_such_index(name: bytes) -> CommandError:
 
 
 def catalog_of(db: Database) -> IndexCatalog:
-    """Return the definitions for an FT.* command. Raises CommandError on a shard.
+    """Return all index definitions and aliases.
 
-    A shard has only some keys, so its answer would be a part of the result.
+    Raises CommandError in a cluster with shards. A shard has only some of the keys, so a query there would
+    return a partial result.
     """
     if db.keyspace.slot_ownership is not None:
         raise CommandError("ERR IronKV does not support search indexes (FT.*) in a cluster with shards")
@@ -89,7 +92,11 @@ def definition_of(db: Database, name: bytes) -> IndexDefinition:
 
 
 def local_index(keyspace: Keyspace, definition: IndexDefinition) -> LocalIndex | None:
-    """Return this node's index for a definition, or None if a draft has replaced it or all its keys."""
+    """Return this node's index for a definition, or None if that index does not apply to `keyspace`.
+
+    It does not apply if `keyspace` is a draft whose uncommitted writes have created or altered the index, or
+    have replaced all keys, as FLUSHALL does.
+    """
     if isinstance(keyspace, Draft):
         changes = keyspace.observers.find(DraftChanges)
         if changes is None or changes.is_replaced:
@@ -102,9 +109,11 @@ def local_index(keyspace: Keyspace, definition: IndexDefinition) -> LocalIndex |
 
 
 def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> IndexView:
-    """Return the index with this name or alias, as a query on `db` must see it.
+    """Return an up-to-date view of the index with this name or alias, for one query on `db`.
 
-    `apart_max` replaces `APART_MAX`. Raises CommandError and ExpiryNotLogged.
+    If the index is not built, the view indexes up to `apart_max` documents by itself (default: `APART_MAX`),
+    and raises NotBuilt if there are more. Also raises IndexBroken, CommandError for an unknown index, and
+    ExpiryNotLogged.
     """
     definition = definition_of(db, name)
     keyspace = db.keyspace

@@ -1,7 +1,8 @@
-"""Backlog: the gate that holds back writes of indexed keys while the leader has too many dirty keys.
+"""Backpressure for search: delays writes to indexed keys while the leader is behind with indexing.
 
-Applying a write takes a few microseconds, and indexing it ten to a hundred times as long. Without this gate,
-a bulk load would leave minutes of work behind, and each query would have to wait for all of it.
+Applying a write takes a few microseconds, but indexing it takes ten to a hundred times as long. Without
+backpressure, a bulk load would leave minutes of indexing work behind, and every query would have to wait for
+all of that work.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from ironkv.state.commands.table import WRITE, Args, Command
 
 
 class IndexBacklog(Gate):
-    """Gate in front of all clients while indexing is behind. Reads, and writes of other keys, pass."""
+    """Gate that makes writes to indexed keys wait. It is installed only while indexing is behind."""
 
     def __init__(self, indexer: Indexer) -> None:
         self._indexer = indexer

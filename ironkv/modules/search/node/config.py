@@ -1,7 +1,8 @@
-"""FT.CONFIG: the directives of search under their older names, such as TIMEOUT for search-timeout.
+"""FT.CONFIG GET and FT.CONFIG SET, the older interface to the search settings.
 
-`config.directives` says of each one whether it is a setting, has no effect, or must keep its default. Like
-CONFIG SET, FT.CONFIG SET changes only this node.
+Each option is another name for a CONFIG directive. For example, TIMEOUT is `search-timeout`.
+`config.directives` defines whether a directive changes a setting, is ignored, or must keep its default value.
+Like CONFIG SET, FT.CONFIG SET affects only this node.
 """
 
 from __future__ import annotations

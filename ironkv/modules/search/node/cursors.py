@@ -1,19 +1,20 @@
-"""Cursors: the results of FT.AGGREGATE WITHCURSOR that this node keeps for FT.CURSOR READ.
+"""Cursors of FT.AGGREGATE WITHCURSOR, which hand out a result page by page through FT.CURSOR READ.
 
-A cursor holds finished rows, and needs no state. So FT.CURSOR is a LOCAL command, and no other node knows
-the cursor. A forwarding follower passes an id that it does not know on to the leader, because an aggregation
-behind a client's writes may have run there.
+FT.AGGREGATE computes the whole result, and the cursor only stores the finished rows. Cursors are not
+replicated, so only the node that ran the aggregation knows the cursor. If a follower that forwards writes
+gets an unknown cursor id, it passes the request to the leader, because an aggregation that was pipelined
+after writes may have run there.
 
-Two things could make a client take wrong rows for its result, and ids prevent both:
+Cursor ids are chosen so that a client never gets the wrong rows:
 
-1. After a failover, the proxy sends the id to another node. If nodes counted their cursors, that node would
-   continue some other client's cursor. So ids are random.
-2. A reply gets lost with its connection, and the proxy or the client's library sends the READ again. With a
-   constant id, as in Redis, the client would get the next page and never learn of the lost one. So each page
-   comes with a new id, and an id that has been read is not found again.
+- After a failover, the proxy sends the id to a different node. With sequential ids, that node could continue
+  another client's cursor. So ids are random.
+- If a connection breaks and a page is lost, the proxy or the client library repeats the READ. With a constant
+  id, as in Redis, the client would get the following page and never notice the gap. So each page comes with a
+  new id, and repeating a READ gives an error.
 
-Some clients keep sending the first id, since Redis never changes it. That still works on the connection that
-has read the last page. A connection delivers its replies in order, so the client cannot have missed that
+Some clients keep sending the first id, because Redis never changes it. That is accepted on the connection
+that read the previous page. Replies on one connection arrive in order, so the client cannot have missed that
 page.
 """
 
@@ -43,9 +44,9 @@ CURSORS_MAX: Final = 1_024
 BYTES_MAX: Final = 512 << 20
 """Limits of all cursors of a node. One user may take half, so that no user can lock the others out."""
 MAXMEMORY_SHARE: Final = 0.25
-"""Share of `limits.maxmemory` that all cursors may take. They count for it, so they displace keys."""
+"""Share of `limits.maxmemory` that all cursors may use. Cursors count as used memory, just like keys."""
 ID_BITS: Final = 52
-"""Random bits of an id. A further bit is always set, and JavaScript still reads the id exactly."""
+"""Random bits of an id. One more bit is always set, and the id still fits exactly in a JavaScript number."""
 
 
 class AggregationCursor:
@@ -63,9 +64,10 @@ class AggregationCursor:
         self.request_bytes = sum(map(len, request)) + WORD_BYTES * len(request)
         self.result = result
         self.reader: Client | None = None
-        """The client that is certain to get the last page before any later reply, or None.
+        """The connection that read the previous page, and may therefore still use the first id; or None.
 
-        Its id would not do, because a new connection of the proxy takes over the id of the lost one.
+        Storing the client id would not be enough: when the proxy reconnects, the new connection inherits the
+        client id of the lost one.
         """
         self.ends_ms = 0.0
         """Monotonic time at which the cursor has been idle for too long."""
@@ -209,9 +211,10 @@ class Cursors(Feature):
 
 
 def _next_page(client: Client, result: PagedResult, count: int = 0) -> Reply:
-    """Take a page, and encode it while the time counts as that of a read.
+    """Remove the next page from a result, and return the page already encoded as RESP.
 
-    A transaction would otherwise encode the pages of all its cursors at its end, where no limit applies.
+    Encoding the page here makes that work count against the time limit of a read. Otherwise a transaction
+    with many cursors would encode all pages at the end of EXEC, where no time limit applies.
     """
     return PreEncoded(result.take_page(count), client.proto)
 

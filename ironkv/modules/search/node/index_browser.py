@@ -1,6 +1,7 @@
-"""Index browser of the console: the schema of a search index, and the results of a query in pages.
+"""HTTP endpoints with which the web console shows an index's schema and pages through query results.
 
-It uses FT.INFO and FT.SEARCH as any client does, so a query is as current as a read of the key browser.
+The endpoints send FT.INFO and FT.SEARCH like an ordinary client. So their results are as up to date as the
+console's other reads.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from ironkv.node.http.replies import Decoded
 PAGE_DOCUMENTS: Final = 10
 SHOWN_FIELDS: Final = 20
 SHOWN_BYTES: Final = 300
-"""Bytes of a value that a page has. The key browser shows all of it."""
+"""Bytes of each value that a result page shows. The console's key browser shows the whole value."""
 WAIT_MS: Final = 5_000
 """Time for which a query waits for an index that is being built."""
 

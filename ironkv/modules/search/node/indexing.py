@@ -1,16 +1,22 @@
-"""Indexing: indexes dirty keys and builds new indexes in slices, and lets queries wait for that.
+"""Runs search indexing in the background, and makes queries wait until their index is ready.
 
-A query is an ordinary read, with two more conditions:
+A write only marks its key as *dirty*, which means not indexed yet. The node indexes dirty keys, and builds
+new indexes, in *slices* of a few milliseconds on the event loop.
 
-1. Its client is owed no reply. Other reads join the batch of their client's writes. But within an entry, a
-   query could not wait for an index that the same batch creates. And in a session it would run on a draft,
-   where each query would index the batch's documents once more.
-2. Its index is ready: the index is built, and has so few dirty keys that the query can index them itself.
-   A broken index is ready, too, because waiting would not repair it. The query then fails.
+A query is an ordinary read, but first waits for two things:
 
-A transaction with queries waits for the same at EXEC, and so does the drop of an index with its documents.
-Neither condition is needed for a correct result, which `commands.search.views` ensures in any case. They keep
-a query from failing or taking long.
+- The replies to the client's earlier writes. Other reads do not wait, but run together with those writes when
+  their log entry is applied. A query that ran there could not wait for an index that the same entry creates.
+  And if it came through a proxy or follower, it would run on uncommitted data, and each query would have to
+  index the uncommitted documents again.
+- Its index, which is *ready* once it is built and has so few dirty keys that the query can index them itself.
+  An index that is broken by an indexing error also counts as ready: waiting would not repair it, so the query
+  fails immediately.
+
+EXEC of a transaction with queries waits in the same way, and so does FT.DROPINDEX DD.
+
+This waiting only keeps queries from failing or running long. Results are correct without it, because of
+`modules.search.commands.views`.
 """
 
 from __future__ import annotations
@@ -45,9 +51,12 @@ from ironkv.system import clock
 log = logging.getLogger(__name__)
 
 SLICE_NS: Final = 5_000_000
-"""Time of one slice. A document is never divided, so a large one takes longer."""
+"""Duration of one slice. A slice never stops inside a document, so a large document makes it longer."""
 HURRIED_SLICE_NS: Final = 25_000_000
-"""Time of a slice on a node that is behind, but cannot slow the writers. It applies more slowly instead."""
+"""Duration of a slice on a node that is behind but cannot delay the writers, such as a follower.
+
+Longer slices make the node apply log entries more slowly instead.
+"""
 SLICE_STEPS: Final = 1_000
 """Maximum steps of one slice."""
 PAUSE_S: Final = 0.0
@@ -55,18 +64,21 @@ PAUSE_S: Final = 0.0
 RETRY_S: Final = 1.0
 """Seconds after a slice that has raised an exception, or has lacked memory."""
 MEMORY_CHECK_NS: Final = 25_000_000
-"""Time of indexing between two looks at the machine's memory. It adds a few megabytes."""
+"""Indexing time between two checks of free memory. The indexes grow by a few megabytes in that time."""
 RESERVE_SHARE: Final = 0.25
-"""Share of the machine's reserve that indexing may take. Writes stop earlier, so their keys get indexed."""
+"""Share of the machine's memory reserve that indexing may use.
+
+Writes are rejected before they touch the reserve, so the keys of accepted writes can still be indexed.
+"""
 BACKLOG_NS: Final = 50_000_000
-"""Work for the dirty keys above which writers and queries wait."""
+"""Estimated time to index all dirty keys above which writes and queries must wait."""
 BACKLOG_KEYS: Final = 2_000
 """Number of dirty keys above which they wait, however fast indexing has been."""
 STEP_MIN_NS: Final = 1_000
 """Time that a step counts at least, even if the clock is too coarse to show it."""
 
 SHOWS_PROGRESS: Final = OwnTrait("shows_progress")
-"""With `queries_index`: whether it waits only for dirty keys, and not for the index to be built."""
+"""Marks a command, such as FT.INFO, that waits for dirty keys but not for its index to be built."""
 
 
 class IndexStatus(NamedTuple):
@@ -120,7 +132,7 @@ class WaitingQuery(State):
 
 
 class Indexing(Feature, Observer):
-    """Background work for the indexes of this node. Without an index, none of its methods is called."""
+    """Schedules background indexing, and suspends waiting queries. It is idle while there is no index."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
@@ -157,7 +169,10 @@ class Indexing(Feature, Observer):
     # -- slices
 
     def _after_turn(self) -> None:
-        """Act on what the last entries or the last slice have changed. The Raft timer also leads here."""
+        """Delay or release writers, resume waiting queries, and schedule the next slice if work remains.
+
+        This is called after entries were applied, after each slice, and at each tick of the Raft timer.
+        """
         self._slow_writers()
         if self._waiting:
             self._resume_queries()
@@ -172,10 +187,11 @@ class Indexing(Feature, Observer):
 
     @property
     def _may_index(self) -> bool:
-        """Whether a slice may run.
+        """Whether background indexing is allowed right now.
 
-        While the log is replayed, the same keys would be indexed many times. And while a transaction runs in
-        the thread of scripts, its queries use the contents.
+        It pauses while the node replays its log at startup, because the same keys would be indexed many
+        times. It also pauses while a transaction runs in the script thread, because that transaction's
+        queries read the indexes.
         """
         return self.group.is_serving and self.group.abort_hold is None
 
@@ -197,11 +213,11 @@ class Indexing(Feature, Observer):
         self._after_turn()
 
     def _has_memory(self) -> bool:
-        """Return whether the machine has enough free memory for another slice.
+        """Return whether the machine has enough free memory to continue indexing.
 
-        No estimate knows how large an index becomes: different words take ten times their text, and any
-        number of indexes may cover a key. Without this check, the system would kill every node, and again
-        after each start.
+        The size of an index cannot be predicted when a write is accepted: a text of distinct words needs ten
+        times its own size, and any number of indexes may cover one key. Without this check, every node would
+        be OOM-killed, and again after each restart.
         """
         if self._spent_ns < self._memory_check_ns:
             return True
@@ -243,7 +259,11 @@ class Indexing(Feature, Observer):
         return min(BACKLOG_KEYS, int(BACKLOG_NS / self._step_ns))
 
     def _slow_writers(self) -> None:
-        """Close or open the gate. It opens only at half the limit, because each change visits all clients."""
+        """Start or stop delaying writes to indexed keys, depending on the number of dirty keys.
+
+        Writes resume only once the backlog has fallen to half the limit. This avoids frequent switching,
+        which is expensive because each switch visits all clients.
+        """
         # Without memory the backlog does not shrink, and the gate would also hold the deletes that free some.
         backlog = self.indexer.backlog if self.group.leading and not self._lacks_memory else 0
         if backlog > self._backlog_max:
@@ -273,9 +293,11 @@ class Indexing(Feature, Observer):
         return run(client, command, args)
 
     def may_query(self, client: Client, request: Args, commands: Iterable[tuple[Command, Args]]) -> bool:
-        """Return whether the queries among the `commands` of a request may run now.
+        """Return whether a request may run now, or must wait for earlier replies or for an index.
 
-        If not, the request must wait, and the client is resumed later. Raises NotBuilt after the timeout.
+        `commands` has the request's single command, or the queued commands for EXEC. If the result is False,
+        the client is resumed later and the request is checked again. Raises NotBuilt once the request has
+        waited for longer than its timeout.
         """
         if client.pending:
             return False
@@ -316,7 +338,7 @@ class Indexing(Feature, Observer):
         self.group.wake()  # `count_expired` may have found work
 
     def _resume_queries(self) -> None:
-        """Resume the clients whose index is ready or gone, or whose time is up. They check all again."""
+        """Resume each client whose index is ready or dropped, or that has timed out, to retry its request."""
         now_ms = self.group.scheduler.monotonic_ms()
         for client, waiting in [*self._waiting.items()]:
             index = self.indexer.indexes.get(waiting.name)

@@ -1,7 +1,8 @@
-"""Columns: the values of a NUMERIC, GEO or SORTABLE field, by document number.
+"""Storage for the NUMERIC, GEO and SORTABLE fields of a search index: one array per field.
 
-A range is a scan of the column, at a few nanoseconds for each document. A tree would be faster for a narrow
-range in millions of documents, but would take several times the memory and the time to update.
+The arrays are indexed by document number, a small integer that the index assigns to each key. A range query
+simply scans the array, at a few nanoseconds per document. A tree would be faster for a narrow range among
+millions of documents, but would need several times the memory and update time.
 """
 
 from __future__ import annotations

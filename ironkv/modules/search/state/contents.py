@@ -1,7 +1,10 @@
-"""Contents of an index: its documents, each with a small number, and a store for each field.
+"""The data of one search index on one node: its documents, and a data structure for each field.
 
-The contents are derived from the keys, and belong to one node. The numbers depend on the order in which that
-node has met the keys, so no reply may depend on them.
+Each indexed key gets a small integer, its *document number*. Each field has a *store*, such as an inverted
+index or a numeric column, that refers to documents by these numbers.
+
+A node builds these contents from its own keys, and they are not replicated. The numbers depend on the order
+in which the node indexed the keys, so no reply may depend on them.
 """
 
 from __future__ import annotations
@@ -82,7 +85,7 @@ class IndexContents:
         """By the position of the field at fault, and under None for the whole index."""
         self._failure_bytes = 0
         self._deadlines: dict[bytes, int] = {}
-        """Time in ms from which the entry or the failure of a key may be wrong, if there is such a time."""
+        """For each key that expires or has expiring fields: the time in ms at which it must be read again."""
         self._by_deadline = SortedList()
         """The same, as pairs of the time and the key."""
         self._extractor = Extractor(definition)
@@ -174,7 +177,7 @@ class IndexContents:
 
     @property
     def growth_bytes(self) -> int:
-        """Memory that one of the next documents may take at once, to enlarge tables and columns."""
+        """Bytes that one of the next documents may allocate in one go, to resize dicts and arrays."""
         size = sum(store.growth_bytes for store in self.stores.values() if isinstance(store, Postings))
         if len(self._free_numbers) < NEXT_DOCUMENTS:
             stores = 1 + len(self.stores) + len(self.sort_texts)
@@ -217,7 +220,7 @@ class IndexContents:
         return sum(store.record_count for store in self.stores.values() if isinstance(store, Postings))
 
     def described(self) -> dict[str, object]:
-        """Return the contents as plain values, which are equal for any two indexes of the same keys."""
+        """Return the contents as plain values without document numbers, so that tests can compare indexes."""
         documents = {
             key: (
                 [store.described(number) for store in self._all_stores()],
@@ -242,11 +245,13 @@ class IndexContents:
     # -- writing
 
     def put(self, key: bytes, value: Value, deadline_ms: int = NEVER) -> None:
-        """Index a key's value in place of its old one. The value must have the type of the index.
+        """Add a document to the index, or replace its previous version.
 
-        If a field has a bad value, the key is left out and recorded in `failures`. `deadline_ms` is the time
-        from which either outcome may be wrong, because the key or one of its fields expires.
-        Raises ExtractionOverrun, and the contents then lack the key.
+        `value` must have the index's type (hash or JSON). If a field has an invalid value, the key is not
+        indexed, and is recorded in `failures` instead. `deadline_ms` is the next time at which the key or one
+        of its fields expires, and at which the key must therefore be read again.
+
+        Raises ExtractionOverrun if the document takes too much CPU time. The key is then not in the index.
         """
         self._forget(key)
         self.set_deadline(key, deadline_ms)

@@ -1,9 +1,12 @@
-"""Evaluation: the documents of one layer that match a clause.
+"""Finds the documents that match a clause of a parsed query.
 
-Each clause is evaluated *among* the documents that are still possible. An intersection takes its cheap
-clauses first, so that ranges, phrases and vectors only look at the documents that those have left over.
+Sets of documents are bitmaps of document numbers. Each clause is evaluated only on `among`, the set of
+documents that can still match. An AND evaluates its cheap clauses first, so that ranges, phrases and vector
+distances are checked on as few documents as possible. No function modifies a set that it receives, but it may
+return that same set.
 
-No function here changes a set that it is given, and a result may be one of those sets.
+An `Evaluator` works on one *layer*: either the node's index, or the small temporary index that holds a
+query's uncommitted and expired keys (`view`).
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ from ironkv.modules.search.state.term_selectors import TermPattern, TermSelector
 from ironkv.modules.search.state.vectors import VectorRows
 
 EXPANSIONS_KEPT_MAX: Final = 1_000_000
-"""Number of terms beyond which a query keeps no more expansions of patterns, and expands them at each use."""
+"""Maximum terms that a query caches for patterns such as `foo*`. Others are expanded at each use."""
 
 _FIELD_GAP: Final = 1 << 32
 """Positions between the words of two fields."""
@@ -141,9 +144,10 @@ class Evaluator:
     def positions(
         self, clauses: Iterable[Clause], among: BitMap
     ) -> Iterator[tuple[int, Iterator[list[int]]]]:
-        """Yield each document with the positions of each clause's words in it, in ascending order.
+        """Yield, for each document in `among`, its number and the word positions that match each clause.
 
-        A clause of which the document has no word is skipped, such as a range or an absent `~word`.
+        Each clause gives one ascending list of positions, for checking phrases and SLOP. A clause gives no
+        list if none of its words is in the document, as for a numeric range or an absent optional `~word`.
         """
         if among:
             finders = [_WordFinder(self.contents, words) for words in map(_words_in, clauses) if words]

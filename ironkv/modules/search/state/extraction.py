@@ -1,7 +1,8 @@
-"""Extraction: what an index takes from a hash or a JSON document.
+"""Reads the values to be indexed from a hash or a JSON document, and converts them to the field types.
 
-All values of a document are extracted before the index changes. So one bad value leaves the whole key out, as
-in Redis, and nothing has to be undone. The reasons are Redis's texts, which FT.INFO shows.
+All values of a document are extracted before the index is modified. So if one value is invalid, the whole key
+stays out of the index, as in Redis, and nothing has to be rolled back. The error messages are those of Redis,
+and FT.INFO shows them.
 """
 
 from __future__ import annotations
@@ -68,10 +69,10 @@ class Extractor:
         self._converters = [_converter(field, stop_words) for field in definition.fields]
 
     def extract(self, document: LoadedDocument) -> list[FieldValues | None]:
-        """Return the values of each field, or None for a field that the document lacks.
+        """Return one list of values for each field of the schema, in the order of the schema.
 
-        A JSON null is no value, but the field is not missing then. Raises BadValue, and CommandError for a
-        JSON path that takes too much work.
+        A field that the document does not have gives None. A JSON null gives an empty list, so the field does
+        not count as missing. Raises BadValue, or CommandError if a JSON path is too expensive to evaluate.
         """
         size = 0
         if not self._is_json:

@@ -1,13 +1,14 @@
-"""Extraction timer: aborts the extraction of a document that has taken too much CPU time.
+"""CPU time limit for extracting the indexed values from one document.
 
-Every node extracts the values of each document for each index, and does so again after each start. Limits
-bound the work that can be counted, and a document beyond them is left out on every node. This timer is
-for the work that no count has foreseen. Its verdict may differ between nodes, so it must not decide about one
-document: two replicas would then give different results. It breaks the whole index on this node instead.
+Every node extracts each document for each index, and again after each restart, so one pathological document
+could stall them all. Limits on size and on the number of words reject most such documents, identically on
+every node. This timer catches what those limits miss. It may fire on one node but not on another, so skipping
+just that document would make replicas return different results. A timeout therefore marks the whole index as
+broken on this node, and its queries fail.
 
-The timer costs nothing while extraction is fast, because only the busy signal looks at it
-(`node.busy_signal`). It counts the CPU time of the thread, so a pause of the process or a crowded
-machine breaks no index. An extraction changes only its own variables, and may be aborted at any point.
+The timer costs nothing in the normal case, because it is only checked by the signal handler that runs when
+the event loop is blocked (`node.busy_signal`). It measures the thread's CPU time, so a paused process or an
+overloaded machine does not trigger it. Extraction has no side effects, so it can be aborted at any point.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 LIMIT_S: Final = 3.0
-"""Seconds of CPU time for one document in one index. The counted limits allow about one second."""
+"""Seconds of CPU time for one document in one index. A document within the size limits needs about one."""
 
 
 class ExtractionOverrun(Exception):

@@ -1,10 +1,11 @@
-"""Search indexes: their definitions and aliases, which FT.CREATE and its relatives change.
+"""Definitions and aliases of search indexes, as set by FT.CREATE, FT.ALTER and the alias commands.
 
-Definitions are state. The contents of an index are not: each node derives them from its own keys, at its own
-pace (`modules.search.node`). So no write, snapshot or digest may depend on the contents.
+The definitions are replicated state. The indexed data is not: each node builds it from its own keys, at its
+own pace (`modules.search.node`). So no write, snapshot or checksum of the state may depend on the indexed
+data.
 
-Everything here is immutable. A draft therefore shares the table with its keyspace, and a node finds out what
-has changed by comparing definitions.
+All objects here are immutable. So the leader's private copy of the keyspace (a draft) can share them, and a
+node can detect an altered index by comparing the old and the new definition.
 """
 
 from __future__ import annotations
@@ -115,7 +116,7 @@ class IndexDefinition(Struct, frozen=True, forbid_unknown_fields=True):
     """Options such as NOOFFSETS, which only save memory in Redis. FT.INFO shows them, and they do nothing."""
 
     def covers(self, key: bytes) -> bool:
-        """Return whether a key has one of the prefixes. It is a document if it also has the type."""
+        """Return whether a key begins with one of the index's prefixes, whatever the type of its value."""
         return key.startswith(self.prefixes)
 
 
@@ -163,7 +164,7 @@ class IndexesTable(Table[IndexCatalog]):
         return IndexCatalog(dict(contents.definitions), dict(contents.aliases))
 
     def after_flush(self, contents: IndexCatalog, databases: Container[int]) -> IndexCatalog:
-        """Drop all indexes with the keys of their database, as Redis does. Test suites rely on that."""
+        """Drop all indexes when database 0 is flushed, as Redis does. Users' test suites rely on that."""
         if contents.definitions and INDEXED_DATABASE in databases:
             return IndexCatalog()
         return contents

@@ -50,7 +50,10 @@ def format_number(number: float) -> bytes:
 
 
 def just_above(number: float) -> float:
-    """Return the inclusive minimum for an exclusive one. For infinity that is NaN, which matches nothing."""
+    """Return the next larger float, which turns the exclusive bound `(5` into an inclusive one.
+
+    For infinity the result is NaN, so that the range matches nothing.
+    """
     return nan if number == inf else nextafter(number, inf)
 
 

@@ -1,4 +1,7 @@
-"""Loading: the values of a hash or a JSON document, for the index and for replies."""
+"""Reads fields from a hash, or paths from a JSON document, for indexing and for the replies of queries.
+
+An *identifier* says where a value is: it is the name of a hash field, or a JSON path.
+"""
 
 from __future__ import annotations
 
@@ -65,9 +68,10 @@ class LoadedDocument:
         effort: Effort | None = None,
         compile_: Callable[[bytes], JsonPath] = compile_path,
     ) -> None:
-        """Wrap a value that has the type of the index.
+        """Wrap the value of a key, which must have the index's type (hash or JSON).
 
-        `effort` limits all its paths together. `compile_` may know paths that are compiled already.
+        `effort` limits the total work and memory of all JSON paths that are evaluated on this document.
+        `compile_` compiles a JSON path, and lets the caller supply a cache.
         """
         self._value: dict[bytes, bytes] | Hash | JsonDocument
         if type(value) is PackedValue and value.is_flat:  # a few of its hundreds of fields may be needed
@@ -131,9 +135,11 @@ class LoadedDocument:
         return shown[0] if shown else None
 
     def shown(self, identifier: bytes) -> list[bytes | None]:
-        """Return a list of the one value that a reply shows, or an empty list if the document has no match.
+        """Return a hash field or JSON path as a reply shows it: `[value]`, or `[]` if there is no match.
 
-        A JSON string has no quotes, `true` is `1`, null is None, and an array or an object is JSON text.
+        A JSON string loses its quotes, `true` becomes `1`, null becomes None, and an array or object is
+        returned as JSON text. In dialect 3, the value of a JSON path is instead a JSON array of all its
+        matches.
         """
         value = self._value
         if not isinstance(value, JsonDocument):
@@ -148,10 +154,11 @@ class LoadedDocument:
         return [text if text.startswith((b"[", b"{")) else _shown(decode(text)) for text in texts]
 
     def sort_value(self, field: IndexField) -> float | bytes | None:
-        """Return the first value of a field as SORTBY compares it, or None if there is none.
+        """Return the value by which SORTBY orders this document, or None if the field has no value.
 
-        That is a number for a NUMERIC field, and else a text. As in Redis, the text is in lower case only if
-        the field is SORTABLE without UNF.
+        The result is a number for a NUMERIC field, and text for all other fields. If the field has several
+        values, the first is used. As in Redis, text is converted to lower case only if the field is SORTABLE
+        without UNF.
         """
         found = self.select(field.identifier)
         if len(found) == 1 and type(found[0]) is list:

@@ -1,7 +1,10 @@
-"""Matches: the documents that a query finds in a view, and the orders in which a reply lists them.
+"""Runs a parsed query, including KNN, and sorts the matching documents for the reply.
 
-Ties are broken by key. So the order does not depend on the numbers of the documents, and the pages of a
-result fit together even if different nodes answer them.
+Ties are always broken by the key's name. So all nodes return the same order, although they number their
+documents differently, and a client can page through a result across a failover.
+
+A query runs on one or two *layers*: the node's index, and a temporary index for uncommitted and expired keys
+(`view`). This file merges the matches of the layers.
 """
 
 from __future__ import annotations

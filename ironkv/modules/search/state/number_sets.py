@@ -1,6 +1,7 @@
-"""Sets of document numbers, and their conversion to and from the arrays of numpy.
+"""Converts sets of document numbers between roaring bitmaps and numpy arrays.
 
-An array of numbers is always in ascending order. Other arrays, such as scores, then run parallel to it.
+A document number is the small integer by which a search index refers to a key. An array of document numbers
+is always in ascending order, and related arrays, such as the scores, use the same order.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Postings: the inverted index of one TAG or TEXT field, from each term to the documents that have it.
+"""The inverted index of one TAG or TEXT field, which maps each term to the documents that contain it.
 
-A *term* is a tag or a word. Each document also keeps the sequence of its terms, as references to shared
-strings. That sequence is needed to remove the document, because the old value of its key is gone by then. It
-also answers phrases, so there are no lists of positions.
+A *term* is a tag or a word. For each document, the index also stores the sequence of its terms, as references
+to shared strings. The sequence is needed to remove a document, because the key's old value is gone by then.
+Phrase queries use the sequence too, so the index needs no lists of word positions.
 """
 
 from __future__ import annotations
@@ -50,10 +50,10 @@ class _SharedTerm:
         """The string to which the sequences of the documents refer."""
         self.numbers = BitMap()
         self.repeats: tuple[BitMap, ...] = ()
-        """Binary digits of how often each document repeats the term: set i has those in which bit i is 1.
+        """How often each document repeats the term, in binary: bitmap i holds bit i of all the counts.
 
-        Most words occur once in a document, and cost nothing here. A query can add up the frequencies of many
-        documents with a few operations on whole sets.
+        Most words occur only once in a document, and need no memory here. A query can add up the frequencies
+        of many documents with a few operations on whole bitmaps.
         """
 
 
@@ -84,9 +84,10 @@ class Postings:
 
     @property
     def growth_bytes(self) -> int:
-        """Memory of the next larger table of terms if the present one is nearly full, else 0.
+        """Bytes that resizing the dict of terms will allocate, or 0 if no resize is near.
 
-        A dict of CPython has a power of two of places, and doubles when two thirds of them are used.
+        A resize is near if `NEXT_TERMS` more terms would trigger it. The capacity of a CPython dict is a
+        power of two, and doubles when the dict is two thirds full.
         """
         places_now = 3 * len(self) // 2
         places_soon = 3 * (len(self) + NEXT_TERMS) // 2
@@ -123,7 +124,10 @@ class Postings:
         return found
 
     def occurrences(self, terms: Iterable[bytes], among: BitMap) -> Iterator[tuple[Sequence[int], int]]:
-        """Yield documents with an amount. A document's amounts add up to its frequency of the terms."""
+        """Yield pairs of document numbers and an amount, from which the caller sums up term frequencies.
+
+        A document can appear in several pairs. The sum of its amounts is how often `terms` occur in it.
+        """
         for term in terms:
             posting = self._by_term.get(term)
             if isinstance(posting, _SharedTerm):
@@ -230,10 +234,11 @@ class Postings:
 
 
 class TextPostings(Postings):
-    """Words of one TEXT field, with their stems and positions.
+    """The inverted index of one TEXT field, with support for stemming and phrases.
 
-    Redis indexes the stem of each word as a second term. Here a stem leads to the words that have it, and a
-    query unites their documents. So a word is stemmed when it enters the field, and not for each document.
+    Redis indexes the stem of each word as an additional term. This class instead maps each stem to its words,
+    such as `run` to `running` and `runs`, and a query takes the union of their documents. So a word is
+    stemmed only when it first appears in the field, and not again for every document.
     """
 
     def __init__(self, language: str | None) -> None:
@@ -267,7 +272,7 @@ class TextPostings(Postings):
         return None if stem == word else stem
 
     def positions(self, number: int, words: set[bytes], first: int) -> list[int]:
-        """Return the positions at which a document has any of the words. Its first word is at `first`."""
+        """Return the positions at which any of `words` occur in a document, counting from `first`."""
         lengths = self._value_lengths.get(number)
         positions: Iterable[int] = count(first)
         if lengths is not None:

@@ -1,6 +1,7 @@
-"""Proximity: phrases, SLOP and INORDER, decided from the positions of words in one document.
+"""Checks how close together a query's words are in one document, for phrases, SLOP, INORDER and TFIDF.
 
-Each function takes one list of positions for each clause. The lists are ascending and not empty.
+The input is one list of word positions for each clause of the query. For the query `red car` and the text
+`red car red`, that is `[0, 2]` and `[1]`. Each list is ascending and not empty.
 """
 
 from __future__ import annotations
@@ -53,10 +54,12 @@ def _joined_with(ends: dict[int, int], positions: list[int]) -> dict[int, int]:
 
 
 def spread(positions: Iterable[list[int]]) -> int:
-    """Return the divisor by which TFIDF prefers documents whose words are near each other. It is at least 1.
+    """Return how far apart the query's words are in a document, as a number of at least 1.
 
-    As in Redis, it is the root of the sum of the squared least distances between neighboring clauses. No
-    distance counts for more than that between two values, or words in different fields would score nothing.
+    TFIDF divides the score by this number, so that documents with nearby words rank higher. As in Redis, it
+    is the square root of the sum of d², where d is the smallest distance between the words of two consecutive
+    clauses. Each d is capped at `VALUE_GAP`, because otherwise words in different fields would reduce the
+    score to zero.
     """
     squares = sum(_least_distance(one, other) ** 2 for one, other in pairwise(positions))
     return max(1, isqrt(squares))

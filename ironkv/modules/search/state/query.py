@@ -1,6 +1,7 @@
-"""A parsed query: a tree of clauses, and perhaps a search for the nearest vectors among its matches.
+"""Syntax tree of a parsed search query: a tree of clauses, and an optional KNN search among their matches.
 
-A clause names a field by its position in `IndexDefinition.fields`. Parameters are already replaced.
+A clause refers to a field by its position in `IndexDefinition.fields`. References such as `$name` have
+already been replaced by their values from PARAMS.
 """
 
 from __future__ import annotations

@@ -119,9 +119,10 @@ class _FieldName(Struct):
 def parse_query(
     definition: IndexDefinition, text: bytes, options: QueryOptions, filters: Iterable[Clause] = ()
 ) -> Query:
-    """Parse a query for an index. Raises CommandError.
+    """Parse a query string for an index. Raises CommandError if the query is invalid.
 
-    `filters` are further conditions. Like the query's own, they apply before KNN chooses the nearest.
+    `filters` are additional conditions from options such as FILTER and INKEYS. They are combined with the
+    query by AND, and apply before KNN selects the nearest documents.
     """
     query = _QueryParser(definition, text, options).parse()
     clauses = (query.root, *filters)
@@ -324,9 +325,10 @@ class _QueryParser:
         return self._unary(fields)
 
     def _following_words(self, fields: tuple[int, ...]) -> Clause | None:
-        """Parse what a TEXT field applies to in dialect 1, where `@f:a b|c` means `@f:(a (b|c))`.
+        """Parse the words after `@field:` in dialect 1, where the field applies to more than one word.
 
-        A phrase does not join such a list of words: `@f:"a b" c` searches all fields for `c`.
+        For example, `@f:a b|c` means `@f:(a (b|c))`. But after a quoted phrase, the field does not extend to
+        the next word: `@f:"a b" c` searches all fields for `c`.
         """
         scanner = self._scanner
         is_list = not scanner.text.startswith(_QUOTES)
@@ -447,7 +449,10 @@ class _QueryParser:
         return Nothing() if position is None else InRange(position, minimum, maximum)
 
     def _bound(self) -> tuple[float, bool]:
-        """Return an end of a range, and whether it is exclusive. A parameter may hold the bracket, too."""
+        """Parse one bound of a numeric range, and return its value and whether it is exclusive.
+
+        The `(` that makes a bound exclusive may be in the query, or in the value of a `$parameter`.
+        """
         scanner = self._scanner
         if scanner.text.startswith(b"$") and self._options.params.get(scanner.text[1:], b"").startswith(b"("):
             token = scanner.take()

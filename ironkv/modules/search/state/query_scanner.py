@@ -1,9 +1,11 @@
-"""Scanner of the query language. Its tokens are those of Redis's dialect 2.
+r"""Tokenizer for the search query language, following Redis's dialect 2.
 
-Punctuation without a meaning separates tokens as a blank does. So `a.b` is two words, and `a\\.b` is one.
+Punctuation that has no meaning in the language separates tokens, like a space. So `a.b` is two words, while
+`a\.b` is one.
 
-In dialect 1, the single quote is such punctuation, and there are no wildcards. So `'run'` is the word `run`
-with all its stems, which redis-om for Node relies on.
+In dialect 1, the single quote is meaningless punctuation too, and wildcard patterns such as `w'a*'` do not
+exist. So `'run'` is the ordinary word `run` there, and matches `running` by stemming. redis-om for Node
+relies on this.
 """
 
 from __future__ import annotations
@@ -55,9 +57,11 @@ _KINDS: Final[dict[str | None, TokenKind]] = {kind.value: kind for kind in Token
 
 
 def _mask_escapes(query: bytes) -> bytes:
-    """Return a query with two underscores in place of each escape, so that escapes count as part of a term.
+    """Return a copy of the query in which each backslash escape is replaced by two underscores.
 
-    A pattern that skips escapes itself must repeat a group, which takes 300 bytes for each repetition.
+    The tokenizer's regular expression runs on this copy, where an escape looks like part of a word, and all
+    offsets are unchanged. Handling escapes in the regular expression would need a repeated group, which costs
+    300 bytes of memory per repetition.
     """
     if b"\\" in query:
         for escape in _ESCAPES:
@@ -103,9 +107,10 @@ class QueryScanner:
             raise self.error()
 
     def take_field(self) -> bytes | None:
-        """Take the current token, a field, and return the comparison behind it, such as `>=`, or None.
+        """Consume the current token, which is an `@field`, and any comparison operator that follows it.
 
-        The characters of comparisons have a meaning only here.
+        Returns the operator, such as `>=` in `@price >= 5`, or None. Anywhere else in a query, the characters
+        of these operators are only separators.
         """
         comparison = _match_comparison(self._query, self._end)
         if comparison is not None:

@@ -1,11 +1,14 @@
-"""Scoring: how well the matches of a query fit it, by BM25STD or TFIDF.
+"""Computes the relevance scores of a query's matches, with BM25STD or TFIDF.
 
-A score is the sum of what the matching terms contribute, each times the weights of the clauses around it. As
-in Redis, a word counts with its frequency in all TEXT fields, even if the query names one of them; and a
-word, its stem and its other variants are three terms. All words of a pattern count as one term.
+A document's score is the sum of the contributions of the matching terms, each multiplied by the weights of
+its enclosing clauses. As in Redis, a word's frequency is counted over all TEXT fields, even if the query
+names only one field. Stemming turns one query word into up to three terms that are scored separately: the
+word itself, its stem, and the set of all other forms with that stem. All words that match a pattern such as
+`foo*` count as one term.
 
-Frequencies and lengths are whole numbers, and the contributions are added in the order of the query. So a
-document's score does not depend on its number or on its layer, not even in the last bit.
+Frequencies and lengths are integers, and contributions are added in the order of the query. So a score is the
+same to the last bit, however the node has numbered its documents, and whichever *layer* holds the document:
+the node's index, or the query's temporary index (`view`).
 """
 
 from __future__ import annotations
@@ -65,7 +68,7 @@ class Scoring:
 
     @property
     def are_all_zero(self) -> bool:
-        """Whether the index has no text. Both formulas divide by its length, so Redis gives 0 or NaN."""
+        """Whether the index has no words at all. Redis then gives scores of 0 or NaN, and IronKV 0."""
         return not self.view.total_length
 
     def scores(self, evaluator: Evaluator, matches: BitMap) -> Floats:
@@ -114,7 +117,10 @@ class _ScoreSheet:
         return scores
 
     def _add(self, clause: Clause, among: BitMap, weight: float, *, all_match: bool) -> None:
-        """Add a clause's contribution to those of `among` that match it. `all_match` says that all do."""
+        """Add a clause's score to each document in `among` that matches the clause.
+
+        `all_match` is True if the caller already knows that all of them match.
+        """
         weight *= clause.weight
         if not weight or not among:
             return

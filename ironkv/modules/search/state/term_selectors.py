@@ -1,6 +1,7 @@
-"""Term selectors: which terms of a field a word, a tag or a pattern in a query stands for.
+"""Expands a word, tag or pattern in a query to the indexed terms that it matches.
 
-A pattern is expanded in full. Redis stops at 200 terms, and so returns a part of the result as the whole.
+For example, the selector for `hel*` may select the terms `hello` and `help`. A pattern is always expanded
+completely. Redis stops at 200 terms, and can therefore silently return an incomplete result.
 """
 
 from __future__ import annotations
@@ -104,10 +105,11 @@ class WildcardPattern(TermPattern, frozen=True):
         return (term for term in terms if matches(term))
 
     def _regex(self) -> bytes:
-        """Return a regular expression that does not backtrack beyond a star.
+        """Translate the wildcard pattern to a regular expression that cannot backtrack exponentially.
 
-        The leftmost match of the piece between two stars is always good enough. Atomic groups tell the engine
-        so. Without them, `*a*a*a*a*b` would take a time that is exponential in the number of stars.
+        For the text between two stars, the leftmost match is always sufficient, so each such piece becomes an
+        atomic group. Without atomic groups, a pattern like `*a*a*a*a*b` would take exponential time in the
+        number of stars.
         """
         pieces = [b""]
         for escaped, stars, question_mark, plain in _PATTERN_PIECES.findall(self.pattern):

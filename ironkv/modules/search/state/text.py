@@ -1,6 +1,6 @@
-"""Text analysis: how a text becomes words, in documents as in queries.
+"""Splits text into words and finds their stems, in the same way for documents and for queries.
 
-Words are UTF-8 bytes in lower case. Bytes that are not valid UTF-8 are kept as they are.
+Words are lower-case UTF-8 bytes. Bytes that are not valid UTF-8 are kept unchanged.
 """
 
 from __future__ import annotations

@@ -1,14 +1,15 @@
-"""Vectors: the values of a VECTOR field, and the exact search for the nearest of them.
+"""Stores the vectors of a VECTOR field, and finds nearest neighbours by exact, brute-force search.
 
-A search has two steps. The first multiplies the query with all candidates in BLAS, which is as fast as memory
-can deliver them. But the last bits of such a product depend on the position of the row in its block, and so
-on the order in which the documents were indexed. The first step therefore only yields a lower and an upper
-bound for each distance. The second step computes the few distances that can still matter, row by row and in
-double precision. Those are the same wherever a row is stored.
+The vectors are the rows of a matrix, which is divided into blocks. A search has two phases. The first phase
+multiplies the query vector with all candidates using BLAS, which runs at the speed of memory. But the
+rounding of those products depends on a row's position in its block, which differs between nodes. So the
+products are only used as lower and upper bounds on each distance. The second phase recomputes the few
+distances that can still affect the result, row by row and in double precision. These values do not depend on
+where a row is stored.
 
-The distances are those of Redis: L2 is the squared Euclidean distance, IP is 1 minus the dot product, and
-COSINE is 1 minus the cosine. A vector of zeros has no direction, and its cosine with any vector is taken as
-0. Redis answers `-nan` there, which has no place in an order.
+Distances are defined as in Redis: L2 is the squared Euclidean distance, IP is 1 minus the dot product, and
+COSINE is 1 minus the cosine. The cosine of a zero vector with any vector is taken as 0. Redis returns `-nan`
+in that case, which cannot be sorted.
 """
 
 from __future__ import annotations
@@ -113,10 +114,10 @@ class _Selection(NamedTuple):
 
 
 class VectorRows:
-    """Vectors of one field, as the rows of a matrix that is divided into blocks.
+    """The vectors of one field, stored as the rows of a matrix that is divided into blocks.
 
-    Rows are contiguous: the last row moves into the place of a removed one. So deleting documents frees
-    blocks, which eviction relies on.
+    When a row is removed, the last row moves into its place, so the matrix never has holes. Deleting
+    documents therefore really frees blocks of memory, which eviction relies on.
     """
 
     def __init__(self, options: VectorOptions) -> None:
@@ -173,7 +174,10 @@ class VectorRows:
         return as_set(selection.numbers[upper <= radius]) | as_set(numbers[distances <= radius])
 
     def rounded(self, radius: float) -> float:
-        """Round a radius as distances are rounded, so that a distance from a reply is within itself."""
+        """Round a search radius to the precision in which distances are reported.
+
+        A client that uses a reported distance as the radius then finds that document again.
+        """
         with np.errstate(all="ignore"):
             return float(self._type.type(radius))
 

@@ -1,9 +1,10 @@
-"""View: an index as one query must see it.
+"""A search index as one query sees it, corrected for keys in which the node's index is out of date.
 
-The node's contents may be wrong for a query in a few keys: a draft has changed them, or they have expired and
-are not purged yet. The view hides those keys, and indexes their right values in small contents of its own. A
-query runs on both *layers*, with statistics that are summed over both. So its result is the same as that of
-one index of the right values.
+A few keys may be wrong in the node's index: uncommitted writes that the query must see have changed them, or
+they have expired but are not purged yet. The view hides those keys, and puts their correct values in a small
+temporary index. The node's index and the temporary index are the view's *layers*. A query runs on both
+layers, and sums the statistics for scoring over both. So the result is the same as that of a single, fully
+up-to-date index.
 """
 
 from __future__ import annotations
@@ -36,11 +37,13 @@ class IndexView:
         changed: Iterable[bytes] = (),
         free_bytes: Callable[[], int] | None = None,
     ) -> None:
-        """Create the view without changing `contents`. Raises CommandError.
+        """Create a view on `contents`, which is not modified. Raises CommandError.
 
-        `read` returns the live value of a key, or None if the key is missing or has another type than the
-        index. Its exceptions pass through the query. `changed` has the keys with a prefix of the index for
-        which `contents` may be wrong. `free_bytes` measures the memory that the machine has for the query.
+        - `read` returns a key's current value, or None if the key is missing or does not have the index's
+          type. Its exceptions propagate to the caller of the query.
+        - `changed` lists the keys for which `contents` may be out of date. All must have a prefix of the
+          index.
+        - `free_bytes` returns how much memory the query may use. None means no limit.
         """
         self._free_bytes = free_bytes
         self._room: float | None = None
@@ -74,9 +77,10 @@ class IndexView:
             self.total_length += apart.total_length
 
     def check_room(self, size: int) -> None:
-        """Raise CommandError unless the machine has free memory for a query that takes `size` bytes in all.
+        """Raise CommandError if the machine does not have `size` bytes free for this query in total.
 
-        A short request can make hundreds of megabytes, for which the system would kill a node in a container.
+        Even a short query can allocate hundreds of megabytes, which could get a node in a container
+        OOM-killed.
         """
         if size <= UNCHECKED_BYTES:
             return

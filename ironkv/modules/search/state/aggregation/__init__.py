@@ -1,20 +1,20 @@
-"""FT.AGGREGATE: a pipeline of steps that turns the matches of a query into rows.
+"""FT.AGGREGATE, which passes the matches of a query through a pipeline of steps such as GROUPBY.
 
-A pipeline runs to its end within one read, also with a cursor. So its result belongs to one state of the
-keys, and a cursor only keeps finished rows (`modules.search.node.cursors`). Like a query, a pipeline changes
-nothing that lasts, and may be interrupted at any point.
+Each match becomes a *row* of named values, which are called *properties*. The whole pipeline runs within one
+read, even with WITHCURSOR. So all rows reflect the same state of the keys, and a cursor only stores finished
+rows (`modules.search.node.cursors`). A pipeline makes no lasting change, so it can be aborted at any point.
 
 Reading order
-    values              what a property of a row can be
-    allowance           the limits on the memory and the work of one pipeline
-    expressions         the tree of an expression, which `expression_parser` builds
+    values              the types that a property can have
+    allowance           limits the memory and CPU time of one pipeline
+    expressions         the syntax tree of an expression, which `expression_parser` builds
     functions, times    the functions that expressions can call
     reducers            what REDUCE computes for a group
-    execution           the rows, and what all steps of a running pipeline share
+    execution           the rows, and the context that all steps of a running pipeline share
     steps               LOAD, APPLY, FILTER, GROUPBY, SORTBY and LIMIT
-    request             the parser of the command
+    request             parses the command
     aggregate           runs a request
-    pages               the reply, as a whole or in pages
+    pages               builds the reply, as a whole or in pages
 
-This file imports nothing, because every node imports `pages`, and the other modules need numpy.
+This file imports nothing, because every node imports `pages`, while the other modules need numpy.
 """

@@ -1,8 +1,8 @@
-"""Allowance: counts the memory and the work of one pipeline, and aborts one that needs too much.
+"""Budget for the memory and CPU time of one FT.AGGREGATE, which is aborted if it exceeds the budget.
 
-The length of a request says little about either. Thirty APPLY steps that each double a string make a
-gigabyte, and a GROUPBY on three lists visits every combination of their elements. A node aborts a query after
-some seconds, but that is too late for memory, and a setting may remove that limit.
+A short request can be very expensive. Thirty APPLY steps that each double a string produce a gigabyte, and a
+GROUPBY on three lists visits every combination of their elements. The general time limit for reads is not
+enough protection: memory runs out before that limit is reached, and the operator can disable the limit.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ WORK_MAX_NS: Final = 30_000_000_000
 
 
 class Allowance:
-    """What one pipeline has needed so far. The methods that add something raise CommandError at a limit."""
+    """Memory and work that one aggregation has used. Adding to either raises CommandError at the limit."""
 
     __slots__ = ("_check_room", "_held_bytes", "_row_bytes", "_work_ns")
 
@@ -39,7 +39,7 @@ class Allowance:
             )
 
     def begin_row(self) -> None:
-        """Forget the values that were made for the previous row. A step that keeps them has held them."""
+        """Stop counting the temporary values of the previous row. Values that a step keeps use `hold`."""
         self._row_bytes = 0
 
     def make(self, size: int) -> None:

@@ -1,4 +1,4 @@
-"""Execution: the rows of a running pipeline, and what its steps share."""
+"""The rows that pass through an FT.AGGREGATE pipeline, and the context that all its steps share."""
 
 from __future__ import annotations
 
@@ -81,7 +81,10 @@ class PipelineRun:
         return document
 
     def matched_terms(self, key: bytes, maximum: int) -> tuple[bytes, ...]:
-        """Return the words and tags of a document that the query has asked for, in the order of the query."""
+        """Implement `matched_terms()`: return the query's words and tags that occur in one document.
+
+        The result has at most `maximum` terms, in the order of the query.
+        """
         view = self._view
         found: dict[bytes, None] = {}
         for layer, (contents, visible) in enumerate(zip(view.layers, view.visible, strict=True)):

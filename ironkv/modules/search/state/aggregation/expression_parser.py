@@ -1,11 +1,12 @@
-"""Parser of expressions, by recursive descent with a table of precedences.
+"""Recursive descent parser for the expressions of APPLY and FILTER in FT.AGGREGATE.
 
     expression  = operand {operator operand}
     operand     = "!" expression | ("+" | "-") operand | "(" expression ")"
                 | NUMBER | "inf" | STRING | "NULL" | @PROPERTY | NAME "(" [expression {"," expression}] ")"
 
-From the weakest to the strongest, the operators are `||`, `&&`, `!`, the comparisons, `+ -`, `* / %` and `^`.
-As in Redis, a sign is stronger still, so `-2^2` is 4. `^` groups from the right. Comparisons do not chain.
+From the lowest precedence to the highest, the operators are `||`, `&&`, `!`, the comparisons, `+ -`, `* / %`
+and `^`. As in Redis, a unary sign binds tighter still, so `-2^2` is 4. `^` is right-associative, and `a < b <
+c` is a syntax error.
 """
 
 from __future__ import annotations

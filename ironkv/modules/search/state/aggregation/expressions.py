@@ -1,7 +1,8 @@
-"""Expressions of APPLY and FILTER, as trees that evaluate themselves for a row.
+"""Syntax trees for the expressions of APPLY and FILTER in FT.AGGREGATE, such as `@price * 2 > 10`.
 
-Arithmetic is that of C: a division by zero gives infinity, and a result without a value is NaN. A condition
-gives 1 or 0. Zero, null, the empty string and the empty list are false, as they are in Python.
+Each node evaluates itself for one row of the aggregation. Arithmetic follows C: division by zero gives
+infinity, and an undefined result is NaN. A comparison gives 1 or 0. Zero, null, the empty string and the
+empty list count as false.
 """
 
 from __future__ import annotations
@@ -100,7 +101,10 @@ class PropertyName(Expression, frozen=True):
 
 
 class Calculation(Expression, frozen=True):
-    """A chain such as `a + b - c`, from left to right. As one node, a long chain needs no deep recursion."""
+    """An arithmetic chain such as `a + b - c`, evaluated from left to right.
+
+    The whole chain is one node, so that evaluating a long chain needs no deep recursion.
+    """
 
     first: Expression
     following: tuple[tuple[Callable[[float, float], float], Expression], ...]

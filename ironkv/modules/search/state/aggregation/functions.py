@@ -1,7 +1,9 @@
-"""Functions of expressions that need nothing but the values of their arguments.
+"""Built-in functions for the expressions of FT.AGGREGATE, such as `substr`, `log` and `timefmt`.
 
-Each gets the pipeline's allowance first, and counts the memory of its result before it makes the result.
-Lengths and offsets are in bytes, and only ASCII letters have a case, as in Redis.
+The first parameter of each function is the aggregation's memory and CPU budget (`Allowance`). A function
+charges the size of its result to that budget before it allocates the result. As in Redis, lengths and offsets
+are in bytes, and `upper` and `lower` change only ASCII letters.
+
 https://redis.io/docs/latest/develop/ai/search-and-query/advanced-concepts/aggregations/
 """
 
@@ -184,7 +186,7 @@ def _different_bytes(text: bytes) -> bytes:
 def _of_time(
     compute: Callable[[float, time.struct_time], float], allowance: Allowance, value: PropertyValue
 ) -> float | None:
-    """Apply a function to a Unix time and its parts in UTC. Anything but a time since 1970 gives null."""
+    """Call `compute` with a Unix time and its UTC date. Return None for a negative or invalid time."""
     seconds = as_number(value)
     if seconds is None or seconds < 0 or (parts := times.parts_of(seconds)) is None:
         return None

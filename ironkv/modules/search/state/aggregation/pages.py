@@ -19,7 +19,7 @@ REPLY_ROW_BYTES: Final = 700
 """Further memory of a row while it is part of a reply, in the forms for both protocols and encoded."""
 
 FinishedRow: TypeAlias = tuple[Any, ...]
-"""Names and values in turns. A value is a string, None, or a tuple of these."""
+"""A row as alternating names and values. A value is a string, None, or a tuple of these."""
 
 _OBJECT_BYTES: Final = 48
 
@@ -33,7 +33,7 @@ class CursorOptions(Struct, frozen=True):
 
 
 def finished_size(row: FinishedRow) -> int:
-    """Return the bytes of a row if it shares nothing with other rows or with the keys."""
+    """Return a row's memory in bytes, assuming that it shares no strings with other rows or with keys."""
     size = _OBJECT_BYTES * (1 + len(row))
     for each in row:
         if type(each) is bytes:
@@ -70,7 +70,10 @@ class PagedResult(PagedReply):
         return len(self._rows)
 
     def take_page(self, count: int = 0) -> Reply:
-        """Remove the next rows, and return their reply. As in Redis, a `count` also holds for later pages."""
+        """Remove the next page of rows, and return it as a reply.
+
+        A nonzero `count` sets the page size. As in Redis, that size also applies to later pages.
+        """
         self._count = count or self._count
         page: list[FinishedRow] = []
         size = 0

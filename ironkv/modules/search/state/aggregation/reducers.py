@@ -38,7 +38,7 @@ _ENTRY_BYTES: Final = 100
 
 
 class Reducer:
-    """State of one reducer for one group. It holds whatever grows with the rows in the allowance."""
+    """Running state of one REDUCE for one group. Memory that grows is charged to the `Allowance`."""
 
     __slots__ = ("_source",)
 
@@ -75,7 +75,7 @@ class _RowCount(Reducer):
 
 
 class _Summation(Reducer):
-    """SUM. Like the other reducers of numbers, it skips the values that are none."""
+    """SUM. Like the other numeric reducers, it skips values that are not numbers."""
 
     __slots__ = ("_count", "_sum")
 
@@ -146,7 +146,7 @@ class _Deviation(Reducer):
 
 
 class _Quantile(Reducer):
-    """QUANTILE: the least number that at least this share of the numbers do not exceed."""
+    """QUANTILE: the smallest value such that at least `share` of all values are less than or equal to it."""
 
     __slots__ = ("_numbers", "_share")
 

@@ -1,8 +1,9 @@
-"""Parser of FT.AGGREGATE.
+"""Parser that turns the arguments of FT.AGGREGATE into a query and a list of pipeline steps.
 
-It has two passes. The first reads the options and the steps. The second finds out where each property comes
-from, and adds a step that loads it if necessary. That needs the distances that the query yields, and the
-query cannot be parsed before its PARAMS, which may come last.
+It works in two passes. The first pass reads the options, and the steps such as APPLY and GROUPBY. The second
+pass checks each `@name` that a step uses, and inserts a LOAD step if the value must be read from the
+document. Two passes are needed because the query can define names too, as in `KNN 5 @v $q AS distance`, and
+the query cannot be parsed before PARAMS, which may be the last argument.
 
 https://redis.io/docs/latest/commands/ft.aggregate/
 """
@@ -42,7 +43,7 @@ from ironkv.modules.search.state.scoring import Scorer
 from ironkv.modules.search.state.search import parse_query_option
 
 STEPS_MAX: Final = 128
-"""Maximum steps of a request. Each takes a frame of Python's stack, and so may a load in front of it."""
+"""Maximum steps of a request. Each step, and each implicit LOAD before it, uses a frame of Python's stack."""
 EXPRESSION_BYTES_MAX: Final = 256 << 10
 """Maximum bytes of all expressions of a request."""
 SORT_FIELDS_MAX: Final = 8
@@ -251,7 +252,7 @@ class _StepPlanner:
         self._known = set(yielded)
         """Names of the properties that the rows may have at this point."""
         self._implicit: set[bytes] = set()
-        """Those of them that no step has asked for. A later LOAD or APPLY replaces them."""
+        """The known properties that were loaded implicitly. A later LOAD or APPLY may replace them."""
         self._has_loaded_all = False
         self._is_grouped = False
         self._has_all_matches = True
@@ -297,7 +298,7 @@ class _StepPlanner:
         self._has_all_matches = False
 
     def _provide(self, names: Iterable[bytes], error_text: str) -> None:
-        """Add a step that loads those of the properties that the rows lack. Raises CommandError."""
+        """Add an implicit LOAD step for any of `names` that the rows do not have yet. Raises CommandError."""
         loaded = []
         for name in names:
             if name in self._known:

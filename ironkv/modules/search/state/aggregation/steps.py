@@ -1,7 +1,8 @@
-"""Steps of a pipeline. Each is a generator that takes rows and yields rows.
+"""The steps of an FT.AGGREGATE pipeline. Each step is a generator that consumes rows and yields rows.
 
-LOAD, APPLY, FILTER and a plain LIMIT handle one row at a time. Only GROUPBY and SORTBY keep something, and
-they hold it in the allowance. So counting a million documents by a tag takes no more memory than its groups.
+LOAD, APPLY, FILTER and LIMIT without SORTBY process one row at a time. Only GROUPBY and SORTBY accumulate
+data, and they charge that memory to the aggregation's budget (`Allowance`). So counting a million documents
+by tag needs memory only for the groups, not for the documents.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ REDUCER_BYTES: Final = 300
 SORTED_BY_DEFAULT: Final = 10
 """Rows that SORTBY returns without MAX or LIMIT, as in Redis."""
 SORT_SLACK: Final = 32
-"""Rows that a sort collects beyond twice the wanted number, before it drops those that are out of reach."""
+"""A sort for the first n rows collects 2n rows plus this many, and then discards all but the first n."""
 
 Rows: TypeAlias = Iterable[PipelineRow]
 
@@ -62,7 +63,7 @@ class LoadedProperty(Struct, frozen=True):
     field: IndexField | None = None
     """Field of the index with this identifier, if there is one."""
     as_sorted: bool = False
-    """Whether it is what a SORTABLE field holds, which is in lower case without UNF."""
+    """Whether to load the sort value of a SORTABLE field, which is in lower case unless the field has UNF."""
 
 
 class LoadStep(PipelineStep, frozen=True):
@@ -172,7 +173,11 @@ class GroupStep(PipelineStep, frozen=True):
             yield PipelineRow(None, properties)
 
     def _groups_of(self, row: PipelineRow, allowance: Allowance) -> Iterable[tuple[Scalar, ...]]:
-        """Return the values of each group of a row. With a list, it belongs to the group of each element."""
+        """Return the GROUPBY values of each group to which a row belongs.
+
+        A row normally belongs to one group. If a grouped property is a list, such as `[a, b]`, the row
+        belongs both to the group `a` and to the group `b`.
+        """
         choices = []
         for name in self.names:
             elements = elements_of(row.properties.get(name)) or (None,)

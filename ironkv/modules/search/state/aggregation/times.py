@@ -1,7 +1,8 @@
-"""Times in expressions: Unix times in seconds, and their texts in UTC with the formats of C's `strftime`.
+"""Converts between Unix times and text, for the functions `timefmt` and `parsetime` of FT.AGGREGATE.
 
-Parsing is done here. Python's `strptime` lacks `%F`, `%T` and `%s`, and compiles a regular expression for
-each format under a lock, where a read cannot be interrupted.
+Times are in seconds and in UTC, and formats are those of C's `strftime`. This file has its own parser,
+because Python's `strptime` does not support `%F`, `%T` and `%s`. It also compiles regular expressions while
+it holds a lock, so a slow query could not be aborted safely there.
 """
 
 from __future__ import annotations

@@ -18,7 +18,10 @@ VALUE_BYTES: Final = 48
 
 
 class FirstString(bytes):
-    """The first match of a JSON path in dialect 3. Steps use this string, and the reply shows all matches."""
+    """The first match of a JSON path in dialect 3.
+
+    Pipeline steps compute with this string, but the reply shows `all_matches`, a JSON array of all matches.
+    """
 
     all_matches: bytes
 
@@ -61,7 +64,7 @@ def as_string(value: PropertyValue) -> bytes:
 
 
 def as_key(value: Scalar) -> Scalar:
-    """Return a value as the key of a dict. NaN differs from itself, so a dict finds it only by identity."""
+    """Return a value for use as a dict key. All NaNs become one object, because NaN does not equal itself."""
     return value if value == value else nan
 
 
@@ -78,9 +81,10 @@ def in_reply(value: PropertyValue) -> object:
 
 
 def compare(left: PropertyValue, right: PropertyValue) -> int:
-    """Return -1, 0 or 1, as Redis does. Raises CommandError if a number meets a string that is none.
+    """Compare two values as Redis does, and return -1, 0 or 1 for less, equal or greater.
 
-    Null is less than all other values. A list counts as its first element.
+    Null is less than every other value, and a list compares as its first element. Comparing a number with a
+    string converts the string to a number, and raises CommandError if that fails.
     """
     left = _first(left)
     right = _first(right)
