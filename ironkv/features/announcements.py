@@ -1,10 +1,16 @@
-"""Announcements: a node tells its clients of another one, before they notice a change.
+"""Notifications that tell clients to connect to another node, before their requests begin to fail.
 
-Clients of Sentinel learn of a new leader by the message `+switch-master`.
+There are two kinds:
 
-Client libraries ask for `MOVING` with CLIENT MAINT_NOTIFICATIONS. They then open new connections at the new
-address for `VALID_S` seconds, and return to the configured one afterwards. A former leader sends its clients
-to the next leader. With `forward`, clients may stay until the node stops.
+- A client that uses the node as a Redis Sentinel learns of a new leader from the pub/sub message
+  `+switch-master`.
+- A client that has sent CLIENT MAINT_NOTIFICATIONS ON gets the RESP3 push message `MOVING`, with another
+  node's address. The client library opens its new connections at that address for `VALID_S` seconds, and then
+  returns to its configured address.
+
+A node sends `MOVING` when it loses the leadership, and names the new leader. If followers forward writes
+(`on_follower_write = forward`), clients can stay on a follower, so a node sends `MOVING` only before it
+stops.
 """
 
 from __future__ import annotations
@@ -38,7 +44,7 @@ class WantsMoving(State):
 
 
 class Announcements(Feature):
-    """Announcements to this node's own clients. Every node makes them."""
+    """Sends `+switch-master` and `MOVING` to the clients of this node. Every node does this."""
 
     def __init__(self, server: Server, pubsub: PubSub) -> None:
         super().__init__(server)
@@ -49,7 +55,7 @@ class Announcements(Feature):
         """Last known leader."""
         self._leader_address: tuple[str, int] | None = None
         self.master_switched: Event[[bytes, bool]] = Event()
-        """This message has been published on the channel `SWITCH_MASTER`, for clients with or without TLS."""
+        """Fired after `+switch-master` is published, with the message and whether it names the TLS ports."""
         self.group.events.role_changed.subscribe(self._on_role_changed)
 
     @serves("CLIENT|MAINT_NOTIFICATIONS")
@@ -94,10 +100,13 @@ class Announcements(Feature):
         return b"%b %d" % (address[0].encode(), self._address_book.ports_at(*address).of_kind(is_tls))
 
     def send_away(self) -> bool:
-        """Send this node's clients to another one before it stops. Return False if they must find one.
+        """Tell this node's clients with `MOVING` to use another node, because this node is about to stop.
 
-        This is for `forward`, because otherwise they already know the leader. The clients may know only a
-        load balancer. So they get an address only if the settings announce it to them.
+        This is needed only if followers forward writes. Otherwise, the clients already know the leader.
+        Clients may be able to reach only a load balancer, so they are sent only to a node for which the
+        settings announce an address.
+
+        Return False if nothing was sent, so that the clients must find another node themselves.
         """
         book = self._address_book
         others = [node for node in book.clients if node != self._me and book.announces(node)]
@@ -108,7 +117,10 @@ class Announcements(Feature):
         return True
 
     def _send_moving(self, node: str) -> None:
-        """Send MOVING with the node's address to all clients that want it. The term numbers the messages."""
+        """Send `MOVING` with the address of `node` to the clients that have asked for such messages.
+
+        The Raft term serves as the message's sequence number.
+        """
         book = self._address_book
         term = self.group.driver.core.term
         host = book.clients[node][0]

@@ -1,19 +1,23 @@
-"""IRONKV RESTORE: gives a new connection from `ironkv proxy` the state of an earlier one, as a whole.
+"""IRONKV RESTORE: rebuilds a client's connection state on a new connection, either completely or not at all.
+
+When `ironkv proxy` moves a client to another node, the new connection needs the same login, settings such as
+SELECT, watched keys, subscriptions and open transaction as the old one. The proxy cannot simply send these
+requests in a pipeline, because each of them can be rejected alone. After a rejected SELECT, writes would go
+to the wrong database, and after a rejected MULTI, the queued commands would run immediately. So the proxy
+encodes the requests in RESP, in the order above, cuts the bytes into *pieces*, and sends one command:
 
     IRONKV RESTORE piece [piece ...]
 
-Together, the pieces are the encoded requests that set the state up: the login, settings such as SELECT,
-a watch, subscriptions, and finally MULTI with the queued commands. The reply is `+OK id is_open`, with the
-client's id, and 1 if the default user needs no password. Otherwise it is the error of the first request that
-has failed. The node then closes the connection, unless nothing has changed yet.
+The reply is `+OK id is_open`, where `id` is the client's id, and `is_open` is 1 if the default user needs no
+password. If a request fails, the reply is that request's error, and the node closes the connection if any
+earlier request has already run.
 
-A pipeline of the same requests would not do, because each of them can be refused alone. Behind a refused
-SELECT, writes would go to another database, and behind a refused MULTI, the queued commands would run.
+The command grants no extra rights. Each request runs its usual handler, after passing the client's *gates*,
+which are the checks for permissions, pauses and the like.
 
-The command gives no further rights. Each request passes the client's gates and runs its usual handler.
-A client may have set something up as one user, and then logged in as another. So the first AUTH is the login,
-and further ones name such *former users*. A request that the login may not send is checked against the
-permissions of each of these.
+A client may have set something up as one user, and then logged in as another. So the first AUTH is the
+current login, and further AUTH requests name the client's *former users*. If the current user may not send a
+request, the node tries the permissions of each former user.
 """
 
 from __future__ import annotations
@@ -43,18 +47,24 @@ from ironkv.state.commands.traits import OwnTrait
 
 RESTORE: Final = "IRONKV|RESTORE"
 SETUP_MAX: Final = 40
-"""Maximum number of requests beside subscriptions and queued commands. The rate limits count them as one."""
+"""Maximum number of requests, not counting subscriptions and queued commands.
+
+The rate limits charge all of these requests as one command.
+"""
 FORMER_USERS_MAX: Final = 4
 PIECES_PER_TURN: Final = 4
 """Pieces after which other clients are served, so that a huge transaction does not stall the node."""
 _INVALID: Final = "ERR invalid connection state in IRONKV RESTORE"
 
 RESTORES_CONNECTION: Final = OwnTrait("restores_connection")
-"""LOCAL: whether IRONKV RESTORE accepts it, although it changes neither settings nor subscriptions."""
+"""Marks a local command that IRONKV RESTORE accepts, although it changes no setting or subscription."""
 
 
 class Restoring(State):
-    """Progress of a client's IRONKV RESTORE. The request stays first in the client's queue until done."""
+    """Progress of a client's IRONKV RESTORE, which may take several iterations of the event loop.
+
+    The request stays at the head of the client's queue until it is complete.
+    """
 
     def __init__(self, args: Args, parser: Exact) -> None:
         self.args = args
@@ -72,7 +82,7 @@ class Restoring(State):
         """Whether a request has run, so that the connection may be partly restored."""
         self.login: Args | None = None
         self.former_users: list[Args] = []
-        """The further AUTH requests."""
+        """AUTH requests of the users as whom the client was logged in earlier."""
 
 
 class ConnectionRestore(Feature):
@@ -118,7 +128,7 @@ class ConnectionRestore(Feature):
         return True
 
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
-        """Abort an IRONKV RESTORE that has failed, or that a gate has refused between two turns."""
+        """Abort an IRONKV RESTORE that has failed, or that a gate has rejected while it was suspended."""
         if command is not None and command.name == RESTORE:
             restoring = client.leave(Restoring)
             if restoring is not None and restoring.has_changed:
@@ -200,7 +210,10 @@ class ConnectionRestore(Feature):
         return True
 
     def _call_as_any_user(self, client: Client, restoring: Restoring, command: Command, args: Args) -> None:
-        """Run a request as the login, or else as a former user. Raises ReplyError."""
+        """Run a request as the current user, or as a former user if the current one is not permitted.
+
+        Raises ReplyError.
+        """
         refusal = _refusal_of_guard(client, command, args)
         if refusal is None:
             self._call(client, command, args)
@@ -245,9 +258,10 @@ class ConnectionRestore(Feature):
     # -- the queued commands
 
     def _queue(self, client: Client, queue: TransactionQueue, args: Args) -> bool:
-        """Queue a request. Return False if the client is suspended. Raises ReplyError.
+        """Add a request to the restored transaction. Return False if the client is suspended.
 
-        An invalid or forbidden command fails only the transaction, as it does when a client sends it.
+        An invalid or forbidden command makes the later EXEC fail, as if the client had sent it, but does not
+        fail IRONKV RESTORE. Any other rejection raises ReplyError.
         """
         self._rate_limits.charge(client, Allowance.QUEUED, sum(map(len, args)))
         try:
@@ -289,7 +303,11 @@ def _refusal_of_guard(client: Client, command: Command, args: Args) -> CommandEr
 
 
 def _ask_other_gates(client: Client, command: Command, args: Args) -> ReplyError | Gate | None:
-    """Ask the gates other than the guard. Return an error, the gate at which to wait, or None to go on."""
+    """Pass a request through all of the client's gates except the ACL check.
+
+    Return the error if a gate rejects the request, the gate if the request must wait there, and None if the
+    request may continue.
+    """
     for gate in client.gates:
         if type(gate) is Guard:
             continue

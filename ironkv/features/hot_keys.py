@@ -1,4 +1,8 @@
-"""Hot keys: the most requested keys, estimated from one sampled chunk of requests per timer tick."""
+"""Estimates which keys are requested most often, for the web console.
+
+Counting every request would be too slow. So on each timer tick, the node samples one request from the next
+*chunk*, which is the list of requests that one read from a client's socket has delivered.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +42,7 @@ class HotKeys(Feature):
         self.group.cron.every(0.0, self.sample_next)
 
     def sample_next(self) -> None:
-        """Sample the next chunk of any client. The other chunks do not pass a filter."""
+        """Sample the next chunk that any client sends, with a request filter that removes itself."""
         if self._filter not in self.server.loop.filters:
             self.server.loop.filters.insert(0, self._filter)
 

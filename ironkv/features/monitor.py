@@ -35,7 +35,7 @@ class Monitoring(State):
 
 
 class Monitors(Feature):
-    """Clients in MONITOR. They see each chunk when it arrives."""
+    """The clients that have sent MONITOR. They see requests on arrival, before the requests run."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
@@ -96,8 +96,8 @@ def _line(now_s: float, database: int, address: str, args: Args) -> str:
 def _is_shown(args: Args) -> bool:
     """Return whether MONITOR shows a request.
 
-    Unknown and administrative commands are hidden. Scripts are shown despite their flags, before their
-    commands.
+    Unknown and administrative commands are hidden. EVAL and its relatives are always shown, whatever their
+    command flags say, so that a script appears before the commands that it calls.
     """
     try:
         command = find(args)

@@ -1,7 +1,9 @@
 """Keyspace notifications: publishes changes of keys to this node's subscribers.
 
-Every node notifies its own subscribers when it applies a change, so nodes exchange no notifications. A node
-listens to its keyspace only while notify-keyspace-events selects events and there is a subscriber.
+Every node applies every write, and notifies its own subscribers when it does. So the nodes do not send
+notifications to each other. To save CPU time, a node observes its keyspace only while notify-keyspace-events
+selects some events and the node has a subscriber.
+
 https://redis.io/docs/latest/develop/use/keyspace-notifications/
 """
 
@@ -29,17 +31,24 @@ from ironkv.state.types.value_types import CLASS_OF
 log = logging.getLogger(__name__)
 
 SHARING_FROM: Final = 64
-"""Number of patterns that share their literal prefix with another, from which writes are charged for them."""
+"""Number of patterns with a shared literal prefix from which matching counts towards the cost of a write."""
 
 
 def event_classes(server: Server) -> str:
-    """Return the letters of notify-keyspace-events: those of the log, or else the node's own setting."""
+    """Return the value of notify-keyspace-events that is in effect, such as `KEA`.
+
+    A value that CONFIG SET has replicated to the whole cluster overrides the node's own configuration.
+    """
     logged = server.group.keyspace.tables.keyspace_events
     return server.settings.server.notify_keyspace_events if logged is None else logged
 
 
 class Notifications(Feature, Observer):
-    """Publisher of keyspace events, and a `Surcharge` while matching these events may take long."""
+    """Publishes keyspace events.
+
+    If many pattern subscriptions make publishing slow, this class also acts as a `Surcharge`: it adds the
+    time for matching the patterns to the leader's estimate of what a write costs.
+    """
 
     def __init__(self, server: Server, pubsub: PubSub) -> None:
         super().__init__(server)
@@ -47,7 +56,7 @@ class Notifications(Feature, Observer):
         self._events: frozenset[bytes] = frozenset()
         self._by_key = self._by_event = False
         self._index = self._part = 0
-        """Entry of the last event, and its part there (`resp.positions`)."""
+        """Log index of the last event, and the event's position within that entry (`resp.positions`)."""
         pubsub.audience_changed.subscribe(self._connect)
         pubsub.counts.patterns_changed.subscribe(self._follow_patterns)
         server.live_settings.apply_and_watch(self._configure, "server.notify_keyspace_events")
@@ -89,11 +98,14 @@ class Notifications(Feature, Observer):
             self.server.admission.remove_surcharge(self)
 
     def bound(self, command: Command, requests: Sequence[Args], database: int) -> Cost:
-        """Return the work of comparing the events of some writes with the patterns of the whole cluster.
+        """Estimate the CPU time for matching the events of these writes against all subscribed patterns.
 
-        With 5,000 patterns such as `*:17`, each event takes a millisecond on a node that has their
-        subscriber. Without this charge, a pipeline of 3,000 SETs would be one entry, and stall that node for
-        seconds. The charge never refuses a write. It only decides how many writes share an entry.
+        The leader uses the estimate to decide how many writes share one log entry, and never rejects a write
+        because of it. The patterns of the whole cluster count, because every node applies the entry.
+
+        For example, with 5,000 patterns such as `*:17`, each event takes a millisecond on the subscriber's
+        node. Without this estimate, a pipeline of 3,000 SETs would become one entry, and would stall that
+        node for seconds.
         """
         patterns = self._pubsub.counts.patterns
         by_event_ns = patterns.work_ns(b"__keyevent@%d__:" % database) if self._by_event else 0
@@ -112,7 +124,7 @@ class Notifications(Feature, Observer):
         return Cost(work_ns)
 
     def on_draft(self, draft: Keyspace, effects: Sequence[Any]) -> Iterable[Cost]:
-        """Charge nothing, because a cost on a draft could refuse the write."""
+        """Add no cost during a dry run, because a cost that is found there could get the write rejected."""
         return ()
 
     def _connect(self) -> None:

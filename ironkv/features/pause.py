@@ -1,7 +1,12 @@
-"""CLIENT PAUSE: suspends all requests of clients, or only writes, for a while.
+"""CLIENT PAUSE, and the short pauses in which a node holds back writes on its own.
 
-Writes also wait during a leadership transfer, as with Redis's FAILOVER, until a new leader has applied the
-entries of its predecessors, and for the moment in which a new cluster gets its feature level.
+Each pause is a *gate*: a check that requests must pass before they run. While a gate is closed, the requests
+that it concerns wait. CLIENT PAUSE delays either all requests or only writes. In addition, writes wait:
+
+- during a leadership transfer, as they do during Redis's FAILOVER;
+- while a leader with a full disk looks for a successor;
+- until a new leader has applied the log entries of earlier terms;
+- while a new cluster raises its *feature level*, the number that says which commands all members support.
 """
 
 from __future__ import annotations
@@ -23,7 +28,11 @@ from ironkv.state.commands.table import WRITE, Args, Command
 
 
 class AllPaused(Gate):
-    """Gate of CLIENT PAUSE ALL. A proxy still learns which node leads, or it would give up on its clients."""
+    """Gate of CLIENT PAUSE ALL.
+
+    It lets through only the polls by which a proxy asks which node leads. Without an answer to these, the
+    proxy would give up on its clients' requests.
+    """
 
     blocks = True
 
@@ -45,7 +54,7 @@ class WritesPaused(Gate):
         return None if any(self._delays(*each) for each in commands) else command
 
     def _delays(self, command: Command, args: Args) -> bool:
-        """Return whether a command may change keys. The first EVAL of a read-only script does not."""
+        """Return whether a command must wait because it may write. A read-only script need not wait."""
         if command.route is not WRITE:
             return command.may_replicate
         if not (self._group.leading or self._group.settings.forwards):  # it gets the leader's address at once
@@ -63,9 +72,10 @@ class PausedForTransfer(WritesPaused):
 
 
 class PausedForSuccessor(WritesPaused):
-    """Gate of a leader whose disk has just filled up, while it looks for a follower that has space.
+    """Gate that delays writes while a leader with a full disk looks for a follower to take over.
 
-    The commands that would get MISCONF wait for that moment, and then run on the next leader.
+    Commands that add data would otherwise fail with MISCONF. With this gate, they wait briefly, and can then
+    run on the next leader.
     """
 
     def _delays(self, command: Command, args: Args) -> bool:
@@ -73,11 +83,12 @@ class PausedForSuccessor(WritesPaused):
 
 
 class PausedForOldEntries(Gate):
-    """Gate of a new leader that has not yet applied the entries of earlier terms.
+    """Gate that delays writes until a new leader has applied the log entries of earlier terms.
 
-    One of these entries may delete a user, and the former leader may have acknowledged it. This node would
-    check a write against its old users, and log the write behind the deletion. Reads need no such gate: they
-    wait for a current state, and then pass the gates again.
+    One of these entries may delete a user, and the former leader may have acknowledged the deletion. Without
+    the gate, the new leader would still find that user, accept the user's write, and log it after the
+    deletion. Reads need no such gate: they wait until the node's data is current, and their permissions are
+    then checked again.
     """
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
@@ -85,10 +96,11 @@ class PausedForOldEntries(Gate):
 
 
 class PausedForLevel(Gate):
-    """Gate of a leader that is about to raise the feature level.
+    """Gate that delays scripts and newer write commands while the leader is about to raise the feature level.
 
-    A new cluster has the lowest level until its first entries are committed. An application that starts
-    together with the cluster would otherwise get an error for its first JSON.SET.
+    A new cluster has the lowest level until its first entries are committed, and that level does not allow
+    commands such as JSON.SET. Without the gate, an application that starts together with the cluster would
+    get an error for its first JSON.SET.
     """
 
     blocks = True
@@ -99,7 +111,7 @@ class PausedForLevel(Gate):
 
 
 class Pause(Feature):
-    """Pauses of this node."""
+    """Opens and closes the gates that pause this node's clients."""
 
     def __init__(self, server: Server, feature_level: FeatureLevel) -> None:
         super().__init__(server)
@@ -118,7 +130,10 @@ class Pause(Feature):
         self.group.events.role_changed.subscribe(self._follow_term)
 
     def _follow_term(self, size: int = 0) -> None:
-        """Close or open the gate of a new leader. `size` is that of `GroupEvents.applied`."""
+        """Delay writes exactly while this node leads and has not yet applied an entry of its own term.
+
+        `size` is unused. The event `GroupEvents.applied` passes it.
+        """
         group = self.group
         if group.leading and group.driver.applied_term != group.driver.core.term:
             self.server.clients.close_gate(self._applying_old_entries)

@@ -9,10 +9,11 @@ V = TypeVar("V")
 
 
 class PrefixMap(Generic[V]):
-    """Values by prefix.
+    """Map from byte prefixes to values, which quickly finds all prefixes that match a name.
 
-    A search makes one dictionary lookup for each distinct length of the prefixes. For example, the 5,000
-    prefixes `worker:0:` to `worker:4999:` have four lengths. Another thread may search during a change.
+    A search needs one dictionary lookup for each distinct prefix length. For example, the 5,000 prefixes
+    `worker:0:` to `worker:4999:` have four different lengths, so a search needs four lookups. One thread may
+    search while another changes the map.
     """
 
     __slots__ = ("_counts", "_lengths", "_values")

@@ -1,14 +1,18 @@
-"""IRONKV ATTACH: lets a client of `ironkv proxy` keep its identity when the proxy moves it to another node.
+"""Commands that let a client of `ironkv proxy` keep its id and its watched keys through a failover.
 
-The proxy gives each of its clients a secret token. The client's id is derived from the token, so CLIENT ID
-stays the same through a failover, and CLIENT UNBLOCK or a REDIRECT of invalidations still finds the client.
+The proxy gives each of its clients a secret token, and sends it with IRONKV ATTACH on each connection that it
+opens for the client. Such a client is called *attached*. The node derives the client's id from the token. So
+CLIENT ID is the same on every node, and CLIENT UNBLOCK or CLIENT TRACKING REDIRECT still finds the client
+after a failover.
 
-A watch moves with the client. An attached client's WATCH gets the reply `+OK term index expires_at_ms log`:
-the keys are unchanged up to that entry, and none expires before that time (0: never). At the next leader, the
-proxy repeats the WATCH and passes these words to IRONKV WATCHED-SINCE, which searches the later entries for
-the keys. `log` is the cluster id, because a restored cluster has other entries with the same term and index.
+For an attached client, the node answers WATCH with `+OK term index expires_at_ms log`. This says that the
+keys are unchanged up to the log entry with that term and index, and that none expires before `expires_at_ms`
+(0 means never). After a failover, the proxy repeats the WATCH at the new leader, and passes these values to
+IRONKV WATCHED-SINCE. The new leader then searches the later log entries for writes to the keys. `log` is the
+cluster id. It is needed because a cluster that was restored from a backup has different entries with the same
+term and index.
 
-A proxy sends these commands within IRONKV RESTORE (`connection_restore`).
+The proxy sends both commands inside IRONKV RESTORE (see `connection_restore`).
 """
 
 from __future__ import annotations
@@ -42,10 +46,10 @@ Ordinary ids never get this high, and all attached ids are still exact as double
 SEARCHED_BYTES: Final = 1 << 20
 """Maximum bytes of entries to search for watched keys. If there are more, the keys count as changed."""
 WATCHED_MAX: Final = 256
-"""Number of keys above which a watch does not move. Each reply to WATCH must examine all of them."""
+"""Maximum number of watched keys that can survive a failover. Each reply to WATCH must examine them all."""
 _RETRIED: Final = tuple(f"-{code} ".encode() for code in RETRY_CODES)
 LABEL_MAX: Final = 64
-"""Bytes of a map's label that are kept. No true label is that long."""
+"""Maximum bytes that are kept of a shard map's label. A valid label is shorter."""
 
 
 class Attached(State):
@@ -58,7 +62,7 @@ class Attached(State):
     def __init__(self, digest: bytes, written_index: int, map_label: bytes) -> None:
         self.digest = digest
         self.written_index = written_index
-        """Index of an entry that is not before any of the client's writes on earlier connections."""
+        """Upper bound for the log index of the client's writes on earlier connections. WAIT uses it."""
         self.map_label = map_label
         """`ShardMap.label` of the map that the proxy had when it opened the link; empty without one."""
 
@@ -82,13 +86,17 @@ class ProxiedClients(Feature):
 
     @serves("IRONKV|ATTACH")
     def attach(self, client: Client, args: Args) -> Reply:
-        """IRONKV ATTACH token [RESUMED] [WATCHING] [NOTICES] [MAP label]: reply with the client's id.
+        """IRONKV ATTACH token [RESUMED] [WATCHING] [NOTICES] [MAP label]: identify a client of the proxy.
 
-        The reply also has 1 if the default user has no password.
+        The reply is an array of two integers: the client's id, and 1 if the default user needs no password
+        (otherwise 0). An older connection with the same token is closed. The options mean:
 
-        RESUMED says that the client has had other connections, and WATCHING that it has lost a watch there.
-        NOTICES says that the proxy understands the messages of `ironkv.retry_limit`. A proxy without it
-        would misread them, and is refused. MAP names the version of the map that the proxy has.
+        - RESUMED: the client has had earlier connections, so WAIT must also cover the writes that it sent
+          there.
+        - WATCHING: the client had watched keys that could not be carried over, so its next EXEC must fail.
+        - NOTICES: the proxy understands the extra messages of `ironkv.retry_limit`. An older proxy would
+          mistake them for replies, so the node rejects the command without this option.
+        - MAP: the version of the shard map that the proxy uses.
         """
         words = args[3:]
         map_label = b""
@@ -152,7 +160,7 @@ class ProxiedClients(Feature):
         return OK
 
     def _entries_after(self, term: int, index: int) -> list[Entry] | None:
-        """Return the applied entries behind this one; None if they are gone or too large."""
+        """Return the applied entries after (`term`, `index`); None if unavailable or too large."""
         log = self.group.driver.core.log
         applied = self.group.machine.applied
         if not (0 < index <= applied and log.knows(index) and log.term(index) == term):
@@ -175,10 +183,11 @@ def is_routed(client: Client) -> bool:
 
 
 def _tell_blocked(client: Client) -> None:
-    """Tell the proxy that its client's command is blocked.
+    """Tell the proxy that its client's command, such as BLPOP, has begun to block.
 
-    A command that only waits cannot be what crashes a leader. So if this leader is lost, the proxy does not
-    count that against the request (`ironkv.retry_limit`).
+    The proxy retries a request after only a few leader failures, in case the request itself crashes the
+    leaders (`ironkv.retry_limit`). A command that is merely waiting cannot cause a crash. So after this
+    notice, the proxy does not count a failure of this leader against the request.
     """
     if client.state(Attached) is not None:
         client.push(BLOCKED_NOTICE)

@@ -23,7 +23,7 @@ from ironkv.state.commands.table import Args
 
 
 class Wait(NamedTuple):
-    """Wait of one client for the entry with index `entry`."""
+    """A client's WAIT or WAITAOF, which waits for the log entry with index `entry`."""
 
     entry: int
     local: int
@@ -54,7 +54,7 @@ class Wait(NamedTuple):
 
 
 class Waits(Feature):
-    """Waits of this node's clients."""
+    """Serves WAIT and WAITAOF for this node's clients."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
@@ -67,7 +67,8 @@ class Waits(Feature):
     def wait(self, client: Client, args: Args) -> Reply:
         """Return the number of followers that have this client's writes on disk: WAIT numreplicas timeout.
 
-        The reply to a write already means that a majority has it. WAIT reports on the other nodes.
+        A write is acknowledged only when a majority of the nodes has it on disk. So WAIT is needed only to
+        wait for more nodes than a majority.
         """
         return self._begin(client, 0, integer(args[1]), _timeout_ms(args[2]), aof=False)
 
@@ -75,8 +76,9 @@ class Waits(Feature):
     def waitaof(self, client: Client, args: Args) -> Reply:
         """Wait until nodes have this client's writes on disk: WAITAOF numlocal numreplicas timeout.
 
-        The reply is [1 if this node has them, number of followers that have them]. A leader's own disk may be
-        the last to store what a majority already has.
+        The reply is an array of two integers: 1 if the leader has the writes on disk (otherwise 0), and the
+        number of followers that have them. The first number can be 0 even for an acknowledged write, because
+        the followers can form a majority before the leader's own disk write completes.
         """
         local = integer(args[1])
         if not 0 <= local <= 1:
@@ -87,7 +89,10 @@ class Waits(Feature):
         return self._begin(client, local, replicas, _timeout_ms(args[3]), aof=True)
 
     def _begin(self, client: Client, local: int, replicas: int, timeout_ms: int, *, aof: bool) -> Reply:
-        """Return the reply, or a future for it if too few nodes have the entry yet. 0 is no timeout."""
+        """Return the reply if enough nodes already have the client's writes, or else a future for it.
+
+        A `timeout_ms` of 0 means no timeout. Raises an error for the client if this node is not the leader.
+        """
         if not self.group.leading:
             if self.settings.redirects and not client.is_proxied:
                 raise CommandError(NO_WAITAOF_AT_REPLICA if aof else NO_WAIT_AT_REPLICA)
@@ -115,7 +120,7 @@ class Waits(Feature):
         return future
 
     def _check(self) -> None:
-        """Reply to each wait that is over, or to all if this node does not lead."""
+        """Answer the waits that are satisfied. If this node no longer leads, answer all waits."""
         for wait in [*self.waits]:
             if wait.is_proxied and not self.group.leading:
                 self._end(wait, self.group.redirects.not_leader())
@@ -123,9 +128,11 @@ class Waits(Feature):
                 self._end(wait, wait.reply(self.group.driver))
 
     def _close_departed(self) -> None:
-        r"""Close the waiting clients that may have left. Each would count against `maxclients` for ever.
+        r"""Close the connections of waiting clients that sent EOF, once they have waited for `WAIT_GRACE_S`.
 
-        Redis does that at once. But `printf 'SET k v\r\nWAIT 1 0\r\n' | nc` should get both replies.
+        Such a client has probably gone away, and could otherwise count against `maxclients` forever. Redis
+        closes the connection immediately. The grace period is for clients that have closed only their sending
+        side: `printf 'SET k v\r\nWAIT 1 0\r\n' | nc` should get both replies.
         """
         began_by_ms = self.group.scheduler.monotonic_ms() - WAIT_GRACE_S * 1000
         for wait in [*self.waits]:

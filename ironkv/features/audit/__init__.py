@@ -1,5 +1,5 @@
-"""Audit log: records administrative commands and failed logins, on the node that the client used.
+"""Audit log: records administrative commands and failed logins on the node to which the client is connected.
 
-A record holds no values and no passwords, and the files have a fixed maximum size. Read `audit` (what is
-recorded) first, then `audit_file` (how it is written).
+Records never contain stored values or passwords, and the log files have a fixed maximum size. Read `audit`
+(what is recorded) first, then `audit_file` (how it is written).
 """

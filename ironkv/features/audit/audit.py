@@ -1,11 +1,16 @@
-"""Audit: records commands with the trait `audited`, failed logins and denied requests.
+"""Decides what goes into the audit log: administrative commands, failed logins and requests denied by ACLs.
 
-An audited command does not start until its client has received all earlier replies. So the client's next
-reply is the command's result, whether it comes from this node, from the log or from the leader. The same
-holds for EXEC. Only the leader sees what a script calls, so it reports these calls to the client's node.
+The command table marks the commands to record as `audited`. A record includes the command's result. To find
+that result in a pipeline, the node delays an audited command, or an EXEC that contains one, until the
+client's earlier requests are answered. The client's next reply is then the result, whichever node has run the
+command. A denied request is recorded immediately, without this delay.
 
-A denial is recorded at once, whatever else the client has in flight. The leader may deny a forwarded request
-that the client's node has allowed, because the leader learns first of changed users. It reports that, too.
+Records are always written by the node to which the client is connected. In two cases, only the leader knows
+of the event, and sends the record to that node:
+
+- A script calls an audited command.
+- The leader denies a forwarded request that the follower had allowed, because the leader learns of changed
+  permissions first.
 """
 
 from __future__ import annotations
@@ -39,11 +44,15 @@ OMITTED_EVERY_S: Final = 10.0
 _CODE: Final = re.compile(r"[A-Z]{2,24}\b")
 
 AUDITS_ARGUMENTS: Final = OwnTrait("audits_arguments")
-"""Whether that record shows its arguments, up to `secrets_from`. They must not hold keys or values."""
+"""Marks a command whose arguments are recorded, up to `secrets_from`. They must not be keys or values."""
 
 
 class Audit(Feature):
-    """Audit log of this node. Without `audit.file`, it only reports to the nodes of forwarded clients."""
+    """The audit log of this node.
+
+    If `audit.file` is not set, the node writes no records itself, but as the leader it still sends records to
+    the nodes whose clients' requests it runs.
+    """
 
     def __init__(self, server: Server, authorizer: Authorizer, runner: Runner) -> None:
         """Open the audit file, if the settings name one. Raises FatalError."""
@@ -74,10 +83,11 @@ class Audit(Feature):
         self.group.cron.every(OMITTED_EVERY_S, self._file.write_omitted)
 
     def record(self, user: bytes, address: str, name: str, words: Args, result: str, via: str = "") -> None:
-        """Record a command that has run.
+        """Record that the command `name` has run, with the result `OK` or an error code.
 
-        `words` are recorded only after a success, because a mistyped command may have a password in any
-        position.
+        The arguments in `words` are recorded only if the command has succeeded, because a mistyped command
+        can have a password in any position. `via` names an indirect caller, such as `script` or
+        `transaction`.
         """
         if self._file is None:
             return
@@ -88,7 +98,7 @@ class Audit(Feature):
             self._file.write(record)
 
     def record_refusal(self, user: bytes, address: str, name: str, result: str, via: str = "") -> None:
-        """Record a request that was not allowed to run. Any thread may call this, and `record`."""
+        """Record a request that was not allowed to run. Like `record`, this may be called from any thread."""
         if self._file is not None:
             self._file.write_limited("refusal", self._record(user, address, name, [], result, via))
 
@@ -142,7 +152,7 @@ class Audit(Feature):
             self.record_refusal(user, client.address, command.name.replace("|", " "), result_of(error))
 
     def _on_denial(self, client: Client, command: Command) -> None:
-        """Record a command that an ACL rule has denied, unless it is audited and so has a record anyway."""
+        """Record a command that an ACL rule has denied. An audited command gets its record elsewhere."""
         if not command.audited:
             self._report(client, command, [], DENIED, "")
 
@@ -186,7 +196,7 @@ class Audit(Feature):
 
 
 def _shown(command: Command, args: Args, database: int) -> Args:
-    """Return the arguments that say what a command concerns. None of them is a value or a password."""
+    """Return the arguments to record, such as the setting names of CONFIG SET, but no value or password."""
     first = 1 + command.name.count("|")
     match command.name:
         case "CONFIG|SET":
@@ -199,7 +209,7 @@ def _shown(command: Command, args: Args, database: int) -> Args:
 
 
 def result_of(reply: object) -> str:
-    """Return `OK`, or the code of an error. The text of an error may repeat arguments."""
+    """Return `OK`, or only the code of an error, because an error's text may quote secret arguments."""
     if isinstance(reply, Encoded):
         reply = ReplyError(reply.wire[1:40].decode("latin-1")) if reply.wire[:1] == b"-" else None
     if not isinstance(reply, Exception):

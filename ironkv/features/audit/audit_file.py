@@ -1,7 +1,8 @@
-"""Audit file: JSON lines in two files of bounded size. Any thread may write to it.
+"""Writes the audit log as JSON lines, to two rotating files of limited size. Any thread may write.
 
-Everybody can cause refusals, even without a password, and applications may run some audited commands. So
-these records have rate limits, which keep a flood of them from pushing the other records out of the files.
+A flood of records could push the important ones out of the files. Anybody can cause records of rejected
+requests, even without a password, and applications may often run some audited commands, such as SCRIPT KILL.
+So these two kinds of record are rate-limited, and the excess is only counted.
 """
 
 from __future__ import annotations

@@ -1,21 +1,24 @@
-"""Blocking: the queues of blocked clients, and the attempts of their commands.
+"""Serves clients that are blocked in commands such as BLPOP, XREADGROUP and XREAD.
 
-Only the leader has blocked writes. Applying an entry can never wait, so the leader logs a blocking command
-as an *attempt*, which is applied like its non-blocking form. If the attempt finds nothing, the client joins a
-queue for each of its keys, in log order. If the keys are missing, the client usually joins the queues without
-an attempt (`Blocking._finds_nothing`). While the client waits, the leader logs further attempts:
+A pop is a write, so it must go through the Raft log, but applying a log entry can never wait. The leader
+therefore logs a blocking command as an *attempt*, which runs like the command's non-blocking form. If the
+attempt finds nothing, the client becomes a *waiter*, and joins a queue for each of its keys, in log order. If
+the keys do not exist, the first attempt is usually skipped (`Blocking._finds_nothing`).
 
-    at once      When a command that fills one of the keys joins a batch. The retry follows directly behind
-                 it in the same batch, so that no other client comes between.
-    afterwards   When the keyspace reports any other change of one of the keys.
+The leader collects writes in a *batch*, which becomes one log entry. It adds further attempts for a waiter in
+two cases:
 
-An attempt is made only for the clients that the key can serve (`waiter_queue`), but for all of these, however
-many they are. Redis, too, serves them all before it runs the next command.
+- A command that may fill one of the keys, such as LPUSH, joins the batch. The attempt then *follows* that
+  command directly, in the same batch, so that no other client can take the element in between.
+- Any other change to one of the keys has been applied.
 
-A client has at most one attempt in progress. With two, it could pop two elements, and one of them would be
-lost. XREAD does not write, so its attempts are not logged: it is a deferred reply, or is answered from the
-state once the entries are there. Readers of large or many entries are served in portions (`pacing`). After
-READONLY, an XREAD may also wait at a follower, which serves it once it has applied the new entries.
+Attempts are made only for the waiters that the key can serve (`waiter_queue`), but for all of them, however
+many there are. Redis, too, serves them all before it runs the next command. A waiter has at most one attempt
+in progress. With two, it could pop two elements, and one would be lost.
+
+XREAD does not write, so its attempts are not logged. It reads the new stream entries once they are applied.
+After READONLY, it can also wait on a follower. If there are many readers or large entries, the readers are
+served in portions (`pacing`).
 """
 
 from __future__ import annotations
@@ -66,7 +69,7 @@ STEPPED_DOWN: Final = NotAvailable(
 _SENT_BACK: Final = NotAvailable("TRYAGAIN")
 """Internal reply that sends a waiter's request through the request loop again. No client sees it."""
 FOLLOWING_NS: Final = 100_000_000
-"""Estimated work of a batch, in nanoseconds, above which costly attempts wait for a later batch.
+"""Estimated CPU time of a batch, in nanoseconds, above which costly attempts wait for a later batch.
 
 Otherwise one write could add so many attempts that their replies exhaust the memory.
 """
@@ -102,7 +105,11 @@ class Blocking(Feature, Observer):
     # -- start waiting
 
     def _begin(self, client: Client, command: Command, args: Args) -> bool:
-        """Try an admitted command and suspend its client. Return False if it does not ask to wait."""
+        """Start a blocking write such as BLPOP, and suspend its client until there is a reply.
+
+        Return False, without doing anything, if the request is not to block, such as XREADGROUP without
+        BLOCK. The caller then runs it as an ordinary write.
+        """
         max_ms = wait_ms(command, args) if self.keyspace.upstream is None else None
         if max_ms is None:
             return False
@@ -116,9 +123,10 @@ class Blocking(Feature, Observer):
         return True
 
     def _finds_nothing(self, waiter: Waiter) -> bool:
-        """Return whether a first attempt would be a no-op (`server.writes`), so that it needs no entry.
+        """Return whether the keys are certainly missing, so that the first attempt need not be logged.
 
-        Another client's write in flight may still fill a key. `_serve` then makes the attempt.
+        Another client's uncommitted write may still fill one of the keys. In that case, `_serve` makes an
+        attempt when that write has been applied.
         """
         if waiter.type_name == b"stream":  # without its stream, XREADGROUP is an error
             return False
@@ -167,11 +175,12 @@ class Blocking(Feature, Observer):
             self._enqueue(waiter)
 
     def _attempt(self, waiter: Waiter, *, follows: bool = False) -> None:
-        """Add an attempt of the command to the batch. As in Redis, it tries all its keys again.
+        """Add an attempt of the waiter's command to the batch. As in Redis, it tries all of its keys.
 
-        `follows` means that the attempt goes directly behind a write that may fill the key. Such an attempt
-        is skipped if there may be too little free memory or disk space, or if it is costly and the batch is
-        full. `_serve` then makes the attempt once the write is applied.
+        `follows` is True if the attempt is placed directly after a write that may fill one of the keys. Such
+        an attempt is optional. It is skipped if free memory or disk space may be short, or if the attempt is
+        costly and the batch is already full. `_serve` then makes the attempt after the write has been
+        applied.
         """
         group = self.group
         admission = self.server.admission
@@ -253,14 +262,15 @@ class Blocking(Feature, Observer):
                 self._ready[queue] = None  # an element may have arrived meanwhile
 
     def _overtaken(self, waiter: Waiter, reply: Reply) -> Waiter | None:
-        """Return an earlier waiter that wants what `waiter` received, if there is one.
+        """Return a waiter that has waited longer than `waiter`, and should get `reply` instead, or None.
 
-        Clients must be served in the order in which they began to wait. Suppose two writes each get an
-        attempt behind them, and the first write adds nothing after all. The second waiter would then receive
-        the element that the first waiter should have. So the reply is handed to the first waiter.
+        Clients must be served in the order in which they began to wait. Suppose that A and B wait in BLPOP,
+        and a batch holds a push, A's attempt, another push and B's attempt. If the first push adds nothing
+        after all, B's attempt pops the element that A should have. The caller corrects this by giving B's
+        reply to A, while B continues to wait.
 
-        That is impossible if either client belongs to a session, because the log keeps the reply for the
-        client that made the attempt.
+        This is not done if either request came through a proxy or a follower (`in_session`). The replicas
+        store the reply to such a request for the client that made the attempt, in case of a failover.
         """
         if waiter.type_name == b"stream" or isinstance(reply, ReplyError) or waiter.client.in_session:
             return None
@@ -297,10 +307,11 @@ class Blocking(Feature, Observer):
         )
 
     def resolve(self, waiter: Waiter, reply: Reply) -> None:
-        """Unblock the client with a reply.
+        """Unblock the waiter's client, and send it `reply`.
 
-        If the reply says that this node no longer leads, and the node forwards requests, the client does not
-        see it. The request runs again with the rest of its timeout, and so waits at the next leader.
+        There is an exception if the reply says that this node is no longer the leader, and the node is
+        configured to forward writes. The client then does not see that error. Its request runs again with the
+        rest of its timeout, and so is forwarded to the next leader and waits there.
         """
         self.leave(waiter)
         client = waiter.client
@@ -320,9 +331,10 @@ class Blocking(Feature, Observer):
         waiter.interrupt(reply_for(error))
 
     def _drops_out(self, waiter: Waiter) -> bool:
-        """Unblock a client that has left or has lost the permission. Return whether that is the case.
+        """Remove a waiter whose client has disconnected or has lost the permission for its command.
 
-        Every way by which a client that has waited gets data must ask this first.
+        Return True if the waiter was removed. Call this before giving any data to a client that has waited,
+        so that no element is lost to a closed connection or revealed to a user without access.
         """
         if waiter.client.has_input_ended():
             waiter.client.close_while_blocked()
@@ -410,7 +422,7 @@ class Blocking(Feature, Observer):
             self._attempt(waiter)
 
     def _give_up(self) -> None:
-        """Unblock all clients, because this node no longer leads. The log decides attempts in progress."""
+        """Unblock all clients with an error. An attempt in progress can still succeed if it commits."""
         for waiter in self._waiters_of(self.queues):
             waiter.interrupt(STEPPED_DOWN)
 
@@ -420,9 +432,10 @@ class Blocking(Feature, Observer):
             self._give_up()
 
     def send_back(self, is_lost: Callable[[bytes], bool]) -> None:
-        """Run the blocked requests again that wait for a key for which `is_lost` returns True.
+        """Wake the clients that are blocked on keys that have moved to another shard.
 
-        Shards call this when slots leave. The requests pass the gates again, with the rest of their timeout.
+        `is_lost` returns whether a key has moved. Each request is checked again as if it had just arrived, so
+        it is redirected to the new owner, and it keeps the rest of its timeout.
         """
         for waiter in self._waiters_of(db_key for db_key in self.queues if is_lost(db_key[1])):
             waiter.interrupt(_SENT_BACK)
@@ -517,10 +530,11 @@ class Blocking(Feature, Observer):
             self.resolve(waiter, found)
 
     def _retry_blocked(self, commands: Sequence[Args | int], index: int) -> None:
-        """Retry blocked commands directly behind the commands that fill their keys.
+        """Add attempts for blocked clients directly after the `commands` that may fill their keys.
 
-        These commands are submitted already, so a failure here must not become their reply. `_serve` retries
-        the blocked commands once their keys have changed.
+        `commands` have just joined the batch, and start in database `index`. An exception here is only
+        reported, because it must not become the reply to these commands, which will run anyway. Nothing is
+        lost by that: `_serve` retries the blocked clients when their keys have changed.
         """
         try:
             if filled := _filled_by(commands, index, self.queues):
@@ -544,10 +558,11 @@ class Blocking(Feature, Observer):
                         pending.append(((waiter.database, waiter.args[2]), 1))
 
     def _follow_queue(self, queue: WaiterQueue, elements: int, seen: set[Waiter]) -> Iterator[Waiter]:
-        """Add attempts until the waiters of a queue can take `elements`, and yield each of these waiters.
+        """Add attempts for the first waiters of a queue, enough of them to consume `elements` new elements.
 
-        If a waiter cannot follow the write, nobody behind it may come first. `_serve` then continues with
-        that waiter once the write is applied.
+        Yield each waiter that gets an attempt. If a waiter cannot get one now, stop there, because the
+        waiters behind it must not be served first. `_serve` continues with that waiter after the write has
+        been applied.
         """
         if queue.is_postponed or not queue.waiters:
             return

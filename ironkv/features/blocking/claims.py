@@ -1,10 +1,12 @@
-"""Claims: wakes a blocked XREADGROUP with CLAIM once a pending entry has been idle for long enough.
+"""Wakes a client that is blocked in XREADGROUP with CLAIM when a pending entry has been idle long enough.
 
-No write announces that moment, so each such waiter searches the pending entries of its consumer group from
-time to time. The search costs its client nothing, and the consumer group may have grown since the command was
-admitted. So each search is a read that the node can abort, and all searches together get only a share of the
-node's time. Without that share, 1,000 waiters of a consumer group with a million pending entries would hold
-the leader for minutes.
+No write marks the moment at which an entry reaches the idle time. So the node periodically *searches* the
+consumer group's pending entries for each such blocked client, which is called a *waiter*.
+
+These searches can be expensive, because the consumer group may have grown since the command arrived. For
+example, 1,000 waiters on a group with a million pending entries could block the leader for minutes. So a
+single search is aborted if it takes too long, like any read, and all searches together get at most `SHARE` of
+the node's time.
 """
 
 from __future__ import annotations
@@ -76,10 +78,11 @@ class Claims:
             self._scheduler.call_later(spent_s / SHARE - spent_s, self._run_slice)
 
     def _check(self, waiter: Waiter) -> None:
-        """Try the waiter's command if it can claim an entry, and otherwise plan the next search.
+        """Run the waiter's command again if it can claim an entry now. Otherwise schedule the next search.
 
-        That search comes after `claim_ms` at the latest. So an entry that becomes pending in between cannot
-        have been idle for long enough before it.
+        The next search is at most `claim_ms`, the command's minimum idle time, from now. That is early enough
+        even for an entry that becomes pending in between, because such an entry needs at least as long to
+        become claimable.
         """
         if waiter.pending or waiter.future.done:
             return

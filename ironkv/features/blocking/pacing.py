@@ -1,12 +1,12 @@
-"""Pacing: hands new stream entries to their waiting readers in portions.
+"""Serves the clients that are blocked on a stream in portions, when a new entry wakes very many of them.
 
-Each reader gets its own copy of the entries, which costs both CPU time and memory:
+Each reader gets its own copy of the new entries, which costs CPU time and memory:
 
-- Building the replies of 8,000 readers with 100 entries each takes seconds, in which the node would serve
-  nobody else. So after `TURN_S`, the next readers wait for a later turn of the event loop.
-- All copies of a large entry together could exhaust the memory, and `maxmemory-clients` would then close
-  clients that had no chance to read. So after a full portion, the next readers wait until earlier ones have
-  read their replies.
+- Building the replies for 8,000 readers with 100 entries each takes seconds, in which the node would serve
+  nobody else. So after `TURN_S` seconds, the remaining readers wait for a later iteration of the event loop.
+- The copies of a large entry could together exhaust the memory, and `maxmemory-clients` would then close
+  clients that have had no chance to read. So a *portion* of replies is limited to a fraction of that setting,
+  and the remaining readers wait until the earlier ones have read their replies.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ Many readers may have stalled together, and a full wait for each portion would h
 
 
 class Pacing:
-    """Replies to blocked readers, from their attempt until their clients have read them."""
+    """Tracks the unread replies of stream readers, and decides whether further readers must wait."""
 
     def __init__(self, memory: ClientMemory) -> None:
         self._memory = memory
@@ -54,9 +54,10 @@ class Pacing:
         self._patience_ms = PATIENCE_MS
 
     def holds_back(self, keys: list[bytes]) -> bool:
-        """Return whether a reader of these streams must wait for the next portion.
+        """Return whether a reader of the streams `keys` must wait for the next portion.
 
-        The Raft group is woken when that portion is due.
+        The caller needs no timer: when the next portion is due, `Group.wake` causes the waiting readers to be
+        examined again.
         """
         return bool(self._keys) and self._must_pause and not self._keys.isdisjoint(keys)
 

@@ -1,4 +1,9 @@
-"""Waiter: the blocked command of one client."""
+"""The state of one client's blocked command, such as BLPOP.
+
+The leader runs a blocked command as a series of *attempts*. An attempt is the command's non-blocking form,
+and goes through the Raft log like any write. The client stays blocked until an attempt finds something, or
+until its timeout.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ from ironkv.state.types.value_types import VALUE_TYPES
 
 
 class Queues(Protocol):
-    """What a waiter needs of `blocking.Blocking`."""
+    """The methods of `blocking.Blocking` that a waiter calls."""
 
     group: Group
 
@@ -66,9 +71,9 @@ class Waiter(ReplyReceiver):
         self.queues: list[WaiterQueue] = []
         """Queues in which it waits. The list is empty until its first attempt has found nothing."""
         self.ticket = 0
-        """Its place in these queues: a waiter that has joined later has a higher number."""
+        """Position in these queues. A waiter that joined later has a higher number."""
         self.arrival = 0
-        """Order of the requests. It differs from that of the tickets if one has skipped its first attempt."""
+        """Position in the order of arrival. It can differ from `ticket` if a first attempt was skipped."""
         self.count = 0
         """Maximum number of elements or entries that it takes from a key. XREAD takes none away."""
         self.overdue: Reply | None = None
@@ -117,10 +122,12 @@ class Waiter(ReplyReceiver):
         self.client.wait_for(self.future)
 
     def _withdraw(self) -> None:
-        """Unblock a client that may have left.
+        """Stop waiting because the client has sent EOF, and so has probably disconnected.
 
-        An attempt that can no longer be cancelled may take an element, which the client must get if it still
-        reads. So the reply to the attempt decides. A cancelled attempt finds nothing.
+        Without an attempt in progress, the connection is simply closed. Otherwise the attempt is cancelled if
+        that is still possible, and then counts as having found nothing. If it is too late for that, the
+        attempt may pop an element. The reply is then still sent, because the client may have closed only its
+        sending side.
         """
         if self.pending:
             self._blocking.group.proposals.cancel(self, self.item)

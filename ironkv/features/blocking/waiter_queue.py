@@ -1,10 +1,11 @@
-"""Waiter queues: the blocked clients of one key, divided by what they wait for.
+"""Queues of the clients that are blocked on a key (*waiters*), one queue for each kind of request.
 
-Suppose that 1,000 consumers of the consumer group `a` and one of the group `b` wait for a stream. A new entry
-can serve one consumer of each group. In a single queue, the server would have to pass 999 consumers that get
-nothing before it finds the one of `b`. So each consumer group has a queue of its own. Within a queue, once a
-waiter finds nothing, nobody behind it can find anything. The work for a write therefore depends on the number
-of clients that it serves, and needs no limit.
+Suppose that 1,000 consumers of the consumer group `a` and one consumer of the group `b` wait for a stream. A
+new entry can serve one consumer of each group. With a single queue, the server would have to try 999
+consumers that get nothing before it reaches the consumer of `b`. So each consumer group has its own queue.
+
+All waiters in a queue want the same thing. If one of them finds nothing, the rest need not be tried. The work
+for a write is therefore proportional to the number of clients that it serves, and needs no limit.
 """
 
 from __future__ import annotations
@@ -50,10 +51,11 @@ class WaiterQueue:
         self.is_postponed = False
         """Whether the key has something for these waiters, but `pacing` holds them back."""
         self.may_follow = True
-        """Whether a further write may get attempts of these waiters behind it.
+        """Whether attempts of these waiters may be placed directly after the next write to the key.
 
-        Once no waiter can follow a write, this is False until the queue is served at the end of the loop
-        turn. Otherwise each of 1,000 pipelined XADDs would examine each of 1,000 consumer groups again.
+        Once no waiter is left for that, this is False until the queue is served at the end of the event
+        loop's iteration. Otherwise each of 1,000 pipelined XADDs would examine each of 1,000 consumer groups
+        again.
         """
         self._idle_from = 0
         """Ticket below which every waiter has an attempt in progress.
@@ -82,10 +84,11 @@ class WaiterQueue:
             ticket = waiter.ticket + 1
 
     def available(self, keyspace: Keyspace) -> float:
-        """Return the number of elements or stream entries that the key has for these waiters.
+        """Return the number of elements or stream entries that the key can give to these waiters.
 
-        The result is infinite if all of them get a reply: XREAD takes nothing away, and all consumers get an
-        error once their consumer group is gone.
+        The result is infinite if every waiter can be answered. That happens when XREAD has new entries,
+        because reading does not consume them, and when a consumer group was deleted, because all its
+        consumers get an error.
         """
         index, key = self.key
         type_name, group_name, after_id = self.interest

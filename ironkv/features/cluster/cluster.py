@@ -113,9 +113,10 @@ class ClusterCommands(Feature):
         return self._topology.views()
 
     def _map(self) -> list[ShardView]:
-        """Return all shards for a client that routes by them. Raises ReplyError if no slot is known.
+        """Return all shards, for CLUSTER SLOTS and CLUSTER SHARDS. Raises ReplyError if none has slots.
 
-        After an error, clients ask the next node. After an empty map, they fail, or drop the healthy shards.
+        An error is better than an empty slot map. After an error, a client library asks another node. After
+        an empty map, it fails, or forgets the healthy shards.
         """
         shards = self._known()
         if not any(shard.slots for shard in shards):
@@ -132,9 +133,9 @@ class ClusterCommands(Feature):
 
     @serves("CLUSTER|SLOTS")
     def slots(self, client: Client, args: Args) -> Reply:
-        """Reply with each range of slots, its master and its replicas that are online.
+        """Reply with each range of hash slots, together with its master and its online replicas.
 
-        The slots of a shard are left out until the shard has had its first leader.
+        A shard's slots are left out until the shard has elected its first leader.
         """
         ranges: dict[int, Reply] = {}
         for shard in self._map():
@@ -181,8 +182,9 @@ class ClusterCommands(Feature):
     def info(self, client: Client, args: Args) -> Reply:
         """Reply with the state of the cluster. `cluster_state` is `fail` only if no slot has a known leader.
 
-        One failed shard does not fail the cluster, as in Redis with `cluster-require-full-coverage no`.
-        Otherwise ioredis, which sends nothing after `fail`, would stop using the healthy shards as well.
+        As in Redis with `cluster-require-full-coverage no`, the state stays `ok` when only some shards are
+        down. Otherwise ioredis, which sends no commands in the state `fail`, would stop using the healthy
+        shards as well.
         """
         shards = self._known()
         owners = [shard for shard in shards if shard.master is not None and shard.slots]
@@ -204,10 +206,11 @@ class ClusterCommands(Feature):
 
     @serves("CLUSTER|LINKS")
     def links(self, client: Client, args: Args) -> Reply:
-        """Reply with two maps for each other node: one for the connection to it, and one for that from it.
+        """Reply with two maps for each other node, which describe the outgoing and incoming connection.
 
-        A node also accepts a second connection from each peer, for probes (`replication.peers.probes`). Redis
-        has only one in each direction, so the connection with more unsent bytes is shown.
+        Redis has only one connection in each direction. An IronKV node can have a second one, which peers use
+        to test reachability (`replication.peers.probes`). In that case, the connection with more unsent bytes
+        is shown.
         """
         self._check_enabled()
         fullest_last = sorted(self.group.links.view(), key=lambda link: (link.unsent, -link.made_ms))

@@ -1,14 +1,15 @@
-"""Open discovery: clients of Sentinel find the leader without a password (`server.sentinel_discovery`).
+"""Lets Sentinel clients find the leader without a password, if `server.sentinel_discovery` is `open`.
 
-Many installations have a password on the data, but none on the Sentinels. Their clients ask for the master
-without logging in. Here a node is both, so with this setting a client that has not logged in may do what such
-clients do at a Sentinel, and no more:
+Many Redis installations have a password on the data, but none on the Sentinels, so their clients ask for the
+master without logging in. An IronKV node is both the data server and the Sentinel. With this setting, a
+client that has not logged in may do what it would do at a Sentinel, and nothing else:
 
-- send the commands with the trait `for_discovery`, and HELLO
-- subscribe to the events of Sentinel
+- send HELLO, and the commands that are marked `FOR_DISCOVERY`, such as SENTINEL GET-MASTER-ADDR-BY-NAME;
+- subscribe to Sentinel's events, such as `+switch-master`.
 
-These subscriptions are apart from those of `features.pubsub`. Lettuce subscribes to `*` at a Sentinel, and a
-real subscription to that pattern would get every message of the application, and the names of its keys.
+These subscriptions are kept separate from the real ones in `features.pubsub`. The client library Lettuce
+subscribes to `*` at a Sentinel. As a real subscription, that pattern would reveal all of the application's
+messages and key names to a client without a password.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ Any other name gets NOAUTH. A subscriber that lacks its password must not wait i
 """
 
 FOR_DISCOVERY: Final = OwnTrait("for_discovery")
-"""LOCAL: whether clients send it to a Sentinel, so that it needs no login if discovery is open."""
+"""Marks a local command that clients send to a Sentinel, and that needs no login if discovery is open."""
 
 
 class NotLoggedIn(Gate):
@@ -59,7 +60,8 @@ class NotLoggedIn(Gate):
 def may_discover(client: Client) -> bool:
     """Return whether a client may ask for the leader although it has not logged in.
 
-    A client of the proxy may not: the proxy could not restore its connection at the next leader.
+    This is never allowed through `ironkv proxy`, because after a failover the proxy could not restore such a
+    client's connection at the new leader.
     """
     is_of_proxy = client.state(RequestLinkState) or client.state(SubscriptionLinkState)
     return client.state(NotLoggedIn) is not None and not is_of_proxy

@@ -1,10 +1,11 @@
-"""Peers: the nodes as clients of Redis Cluster and Sentinel expect them, one master and its replicas.
+"""Presents the Raft members as one master and its replicas, as clients of Redis Cluster and Sentinel expect.
 
-During an election, the previous leader is still shown as master, as Redis does until a failover has
-completed. This matters to clients: they retry if they cannot reach the owner of a slot, but give up if it has
-no owner.
+During an election, the previous leader is still shown as the master, as Redis does until a failover has
+completed. This matters because clients retry if they cannot reach the owner of a slot, but give up if the
+slot has no owner.
 
-`topology` sends these structs to other nodes. So add a field only at the end, with a default.
+The structs in this file are sent to other nodes (see `topology`), which may run another version. So add a new
+field only at the end, and give it a default.
 """
 
 from __future__ import annotations
@@ -68,10 +69,11 @@ class ShardView(Struct, frozen=True, array_like=True):
 
     @property
     def epoch(self) -> int:
-        """The shard's configuration epoch, which rises with each election and each change of the map.
+        """The shard's configuration epoch, which rises with each election and each change of the slot map.
 
-        valkey-glide compares it before and after it scans a node. If it is the same, glide takes all slots
-        that the node has by then for scanned, including those that have arrived behind the cursor.
+        It must rise when slots move, because the client library valkey-glide compares it before and after it
+        runs SCAN on a node. If the epoch is unchanged, the library considers all of the node's current slots
+        scanned, and would miss the keys of slots that arrived during the scan.
         """
         return self.term + self.map_version
 

@@ -43,11 +43,14 @@ class RaftCommands(Feature):
 
     @serves("RAFT|TRANSFER")
     def transfer(self, client: Client, args: Args) -> Reply:
-        """RAFT TRANSFER [id] [FORCE | NOPIN]: reply OK once the transfer has begun, or if that node leads.
+        """RAFT TRANSFER [id] [FORCE | NOPIN]: start handing the leadership to another node.
 
-        A running script gets a second to finish, or with FORCE no time (`replication.transfer`). The leader
-        abandons the transfer an election timeout after that. A named node then leads until the next election,
-        unless NOPIN allows it to hand over by itself (`replication.priority`).
+        The reply is OK as soon as the transfer has begun, or if the named node already leads. A running
+        script first gets one second to finish, or no time with FORCE (`replication.transfer`). If the
+        transfer has not succeeded one election timeout later, the leader abandons it.
+
+        A node that is named by `id` keeps the leadership until the next election, even if another node has a
+        higher priority. With NOPIN, it may hand the leadership on automatically (`replication.priority`).
         """
         if len(args) > 4 or (len(args) == 4 and args[3].upper() not in (b"FORCE", b"NOPIN")):
             raise CommandError("ERR wrong number of arguments for 'raft|transfer' command")
@@ -62,9 +65,10 @@ class RaftCommands(Feature):
 
     @serves("RAFT|PROMOTE")
     def promote(self, client: Client, args: Args) -> Reply:
-        """RAFT PROMOTE id: reply OK once the node is a voter.
+        """RAFT PROMOTE id: make a non-voting member a voter, and reply OK once that is done.
 
-        The leader promotes learners automatically once they have caught up, but not standbys.
+        The leader promotes ordinary learners automatically when they have caught up. A standby is promoted
+        only by this command.
         """
         return change_members(self.group, args[1:])
 

@@ -1,9 +1,14 @@
-"""SENTINEL commands: every node answers on its client port like a Sentinel that monitors this cluster.
+"""The SENTINEL commands: every node answers on its client port like a Sentinel that monitors this cluster.
 
-Clients may ask for the master by the cluster's name, by `mymaster`, the name in most examples, by the setting
-`server.sentinel_master_name`, or by the name that a migration from Sentinel has brought along. When the
-leader changes, each node publishes `+switch-master` to its own subscribers. The subcommands with PRIMARY in
-their names are Valkey's aliases.
+The Raft leader is shown as the master. Clients can ask for it by any of these names:
+
+- the cluster's name;
+- `mymaster`, the name in most examples;
+- the value of `server.sentinel_master_name`;
+- the name of the Redis master from which the data was migrated, if it was found through Sentinel.
+
+When the leader changes, each node publishes `+switch-master` to its own subscribers. The subcommands with
+PRIMARY in their names are Valkey's aliases.
 
 https://redis.io/docs/latest/operate/oss_and_stack/management/sentinel/
 """

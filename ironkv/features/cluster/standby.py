@@ -1,11 +1,12 @@
-"""Standby: measures how far a standby lags behind the cluster. A standby is a member that stays a learner.
+"""Measures how far a standby lags behind the cluster. A standby is a member that stays a Raft learner.
 
-The standby runs one ReadIndex round after another. When a round succeeds, the standby has every write that
-was acknowledged before the round began. So the time since the start of that round is an upper bound of the
-lag.
+The standby continuously runs ReadIndex rounds: it asks the leader for the commit index, and waits until it
+has applied that index. When a round succeeds, the standby has every write that was acknowledged before the
+round began. So the time since the start of the last successful round is an upper bound for the lag.
 
-Comparing log indexes would not do: a standby that is cut off hears of no new entries, and would report no
-lag. This measure keeps growing while the leader is unreachable, and needs no synchronized clocks.
+Comparing log indexes would not work, because a standby that is cut off hears of no new entries, and would
+report no lag. The measure used here keeps growing while the leader is unreachable, and needs no synchronized
+clocks.
 """
 
 from __future__ import annotations

@@ -53,8 +53,9 @@ class RaftStatus(NamedTuple):
 def raft_status(group: Group) -> RaftStatus:
     """Return the state of Raft on this node.
 
-    While the node is loading, there is no Raft core yet. The figures then come from the journal, and the list
-    of members is provisional, because entries that are not replayed yet may change it.
+    While the node is still loading its data at startup, Raft is not running yet. The figures then come from
+    the log on disk, and the list of members is provisional, because entries that are not replayed yet may
+    change it.
     """
     addresses = group.address_book.clients
     if group.loading:

@@ -1,10 +1,13 @@
-"""Topology: the shards and nodes that CLUSTER shows, also while this node cannot know them itself.
+"""Provides the slot map for CLUSTER SLOTS and similar commands, even while this node is still starting.
 
-A client library asks any node for the map of slots, and some give up if that map is empty. But a node that
-loads its state takes no part in Raft, so it knows no leader, and the map of shards is part of that state.
-Redis reads such facts from `nodes.conf`. A file would name the leader from before the restart, often the
-restarting node itself, and an empty directory would have none. So the other members send their own view to a
-loading node instead. Like every map that a client gets, it is only a hint: MOVED corrects it.
+A client library asks any node for the slot map, and some libraries give up if the map is empty. But a node
+that is still loading its data knows neither the leader, because it takes no part in Raft yet, nor the shards,
+which are part of that data.
+
+Redis reads the map from `nodes.conf`. Such a file would not help here: it would name the leader from before
+the restart, which is often the restarting node itself, and a node with an empty directory would have no file.
+So the other members send a loading node their own *views* of the shards, each of which lists a shard's slots
+and nodes. A view may be outdated. That is harmless, because MOVED corrects the client.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.tables.users import DEFAULT_NAME
 
 WAIT_S: Final = 1.0
-"""Time for which a node that has just started holds requests for the map, until it has heard a member.
+"""Seconds for which a node that has just started delays requests for the map, to wait for a member's view.
 
 The members need up to `links.RETRY_MAX_S` to notice that the node has started.
 """
@@ -39,7 +42,7 @@ _CLUSTER_SLOTS: Final = [b"CLUSTER", b"SLOTS"]
 _decode_views: Final = unpacker_of(list[ShardView])
 
 SHOWS_TOPOLOGY: Final = OwnTrait("shows_topology")
-"""LOCAL: whether it shows all shards, which a loading node must first learn from another one."""
+"""Marks a local command that shows all shards, which a loading node must first learn from another node."""
 
 
 class Topology(Feature):
@@ -129,11 +132,12 @@ class Topology(Feature):
                 self.group.channel.send(peer, [messages.TOPOLOGY, pack_fast(views)])
 
     def _may_be_shown(self) -> bool:
-        """Return whether a loading node would show the map only to clients that may see it.
+        """Return whether the slot map can be sent to a loading node without exposing it to strangers.
 
-        Such a node does not know its users. If only they protect the map, and not the settings, it would
-        show the addresses of all shards to anybody. The rightful clients lose nothing without the map,
-        because their AUTH gets LOADING there.
+        A loading node knows only the users from its configuration, and not yet the replicated ACL users. If
+        only the replicated users restrict access to the map, the loading node would show the addresses of all
+        shards to anybody. So it gets no map then. Legitimate clients lose nothing, because their AUTH fails
+        with LOADING on that node anyway.
         """
         accounts = self._accounts
         if not accounts.is_open_with(accounts.of_file.values()):

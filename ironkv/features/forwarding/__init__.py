@@ -1,20 +1,22 @@
-"""Forwarding: a follower passes to the leader what only the leader can do.
+"""Forwarding: a follower passes its clients' writes to the leader, so that clients can use any node.
 
-A client may send SET to any node. A follower sends the SET on, and returns the leader's reply. The hard part
-is a leader that dies before replying: the follower must find out whether the write has happened.
+When a client sends SET to a follower, the follower sends the SET to the leader, and returns the leader's
+reply. The hard part is a leader that crashes before it replies, because the follower must then find out
+whether the write took effect.
 
-A request takes effect at most once, and gets its true reply through a change of leader, apart from the cases
-that docs/reference/failover.md lists. A reply reaches the client only after this node has applied the write
-that the reply answers.
+Forwarding gives two guarantees. A request takes effect at most once, and gets its true reply even through a
+failover, except in the cases that docs/reference/failover.md lists. And the client gets the reply to a write
+only after its own node has applied that write.
 
-docs/internals/forwarding.md explains the terms, and follows a BLPOP through a failover. Then read:
-    replication.messages   what the two nodes send to each other
-    follower               which requests leave this node
-    requests               the two kinds of requests: a command, and a whole transaction
-    grouping               which requests travel together, as a request group
-    forwarded_client       the state of a request group, and of the client that has sent it
-    forwarder              sends a request group, passes on the replies, and follows the leader
-    own_session            this node's session, which gives a ticket to each request group that writes
-    leader                 the other end: a connection without a socket for each client
-    former_leader          the clients of a node that has just lost the lead
+docs/internals/forwarding.md follows a BLPOP through a failover. Then read:
+
+    replication.messages   defines the messages between follower and leader
+    follower               decides which requests are forwarded
+    requests               defines the two kinds of forwarded request: a command, and a whole transaction
+    grouping               decides which requests of a pipeline are sent together, as a *request group*
+    forwarded_client       holds the state of a request group, and of its client
+    forwarder              sends request groups, passes on the replies, and handles failovers
+    own_session            numbers the request groups, so that a new leader can look up their outcome
+    leader                 runs forwarded requests on the leader
+    former_leader          forwards the unfinished writes of a node that has just lost the leadership
 """

@@ -1,20 +1,21 @@
-"""Follower's side of forwarding: decides which requests go to the leader, and forms their request groups.
+"""The follower's side of forwarding: decides which requests must go to the leader.
 
-The setting on_follower_write = "forward" turns this on. A request group is one of these:
+The setting `on_follower_write = "forward"` turns forwarding on. A client's requests are sent in *request
+groups*. A request group is one of these:
 
-    a pipeline's writes and transactions, with the reads between them (`grouping`)
-    a single command that may block, or that only the leader can answer, such as WATCH or WAIT
-    a single transaction that has a watch, or a command that concerns this node
+- consecutive writes and transactions of a pipeline, with the reads between them (see `grouping`);
+- a single command that may block, or that only the leader can answer, such as WATCH or WAIT;
+- a single transaction that depends on WATCH, or that contains a local command.
 
-This node queues the commands of a transaction, and the transaction leaves as a whole with its EXEC.
+A *local* command, such as CLIENT ID or INFO, is one that the client's own node normally answers without the
+log. The follower queues the commands of a transaction itself, and forwards them all at EXEC. It runs the
+transaction's local commands after the leader has run the rest.
 
 The client is suspended until its request group is answered. Later requests wait in the client's queue, and
-form the next group. So replies stay in order, and after a failure only one group for each client is in doubt.
+form the next group. So replies stay in order, and after a failure, at most one group per client has an
+uncertain outcome.
 
-Commands of a transaction that concern this node (CLIENT, CONFIG, INFO …) run here, after the leader has done
-the rest.
-
-With on_follower_write = "redirect", only single commands without keys are forwarded (`ReplicaForwarding`).
+With `on_follower_write = "redirect"`, only a few commands without keys are forwarded (`ReplicaForwarding`).
 """
 
 from __future__ import annotations
@@ -59,11 +60,11 @@ from ironkv.state.commands.transactions import Unlogged
 SETUSER: Final = "ACL|SETUSER"
 
 NEEDS_LEADER: Final = OwnTrait("needs_leader")
-"""LOCAL: whether only the leader can answer it."""
+"""Marks a local command that only the leader can answer."""
 FOR_REPLICAS: Final = OwnTrait("for_replicas")
-"""WRITE: whether replicas of Redis Cluster run it, so that a follower forwards it in `redirect` mode."""
+"""Marks a write that replicas of Redis Cluster accept, so that followers forward it in `redirect` mode."""
 USES_CURSOR: Final = OwnTrait("uses_cursor")
-"""LOCAL: whether its third argument is the id of a cursor, which only one node has."""
+"""Marks a local command whose third argument is the id of a cursor, which exists on only one node."""
 
 
 class _SendsToLeader(Feature):
@@ -75,7 +76,7 @@ class _SendsToLeader(Feature):
         self.forwarder = Forwarder(server)
 
     def _take_following(self, client: Client, first: ForwardedRequest) -> list[ForwardedRequest]:
-        """Remove and return the requests that leave together with the client's current one."""
+        """Remove and return the client's queued requests that can be forwarded together with `first`."""
         return []
 
     def _forward(self, client: Client, command: Command, args: Args) -> bool:
@@ -97,10 +98,10 @@ class _SendsToLeader(Feature):
         return True
 
     def _for_leader(self, command: Command, args: Args) -> tuple[Command, Args]:
-        """Return a request in the form in which the leader gets it. Raises CommandError if it is invalid.
+        """Rewrite a request so that it contains no plaintext password. Raises CommandError if invalid.
 
-        The link between nodes may be unencrypted, so no plain password is sent. For example, the rule
-        `>secret` of ACL SETUSER leaves as the hash of that password.
+        The connection between the nodes may be unencrypted. So, for example, the rule `>secret` of ACL
+        SETUSER is replaced by the hash of that password before the request is sent to the leader.
         """
         if command.name == SETUSER:
             check_setuser(args)  # replaces the passwords in `args` by their hashes
@@ -138,10 +139,11 @@ class _SendsToLeader(Feature):
 
 
 class ReplicaForwarding(_SendsToLeader):
-    """Forwarding in `redirect` mode, of the few commands that a replica of Redis Cluster runs itself.
+    """Forwards SCRIPT LOAD and similar commands in `redirect` mode, where other writes get MOVED.
 
-    Redis keeps scripts, users and settings on each node, so cluster clients send SCRIPT LOAD and its like to
-    all nodes, and fail if one refuses. Here these are replicated, and only the leader can change them.
+    In Redis Cluster, each node has its own scripts, users and settings. So cluster clients send the commands
+    that change these to all nodes, and fail if any node rejects them. In IronKV, this state is replicated and
+    only the leader can change it, so a follower must forward such commands.
     """
 
     def __init__(self, server: Server, config: ConfigCommands) -> None:
@@ -156,9 +158,10 @@ class ReplicaForwarding(_SendsToLeader):
         return self.server.writes.redirect(client, command, args)
 
     def _run_config_set(self, here: Executor, client: Client, command: Command, args: Args) -> bool:
-        """Forward a CONFIG SET of a replicated setting, unless there are shards. This is a `Wrapper`.
+        """Forward a CONFIG SET to the leader if it changes a cluster-wide setting. This is a `Wrapper`.
 
-        With shards, the usual handler passes such a setting to the first shard.
+        Any other CONFIG SET runs on this node, through the executor `here`. So does every CONFIG SET in a
+        sharded cluster, where the usual handler passes cluster-wide settings to the first shard.
         """
         if self.group.leading or self.keyspace.slot_ownership is not None or not sets_shared(args):
             return here(client, command, args)
@@ -230,10 +233,11 @@ class Forwarding(_SendsToLeader):
         return True
 
     def _has_lost_watch(self, client: Client) -> bool:
-        """Return whether the client has set a watch at another node than the one that would run EXEC.
+        """Return whether the client's WATCH ran on a different node than its EXEC would.
 
-        For example, the client sends WATCH k while A leads, and EXEC after B has taken over. The watch was at
-        A, so B cannot tell whether k has changed in between. EXEC must then answer null, as if k had changed.
+        For example, the client sends `WATCH k` while A leads, and EXEC after B has taken over. The watch was
+        on A, so B cannot tell whether k has changed in between. EXEC must then reply with null, as if k had
+        changed.
         """
         forwarded = client.state(ForwardedClient)
         if forwarded is not None and forwarded.watch_lost:
@@ -243,11 +247,11 @@ class Forwarding(_SendsToLeader):
         return client.state(Watching) is not None  # from the time when this node led
 
     def _transaction_of(self, client: Client, commands: list[tuple[Command, Args]]) -> ForwardedTransaction:
-        """Return a transaction in the form in which the leader gets it.
+        """Prepare a transaction for the leader, by replacing the commands that this node answers with PING.
 
-        Each command that this node answers is replaced by a PING. For example, INCR a, CLIENT ID leaves as
-        INCR a, PING. So the leader's reply has an element for each command, and `Forwarder._complete` puts
-        the client's id in place of the PONG.
+        For example, the transaction `INCR a`, `CLIENT ID` is sent as `INCR a`, `PING`. The leader's reply
+        then has an element for each command, and `Forwarder._complete` later replaces the PONG with the
+        client's id.
         """
         queue = self._transactions.queue_of(commands)
         answered_here = self._answered_here(client, queue)

@@ -1,17 +1,19 @@
-"""Former leader: a node that has lost the lead forwards its own clients' writes to the next leader.
+"""Forwards the unfinished writes of a node's own clients after that node has lost the leadership.
 
-Suppose that a client has sent INCR a to the leader, and the leader is replaced while the batch with that INCR
-is in flight. The log decides about the batch (`replication.in_flight`):
+The leader collects writes in *batches*, each of which becomes one log entry. A write or a transaction in a
+batch is an *item*. Suppose that a client has sent `INCR a` to the leader, and the leader is replaced before
+the batch with that INCR is committed. The former leader later learns from the log what has become of the
+batch (`replication.in_flight`):
 
-    The batch is committed after all.   This node applies the batch, and so has the reply. That is why the
-                                        leader's own clients need no session.
-    The batch is certainly not applied. The client would get an error. Instead, this module takes the INCR
-                                        out of the batch, and forwards it as a follower would.
+- The batch was committed after all. The node applies it as usual, and so has the reply. That is why the
+  leader's own clients need no session.
+- The batch will never be committed, and is *refused*. Instead of giving the client an error, this module
+  takes the INCR out of the batch, and forwards it to the new leader as a follower would.
 
-The client is owed the same replies meanwhile, so later requests of the client cannot overtake the INCR.
+Until the INCR is answered, the client's later requests wait, so that they cannot overtake it.
 
-One of the taken requests may have stalled this node until the node was replaced. So this node counts as the
-first leader that was lost while running them (`ironkv.retry_limit`).
+A request is not retried after two leaders have failed while running it, because it may be the cause
+(`ironkv.retry_limit`). The former leader counts as the first of these two.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ TransactionMaker: TypeAlias = Callable[[Client, list[tuple[Command, Args]]], For
 
 
 class OwedByFormerLeader(Gate):
-    """Gate of a client that was owed replies when this node lost the lead. No request may overtake these."""
+    """Gate that delays a client's new requests until those from before the step-down are answered."""
 
     survives_reset = True
     remembers = True
@@ -57,11 +59,12 @@ class OwedByFormerLeader(Gate):
 
 
 class TriedByFormerLeader(Gate):
-    """Gate of a client whose blocking command was in its first attempt when this node lost the lead.
+    """Records that this node lost the leadership while it was first running a client's blocking command.
 
     The command, such as a BLPOP, goes back into the client's queue, and is then forwarded like a new request.
-    This gate remembers that one leader was already lost with the command (`tried_here`), until a different
-    request follows.
+    The forwarder must still count this node as one failed leader for the command's retry limit, and gets the
+    term from `tried_here`. The class is a gate, which sees each of the client's requests, only so that it can
+    remove itself when the next request arrives.
     """
 
     remembers = True
@@ -94,10 +97,10 @@ class _TakenItems(State):
     term: int
     """Term in which this node attempted them as leader."""
     batch: Batch
-    """The items, each behind the index of its database: [0, item, 0, item]. The batch is never proposed.
+    """The items, each preceded by the index of its database: [0, item, 0, item].
 
-    The items are kept as a batch so that this can be the client's newest batch. A reply that becomes known
-    meanwhile then joins the end (`Client.reply`), and keeps its place among the replies.
+    This batch is never proposed. It is a `Batch` only so that it can serve as the client's newest batch.
+    `Client.reply` then appends any later reply to it, which keeps the replies in order.
     """
     position: int = 0
     """Position in `batch.items` of the first item that is not forwarded or answered yet."""
@@ -163,10 +166,11 @@ class FormerLeader:
             self._group.scheduler.call_later(0, partial(self._continue, items))
 
     def _client_of(self, owner: ReplyReceiver, count: int) -> Client | None:
-        """Return the client whose `count` refused items may be forwarded, or None. `owner` owns the items.
+        """Return the client to which `owner` belongs if its refused writes may be forwarded, or else None.
 
-        The client must be owed nothing else. Suppose that SET k 1 was refused, and the client's later SET k 2
-        may yet be committed. If the first SET were forwarded, k could end up as 1.
+        `owner` is the receiver of the replies to `count` refused items. These must be all of the client's
+        unanswered requests. Suppose that `SET k 1` was refused, while the client's later `SET k 2` may still
+        be committed. If the first SET were forwarded, k could end up as 1.
         """
         client = owner.origin
         if not isinstance(client, Client) or not client.is_listed:

@@ -1,13 +1,17 @@
-"""Forwarded client: the state of a client whose requests this node passes to a leader, and of these requests.
+"""What a follower remembers about a client whose requests it forwards to the leader.
+
+The requests are forwarded in *request groups*, which are consecutive requests of one client. On the leader, a
+*remote connection* stands in for the client. The leader stores the replies to writes in the follower's
+replicated *session*. After a failover, the follower *resumes* the group: it asks the new leader for the
+stored replies, and so learns which requests have run.
 
 A request group is always in one of three phases:
 
-    waiting     `term` is 0. No leader has the request group, and it is in `Forwarder.waiting`.
-    in flight   The leader of `term` was asked to run the request group, or to resume it.
-    done        `is_done`: the leader has answered. The replies may still wait in `held`.
+    waiting     No leader has the group. `term` is 0, and the group is in `Forwarder.waiting`.
+    in flight   The leader of `term` has been asked to run or to resume the group.
+    done        The leader has answered, and `is_done` is set. The replies may still wait in `held`.
 
-A request group goes back to waiting if its leader is lost, or if some of its requests turn out not to have
-happened.
+A group goes back to waiting if its leader fails, or if some of its requests turn out not to have run.
 """
 
 from __future__ import annotations
@@ -94,10 +98,10 @@ class RequestGroup:
 
     @property
     def recorded(self) -> int:
-        """Number of replies that the session must keep: those up to the last write, and 0 without a write.
+        """Number of replies that the session must store: all up to the last write, or 0 without a write.
 
-        For GET a, INCR a, GET a, this is 2. The last GET can simply be repeated after a failover. The first
-        one cannot, because it would then see the INCR that the client has sent later.
+        For `GET a`, `INCR a`, `GET a`, this is 2. The last GET can simply be repeated after a failover. The
+        first GET cannot, because it would then see the result of the INCR, which the client sent later.
         """
         for position in reversed(range(len(self.requests))):
             if self.requests[position].has_effects:
@@ -106,13 +110,13 @@ class RequestGroup:
 
     @property
     def blocks(self) -> bool:
-        """Whether this is a command that may block. One that waits is alone in its request group."""
+        """Whether the request group consists of a single blocking command, such as BLPOP."""
         first = self.requests[0]
         return len(self.requests) == 1 and isinstance(first, ForwardedCommand) and first.command.blocks
 
     @property
     def may_wait(self) -> bool:
-        """Whether this is a request that may wait for any time. Unlike `blocks`, this includes WAIT."""
+        """Whether the request may wait indefinitely. Unlike `blocks`, this includes WAIT."""
         first = self.requests[0]
         return isinstance(first, ForwardedCommand) and may_wait(*first.commands[0])
 
@@ -187,9 +191,9 @@ class ForwardedClient(State):
             self._send(self.peer, [messages.EOF, self.number])
 
     def on_drain(self, client: Client) -> None:
-        """Acknowledge replies once the client's socket has taken them, so that the leader sends more.
+        """Send the leader an ACK for the replies that the client has read, so that the leader sends more.
 
-        Without this back-pressure, the replies for a client that does not read would pile up on this node.
+        Without this backpressure, the replies for a client that does not read would pile up on this node.
         """
         if self.unacknowledged and self.number and not client.is_slow:
             self._send(self.peer, [messages.ACK, self.number, self.unacknowledged])

@@ -1,17 +1,19 @@
-"""Grouping: which requests a follower forwards together, as one request group.
+"""Decides which pipelined requests a follower forwards to the leader together, as one *request group*.
 
-A client has only one request group in flight. Without groups, a pipeline of 100 SETs would therefore cost 100
-round trips to the leader, and 100 entries. For example, this pipeline leaves as two groups, because the
-follower itself must answer the SELECT in between:
+A client has only one request group in flight. If each request were sent alone, a pipeline of 100 SETs would
+cost 100 round trips to the leader, and 100 log entries. The following pipeline is sent as two groups, because
+the follower itself must answer the SELECT between them:
 
     SET a 1, GET a, MULTI, INCR b, EXEC | SELECT 1 | SET c 1
 
-A PUBLISH joins, too, although the follower could answer it. It must wait for the earlier writes in any case.
+A PUBLISH joins a group, too. The follower could answer it, but it must wait for the earlier writes in any
+case.
 
-A request that joins a request group has not been through the request loop, where a gate might refuse or delay
-it. So the request joins only if the loop says that nothing of the kind would happen (`RequestLoop.preview`).
-Any other request closes the request group, and stays in the client's queue. A transaction joins only as a
-whole: the EXEC must have arrived, and each command must be one that would simply be queued.
+The requests that join a group are taken directly from the client's queue. They bypass the request loop, whose
+checks (*gates*) might reject or delay them, for example for missing permissions. So a request joins only if
+`RequestLoop.preview` confirms that it would pass all gates. The first request that would not pass ends the
+group, and stays in the queue. A transaction joins only as a whole: its EXEC must have arrived, and each of
+its commands must be one that would simply be queued.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ REQUESTS_MAX: Final = GROUP_MAX
 """Maximum number of requests in a request group. The leader would refuse those beyond (`DividedGroup`)."""
 
 HAS_PASSWORD: Final = OwnTrait("has_password")
-"""WRITE: whether it may hold a password, which must be hashed or sealed before it leaves the node."""
+"""Marks a write that may contain a password, which must be hashed or encrypted before it is forwarded."""
 
 
 class Grouping:
@@ -150,10 +152,10 @@ def _changes_users(request: ForwardedRequest) -> bool:
 
 
 def without_refusals(data: bytes, refused: int) -> bytes | None:
-    """Return encoded replies without the last `refused` ones, or None if these are not all errors.
+    """Remove the last `refused` replies from the RESP-encoded replies in `data`, and return the rest.
 
-    For example, +OK, -TRYAGAIN, -TRYAGAIN with `refused` = 2 becomes +OK. An error is always one line, so
-    the earlier replies need not be parsed.
+    Return None if the removed replies are not all errors. For example, +OK, -TRYAGAIN, -TRYAGAIN with
+    `refused` = 2 becomes +OK. An error is always a single line, so the earlier replies need not be parsed.
     """
     lines = data.rsplit(b"\r\n", refused + 1)  # [all earlier replies,] each refusal, and b"" behind the last
     refusals = lines[-1 - refused : -1]

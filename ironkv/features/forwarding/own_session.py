@@ -1,8 +1,12 @@
-"""Own session: the session (`features.sessions`) for the request groups that this node forwards.
+"""The follower's session, which lets it learn after a failover whether a forwarded write has run.
 
-All clients of this node share one session. Each request group in flight has a lane of its own. For example,
-two clients write at once, and get the tickets (lane 0, number 1) and (lane 1, number 2). When the first
-client has its replies, lane 0 is free, and the next group gets (lane 0, number 3).
+The replicas store the replies to forwarded writes in the session (`features.sessions`), and all clients of
+this node share one session. Each *request group* (the requests of one client that are forwarded together)
+gets a *ticket* with an increasing number and a *lane*. A lane is a place in the session for the replies of
+one group, and is reused when these replies have arrived.
+
+For example, two clients write at the same time, and get the tickets (lane 0, number 1) and (lane 1, number
+2). When the first client has its replies, lane 0 is free, and the next group gets (lane 0, number 3).
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Forwarded requests: the members of a request group. The leader sends one reply for each member.
+"""The two kinds of request that a follower forwards to the leader: a command, and a whole transaction.
 
-A request group can be cut between any two members: by a failover, by a refusal, or by a limit. That is why a
-whole transaction is one member. If MULTI, INCR a, INCR b, EXEC were four members, a cut behind the MULTI
-would send the two INCRs to the next leader as single commands. So this node queues the commands, and the
-leader gets them as one list, which it runs as if EXEC had arrived.
+Consecutive requests of one client are forwarded together as a *request group*, and the leader sends one reply
+for each *member* of the group. A failover, a rejection or a size limit can cut a group between any two
+members. That is why a whole transaction is a single member. If MULTI, `INCR a`, `INCR b` and EXEC were four
+members, a cut after MULTI would send the two INCRs to the next leader as separate commands. So the follower
+queues the commands itself, and the leader gets them as one list, which it runs as if EXEC had arrived.
 """
 
 from __future__ import annotations
@@ -84,11 +85,12 @@ ForwardedRequest: TypeAlias = ForwardedCommand | ForwardedTransaction
 
 
 class Selection:
-    """Database that a transaction has selected on the leader.
+    """Finds out from the leader's reply to EXEC which database a forwarded transaction has selected.
 
-    After MULTI, SELECT 1, SET k v, EXEC, this node must switch the client to database 1. But only the reply
-    tells whether the SELECT has happened, because the leader may know newer permissions than this node. The
-    reply to EXEC may be far larger than the memory, so the reply is read in parts, and is not kept.
+    After MULTI, `SELECT 1`, `SET k v`, EXEC, the follower must switch the client to database 1. But only the
+    reply shows whether the SELECT has succeeded, because the leader may know newer permissions than the
+    follower. The reply can be too large to hold in memory, so it is examined piece by piece as it passes
+    through.
     """
 
     __slots__ = ("_commands", "_splitter", "database", "failures")
@@ -126,15 +128,18 @@ def has_run(reply: bytes) -> bool:
 
 
 class QueuedReplies:
-    """Replies to MULTI and to the queued commands, which this node puts between the leader's replies.
+    """Inserts the OK of MULTI and each QUEUED between the leader's replies to a forwarded pipeline.
+
+    The leader gets a transaction as one request, and sends only the reply to EXEC:
 
         the client sends     GET a   MULTI  INCR b  EXEC
         the leader answers   "1"                    [1]
         the client gets      "1"     OK     QUEUED  [1]
 
-    A transaction at the beginning of a request group has had these replies already. For a later one, they are
-    inserted by counting replies. Every reply to the group must therefore pass this object exactly once,
-    whether the reply comes from the leader, from a session or from this node.
+    If the request group begins with a transaction, the client already has its OK and QUEUED. For later
+    transactions, this class finds the right place by counting replies. So every reply to the group must pass
+    through it exactly once, whether the reply comes from the leader, was stored in a session, or is an error
+    of the follower itself.
     """
 
     __slots__ = ("_owed", "_splitter")

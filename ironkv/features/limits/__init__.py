@@ -1,8 +1,8 @@
-"""Limits: keeps one client from taking the time or the memory that the others need.
+"""Limits that keep one client from using up the CPU time or the memory that other clients need.
 
-Each node applies them to its own clients. None of them changes what is logged.
+Each node enforces the limits on its own clients. They have no effect on what is replicated.
 
-    rate_limits     commands and bytes per second
-    client_memory   the size of one request, and of all clients' buffers together
-    timeouts        clients that idle, or do not read their replies
+    rate_limits     limits commands and bytes per second
+    client_memory   limits the size of one request, and the total size of all clients' buffers
+    timeouts        closes clients that are idle, or that do not read their replies
 """

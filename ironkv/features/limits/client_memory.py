@@ -1,7 +1,8 @@
-"""Client memory: keeps the sum of all clients' buffers below `maxmemory-clients`, as Redis's client eviction.
+"""Client eviction: closes clients when all client buffers together exceed `maxmemory-clients`, as Redis does.
 
-Adding up the buffers takes time in proportion to the number of clients. So the node only counts by how much
-they may have grown, and adds them up when that could exceed the limit.
+Adding up the buffers takes time in proportion to the number of clients, so the node cannot do it for each
+request. Instead, it keeps an estimate of how much the buffers may have grown since it last added them up, and
+adds them up again only when that growth could exceed the limit.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ log = logging.getLogger(__name__)
 PARSED_FACTOR: Final = 10
 """Memory of small parsed requests, as a multiple of their size on the wire."""
 SLACK: Final = 16
-"""Divisor of the limit that gives the minimum growth between two checks."""
+"""The buffers may grow by at least 1/SLACK of the limit between two checks."""
 SAMPLE_EVERY_S: Final = 0.2
 
 
@@ -53,7 +54,7 @@ class ClientMemory(Feature):
         self._clients.allow_growth(-1)
 
     def _refresh_maximum(self) -> None:
-        """Follow the limits of the process, which `prlimit` may change at any time."""
+        """Recompute the limit. Its default depends on the process's rlimits, which `prlimit` can change."""
         given = self.settings.limits.maxmemory_clients
         maximum = given or min(self._default, clients_share_of_process() or self._default)
         self._clients.limit_buffers(maximum)
@@ -74,9 +75,9 @@ class ClientMemory(Feature):
         self._clients.allow_growth(max(self.maximum - used, self.maximum // SLACK))
 
     def sample(self) -> None:
-        """Count all traffic since the last call.
+        """Add the network traffic since the last call to the estimated growth of the buffers.
 
-        Small requests and replies do not call `Clients.charge_buffer`.
+        This accounts for small requests and replies, which do not call `Clients.charge_buffer` themselves.
         """
         self._refresh_maximum()
         statistics = self.server.statistics
@@ -93,10 +94,10 @@ class ClientMemory(Feature):
 
 
 def evict(clients: Iterable[Client], maximum: int) -> tuple[int, int]:
-    """Close the clients with the largest buffers, until all buffers need at most `maximum` bytes.
+    """Close the clients with the largest buffers, until all buffers together need at most `maximum` bytes.
 
-    Clients with CLIENT NO-EVICT or with empty buffers stay connected. Return how many were closed, and the
-    bytes that the others need.
+    Clients with CLIENT NO-EVICT or with empty buffers are never closed. Return the number of closed clients,
+    and the bytes that the remaining clients' buffers need.
     """
     sizes = {client: client.memory for client in clients}
     used = sum(sizes.values())

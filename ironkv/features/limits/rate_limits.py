@@ -1,14 +1,17 @@
-"""Rate limits: maximum commands and bytes per second for each client address and each user.
+"""Rate limits: the maximum commands and bytes per second for each client address and for each user.
 
-Commands and bytes have a token bucket each. It fills at the rate, up to the amount of `burst_s` seconds, and
-a chunk of requests takes its tokens at once. Requests that find the bucket empty are not run; they get the
-error LIMITED in order.
+Each address and each user has a token bucket for commands and for bytes. A bucket refills at the configured
+rate, and holds at most the tokens of `burst_s` seconds. Requests are charged by the *chunk*, which is the
+list of requests that one read from the socket has delivered. Requests for which no tokens are left do not
+run. Each of them gets the error LIMITED, in its normal place among the replies.
 
-While a bucket is more than half full, its clients get a small share of it in advance. The next chunks use
-this share, which costs almost nothing. By default there are no limits, and the request loop checks nothing.
+Updating the buckets for every chunk would be slow. So while a bucket is more than half full, a client gets a
+small *advance* of tokens, from which its next chunks are paid. By default there are no limits, and nothing is
+checked.
 
-A proxy sends requests of its own on the connections of its clients. If these took the clients' tokens, a
-failover would make a client fail that has kept to its limit. So they have buckets of their own (`Allowance`).
+`ironkv proxy` sends some requests of its own on its clients' connections, for example to restore a connection
+after a failover. If the client had to pay for those, a failover could push a well-behaved client over its
+limit. So the proxy's own requests have separate buckets (`Allowance`).
 """
 
 from __future__ import annotations
@@ -38,14 +41,14 @@ SETTINGS: Final = (
 )
 """Settings in the order of the fields of `Rates`."""
 ADVANCE: Final = 12
-"""Bits by which a full bucket is shifted right to get the share in advance. Small buckets give none."""
+"""An advance is a bucket's capacity shifted right by this many bits. So small buckets give no advance."""
 UNBOUNDED: Final = 1 << 60
 KNOWN_MAX: Final = 10_000
 """Maximum number of buckets. Full ones are dropped first, then the oldest."""
 LIMITED: Final = "LIMITED too many requests from this client or user, try again later"
 
 ALWAYS_ADMITTED: Final = OwnTrait("always_admitted")
-"""LOCAL: whether no rate limit refuses it, because the following requests would run in a wrong state."""
+"""Marks a local command that no rate limit rejects, because later requests would run in the wrong state."""
 
 
 class Allowance(Enum):
@@ -66,7 +69,7 @@ class Rates(NamedTuple):
     user_commands: int = 0
     user_bytes: int = 0
     burst_s: int = 1
-    """Seconds for which the tokens may be used at once."""
+    """Capacity of a bucket, in seconds of the rate."""
 
     @property
     def any(self) -> bool:
@@ -85,7 +88,7 @@ class _TokenBucket:
 
 
 class Advance(State):
-    """Tokens that a client has in advance. They become void when the client changes its user."""
+    """Tokens that a client has received in advance. They are discarded if it logs in as another user."""
 
     __slots__ = ("bytes", "commands", "user")
     survives_reset = True
@@ -167,7 +170,7 @@ class RateLimits(Feature):
         ]
 
     def _admit_of_proxy(self, client: Client, requests: list[Args], size: int) -> list[Args]:
-        """Admit a chunk that begins with a proxy's own requests. A proxy sends them nowhere else."""
+        """Like `admit`, for a chunk that begins with the proxy's own requests. These always come first."""
         admitted: list[Args] = []
         for args in takewhile(_is_of_proxy, requests):
             if _is_always_admitted(args):
@@ -239,7 +242,11 @@ class RateLimits(Feature):
         advance.bytes = size
 
     def _take(self, source: Hashable, commands: int, size: int, count: int, taken: int, now_s: float) -> int:
-        """Take the tokens for a chunk. Return how many of its commands are allowed."""
+        """Charge a chunk of `count` commands and `taken` bytes to a bucket. Return how many commands may run.
+
+        `source` identifies the bucket. `commands` and `size` are the bucket's rates in commands and bytes per
+        second, where 0 means unlimited.
+        """
         if not commands and not size:
             return count
         bucket = self._filled(source, commands, size, now_s)
@@ -280,10 +287,11 @@ def _is_of_proxy(args: Args) -> bool:
 
 
 def _is_always_admitted(args: Args) -> bool:
-    """Return whether a request runs although it exceeds a limit.
+    """Return whether a request must run even if the client has exceeded a rate limit.
 
-    MULTI does, and its transaction then fails as a whole. If MULTI were refused, the bucket could fill again
-    before the rest of the client's pipeline arrives, and those commands would run one by one.
+    That is the case for MULTI. If MULTI were rejected, the bucket could refill before the rest of the
+    transaction arrives, and those commands would then run individually instead of atomically. With MULTI
+    accepted, a rejected command makes the whole transaction fail.
     """
     command = meant_by(args)
     return command is not None and ALWAYS_ADMITTED in command.own_traits

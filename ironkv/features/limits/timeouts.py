@@ -55,9 +55,9 @@ class Timeouts(Feature):
 
 
 def close_idle(clients: Iterable[Client], now_s: float, timeout_s: int, *, is_shard: bool = False) -> None:
-    """Close clients that have neither sent a request nor read any reply for longer than `timeout_s`.
+    """Close the clients that have neither sent a request nor read a reply for more than `timeout_s` seconds.
 
-    Clients that are owed a reply, subscribers and clients in MONITOR stay connected.
+    Subscribers, clients in MONITOR, and clients that are still waiting for a reply stay connected.
     """
     idle = [
         client

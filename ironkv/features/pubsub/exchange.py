@@ -1,9 +1,12 @@
-"""Message exchange: sends the messages that this node's clients publish to the other nodes, and gets theirs.
+"""Sends the pub/sub messages of this node's clients to the other nodes, and receives theirs.
 
-As in Redis Cluster, these messages are neither acknowledged nor sent again. They are numbered, though. Each
-process of a node is an *origin* with a random id, and numbers its messages from 1. So a message has the same
-identity on all nodes, and a receiver notices when it has missed one. It then closes its
-subscribers. The proxy needs both facts to merge the messages of two nodes (`subscription_links`).
+As in Redis Cluster, these messages are neither acknowledged nor retransmitted. But they are numbered. Each
+node process is an *origin* with a random id, and numbers its messages from 1. Messages travel in *frames*,
+each of which holds the messages of one iteration of the event loop.
+
+The numbers serve two purposes. A node notices when it has missed a message, and then disconnects its
+subscribers, so that they learn of the loss. And a message has the same identity on all nodes, so that the
+proxy, which receives each message from two nodes, can drop the second copy (see `subscription_links`).
 """
 
 from __future__ import annotations
@@ -40,7 +43,7 @@ class MessageExchange:
         self._heard: dict[int, tuple[int, float]] = {}
         """Origin -> (number of its last message, monotonic arrival time in ms), most recently heard last."""
         self.missed: Event[[]] = Event()
-        """Some messages of a peer will never arrive. This fires before its later ones are delivered."""
+        """Fired when messages of a peer are found to be lost, before its later ones are delivered."""
         self.is_delivering = False
         """Whether messages of another node are being delivered (`delivering`)."""
         if self._has_peers:
@@ -61,8 +64,9 @@ class MessageExchange:
     def progress(self) -> list[tuple[int, int, int]]:
         """Return (origin, number of its last message, age of that message in ms) for each known origin.
 
-        An age may be too low, but never too high. The proxy ignores a missing message if the message is older
-        than the subscription, so an age that is too high could hide a real loss.
+        The proxy uses this list to check whether a subscriber has missed a message. It ignores a missing
+        message that is older than the subscription. So an age may be too low, but must never be too high,
+        because that could hide a real loss.
         """
         now_ms = self._group.scheduler.monotonic_ms()
         heard = [(origin, number, int(now_ms - at_ms)) for origin, (number, at_ms) in self._heard.items()]
@@ -76,10 +80,10 @@ class MessageExchange:
         self._group.links.publish(wire.Published(unsent, self._origin, self._number - len(unsent)))
 
     def _announce(self) -> None:
-        """Tell the peers the number of the last message, in a frame that is usually empty.
+        """Tell the peers the number of this node's last message, by sending a frame even if it is empty.
 
-        A peer notices a lost frame only when a later one arrives. Without announcements, the loss of the last
-        message before a quiet period would go unnoticed.
+        A peer notices a lost frame only when a later frame arrives. Without these announcements, the loss of
+        the last message before a quiet period would go unnoticed.
         """
         if self._number:
             self._flush()
@@ -101,9 +105,11 @@ class MessageExchange:
 
     @contextmanager
     def delivering(self) -> Iterator[None]:
-        """Mark the delivery of another node's messages, during which `node.busy_signal` sends heartbeats.
+        """Set `is_delivering` while messages from another node are delivered to the subscribers.
 
-        With thousands of patterns that have no literal prefix, one frame can take seconds.
+        Delivering one frame can block the event loop for seconds if there are thousands of patterns such as
+        `*:17`. While the flag is set, a timer signal (`node.busy_signal`) tells the peers that this node is
+        still alive.
         """
         self.is_delivering = True
         try:

@@ -1,12 +1,13 @@
-"""Pattern index: finds the subscribed patterns that match a channel.
+"""Index that quickly finds the PSUBSCRIBE patterns that match a channel.
 
-Applications often subscribe to one pattern for each worker or user, such as `worker:17:*`. Comparing each
-message with thousands of patterns takes a millisecond. So the patterns are grouped by their literal prefix,
-here `worker:17:`, and a channel is compared only with the patterns whose prefix it begins with. Patterns such
-as `*:17` have the empty prefix, and are still compared with every channel.
+Applications often subscribe to one pattern for each worker or user, such as `worker:17:*`. Comparing a
+message with thousands of patterns would take a millisecond. So the patterns are grouped by their *literal
+prefix*, which is the text before the first wildcard, here `worker:17:`. A channel is compared only with the
+patterns whose prefix it begins with. Patterns such as `*:17` have an empty prefix, and are still compared
+with every channel.
 
-Only the rest of a pattern is compiled, so `worker:17:*` and `worker:18:*` share one regular expression.
-Compiling each of 5,000 such patterns would stall every node for half a second when a client subscribes.
+The prefix is left out when a pattern is compiled, so `worker:17:*` and `worker:18:*` share one regular
+expression. Compiling 5,000 such patterns separately would stall every node for half a second.
 """
 
 from __future__ import annotations
@@ -82,8 +83,9 @@ class PatternIndex(Generic[V]):
 
 
 def _rest(text: bytes, prefix: bytes) -> bytes:
-    """Return a pattern or a channel from the last byte of its literal prefix on.
+    """Return a pattern or a channel without its literal prefix, but keep the last byte of the prefix.
 
-    That byte stays because `a*` matches `a`, while `*` alone does not match the empty string.
+    For example, `worker:17:*` becomes `:*`. The byte is kept because of a special case in the matching: `a*`
+    matches `a`, but `*` alone does not match the empty string.
     """
     return text[max(0, len(prefix) - 1) :]

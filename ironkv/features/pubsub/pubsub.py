@@ -1,16 +1,20 @@
-"""Pub/sub: the subscribers of this node and the delivery of messages to them.
+"""The pub/sub commands, and the delivery of messages to this node's subscribers.
 
-A message is encoded once per protocol version for all its subscribers. Their sockets are written at the end
-of the loop turn (`Clients.flush`), so that a subscriber gets all messages of a turn in one write. Messages
-published here are sent to the other nodes at the same moment.
+Messages are not part of the replicated state. No node stores them, a subscriber receives each message at most
+once, and the commands work without a leader. A Redis client can learn of lost messages only from a closed
+connection, so a node that has missed messages disconnects its subscribers.
 
-Messages are not part of the replicated state: a subscriber receives each at most once, and no node keeps
-them. So these commands are LOCAL, and work without a leader. The exception is a request that a proxy or a
-follower may send again after a failover. The messages of such a request go into the log (`effects.MESSAGE`).
-Otherwise the next leader could not tell whether they were published, and they would be lost or doubled.
+There is one exception. A proxy or a follower may have to retry a request after a failover, for example a
+transaction that contains a PUBLISH. The messages of such a request are written to the Raft log
+(`effects.MESSAGE`). Otherwise the next leader could not tell whether they had been published, and they would
+be lost or duplicated.
 
-A Redis client learns of lost messages only when its connection is closed. So a node that notices that it has
-missed messages closes its subscribers.
+For speed, a message is encoded only once per protocol version. The sockets of the subscribers and of the
+other nodes are written once, at the end of each iteration of the event loop (`Clients.flush`).
+
+A *subscription link* is a connection on which `ironkv proxy` receives messages for one of its clients.
+Messages on such a link carry a *position*, which identifies the message on every node, so that the proxy can
+drop duplicates.
 
 https://redis.io/docs/latest/develop/interact/pubsub/
 """
@@ -87,7 +91,7 @@ class PubSub(Feature, Observer):
         self._last_logged: Position = (LOG, 0, 0)
         """Position of the last message that was delivered from the log."""
         self._led_terms: set[int] = set()
-        """Terms in which this process has been the leader, as far as their entries may still be applied."""
+        """Terms in which this process was the leader, and whose entries may still have to be applied."""
         self.group.events.role_changed.subscribe(self._note_term)
         self._channels: Audience = {}
         self._patterns: Audience = {}
@@ -184,7 +188,10 @@ class PubSub(Feature, Observer):
             self.audience_changed()
 
     def end_shard_channels(self, is_lost: Callable[[bytes], bool]) -> None:
-        """Unsubscribe all from the shard channels that `is_lost` selects, as Redis does after a move."""
+        """Unsubscribe all clients from the shard channels whose slots have moved, as Redis does.
+
+        `is_lost` returns whether a channel has moved to another shard.
+        """
         for channel in [*filter(is_lost, self._shards)]:
             for client in [*self._shards[channel]]:
                 client.push(encode(self.unsubscribe(client, [b"sunsubscribe", channel]), client.proto))
@@ -195,7 +202,7 @@ class PubSub(Feature, Observer):
             self.close_direct_subscribers("loaded a snapshot, and may have missed Pub/Sub messages")
 
     def close_direct_subscribers(self, reason: str) -> None:
-        """Close the subscribers that no proxy stands behind, because this node may have missed a message."""
+        """Disconnect the subscribers that do not use a proxy, because they may have missed a message."""
         subscribers = {
             client: None
             for audience in self._by_kind.values()
@@ -214,11 +221,13 @@ class PubSub(Feature, Observer):
             client.unblock(NULL_ARRAY)  # in RESP3, a subscriber may also wait in BLPOP, and for any time
 
     def hold_until_counted(self, client: Client) -> None:
-        """Hold back a client's output until the other nodes count its present subscriptions.
+        """Delay the confirmation of a SUBSCRIBE or UNSUBSCRIBE until the other nodes know of the change.
 
-        A client that has its confirmation may tell another one to publish. Without this delay, that PUBLISH
-        could reach a node that does not know the subscription yet, and report no receiver. Requests that the
-        client has already sent still run, so a pipeline of SUBSCRIBE commands needs only one round trip.
+        Once a client has its confirmation, it may tell another client to publish. Without this delay, that
+        PUBLISH could reach a node that does not know the subscription yet, and would report 0 receivers.
+
+        Only the client's output is held back. Requests that have already arrived still run, so a pipeline of
+        SUBSCRIBE commands needs only one round trip to the other nodes.
         """
         if self.counts.when_counted(partial(self._release, client)):
             self._holds[client] += 1
@@ -279,10 +288,11 @@ class PubSub(Feature, Observer):
     # -- publishing
 
     def _run_publish(self, client: Client, command: Command, args: Args) -> bool:
-        """Run PUBLISH or SPUBLISH once the client's earlier writes are applied. This is an `Executor`.
+        """Run PUBLISH or SPUBLISH, but only after the client's earlier writes are applied.
 
-        Applications often write a key and then announce it. If the message overtook the write, a subscriber
-        could read the old value.
+        Applications often write a key, and then publish a message about it. If the message overtook the
+        write, a subscriber could read the old value. Return False if the request must wait and be tried
+        again, like any `Executor`.
         """
         # A message of a request group needs an entry and its receipt. After a failover, the sender would
         # otherwise hear that the PUBLISH has not happened, and subscribers would get the message twice.
@@ -336,7 +346,7 @@ class PubSub(Feature, Observer):
             self.server.clients.recent_writers[publisher] = None
 
     def message_logged(self, sharded: bool, channel: bytes, message: bytes) -> None:
-        """Deliver a message of the entry that is being applied. Every node does this for its own clients."""
+        """Deliver a message from the log entry that is being applied to this node's subscribers."""
         index = self.keyspace.applied_index
         if self.group.is_replay(index):  # the message is from before this node's restart
             return
@@ -368,11 +378,11 @@ class PubSub(Feature, Observer):
         position: Position | None,
         publisher: Client | None = None,
     ) -> None:
-        """Deliver to this node's subscribers of the channel, then to those of each matching pattern.
+        """Deliver a message to this node's subscribers of the channel, then to those of matching patterns.
 
-        A message without a `position` is not sent on subscription links, because the proxy could not drop
-        its second copy. If `publisher` is itself a subscriber, it gets the message after the reply to its
-        command, as in Redis.
+        If `position` is None, the message is not sent on the subscription links of proxies, because a proxy
+        could not recognize its duplicate from another node. If `publisher` is itself a subscriber, it
+        receives the message after the reply to its PUBLISH, as in Redis.
         """
         subscribers = (self._shards if sharded else self._channels).get(channel)
         if subscribers is not None:
@@ -386,7 +396,7 @@ class PubSub(Feature, Observer):
                 self._push(subscribers, SubscriptionKind.PATTERN, named, position, publisher)
 
     def announce(self, channel: bytes, message: bytes, is_tls: bool) -> None:
-        """Deliver a message of this node itself, only to the subscribers with or without TLS."""
+        """Deliver a message of the node itself to the local subscribers whose use of TLS is `is_tls`."""
 
         def of_kind(subscribers: dict[Client, bool]) -> dict[Client, bool]:
             return {client: is_link for client, is_link in subscribers.items() if client.is_tls == is_tls}

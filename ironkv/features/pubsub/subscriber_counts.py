@@ -1,16 +1,16 @@
-"""Subscriber counts: every node knows the subscriptions of the whole cluster.
+"""Shares the subscriptions of all nodes, so that PUBLISH can count the receivers in the whole cluster.
 
-PUBLISH replies with the number of receivers, and libraries use that number to know how many answers to
-expect. So the number must cover all nodes. Asking the other nodes at each PUBLISH would make the most
-frequent command wait for the slowest node. Instead, each node sends its peers an *update* whenever its own
-subscriptions change:
+PUBLISH replies with the number of receivers, and some libraries rely on that number to know how many answers
+to expect. Asking the other nodes at each PUBLISH would make it as slow as the slowest node. Instead, each
+node sends its peers a numbered *update* whenever its own subscriptions change. A peer that finds a gap in the
+numbers asks for a *recount*, which is the complete list of the node's subscriptions. The messages are:
 
-    [SUBSCRIBERS, number, is_all, changes]   an update. With `is_all`, it lists all subscriptions of the node
-    [COUNTED, number]                        the answer: the receiver has applied this update
-    [RECOUNT, number]                        the receiver has missed an update, and asks for all subscriptions
+    [SUBSCRIBERS, number, is_all, changes]   an update. With `is_all`, it is the complete list
+    [COUNTED, number]                        the receiver has applied this update
+    [RECOUNT, number]                        the receiver has missed an update, and asks for the complete list
 
-A node forgets the subscriptions of a peer when their connection breaks, or when the peer falls silent. None
-of this needs a leader or the log.
+A node forgets a peer's subscriptions when the connection to that peer breaks, or when the peer stops sending
+updates. None of this involves the leader or the Raft log.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from ironkv.state.commands.patterns import compile_ns
 BEAT_S: Final = 0.5
 """Seconds between the empty updates by which a node with subscribers shows that it is alive."""
 SILENT_BEATS: Final = 6
-"""Beats without an update after which a peer's subscribers are no longer counted.
+"""Number of `BEAT_S` timer ticks without an update after which a peer's subscribers are forgotten.
 
-The limit is in beats and not in seconds, so that a long pause of this node counts as only one beat.
+The limit counts ticks instead of seconds, so that a long pause of this node itself counts only once.
 """
 SLICE_NS: Final = 20_000_000
 """Estimated nanoseconds that one turn of the event loop may spend on compiling the patterns of a recount."""
@@ -137,10 +137,10 @@ class SubscriberCounts:
         self.patterns_changed()
 
     def _compile_slice(self) -> None:
-        """Compile some patterns of a recount, and leave the others to the next turn of the event loop.
+        """Compile the patterns from a peer's complete subscription list, a few per event loop iteration.
 
-        The peer has compiled these patterns one by one, as its clients subscribed. A recount brings all of
-        them at once, and compiling them in one turn could stall this node for seconds.
+        The peer compiled these patterns one at a time, as its clients subscribed. This node receives them all
+        together, and compiling them without a break could stall it for seconds.
         """
         spent_ns = 0
         while self._uncompiled and spent_ns < SLICE_NS:
@@ -165,10 +165,10 @@ class SubscriberCounts:
             self._unsent.append(change)
 
     def when_counted(self, done: Callable[[], None]) -> bool:
-        """Call `done` once all reachable peers count the changes of this loop turn.
+        """Arrange to call `done` when all reachable peers have applied this node's unsent changes.
 
-        A peer that does not answer delays the call by at most one election timeout. If there is nothing to
-        wait for, return False and never call `done`.
+        A peer that does not answer delays the call by at most one election timeout. Return True if `done`
+        will be called. Return False if there is nothing to wait for, in which case `done` is never called.
         """
         next_number = self._own.number + 1
         if not self._unsent or self._is_counted(next_number):
@@ -177,7 +177,7 @@ class SubscriberCounts:
         return True
 
     def _is_counted(self, number: int) -> bool:
-        """Return whether every peer that is worth waiting for has applied this update."""
+        """Return whether all reachable peers have applied this update, ignoring unresponsive ones."""
         return all(
             peer in self._silent or self._counted.get(peer, 0) >= number for peer in self._group.reachable()
         )
@@ -227,9 +227,11 @@ class SubscriberCounts:
             self._release()
 
     def _send_all(self, peer: str, refused: int) -> None:
-        """Send a peer all subscriptions. `refused` is the update that it could not apply, or 0 if none.
+        """Answer a peer's RECOUNT by sending it the complete list of this node's subscriptions.
 
-        After a gap, the peer asks again for each update in flight. One answer is enough for all of them.
+        `refused` is the number of the update that the peer could not apply, or 0 if the peer asks for another
+        reason. After one lost update, the peer sends a RECOUNT for each later update that was already on its
+        way. Only the first of these requests is answered, because one complete list covers them all.
         """
         if refused and refused <= self._sent_all.get(peer, 0):
             return
@@ -282,9 +284,9 @@ class SubscriberCounts:
                 self._synchronize(peer)
 
     def _beat(self) -> None:
-        """Show the peers that this node is alive, and forget the subscribers of peers that do not.
+        """Send a periodic update as a sign of life, and forget the subscribers of peers that send none.
 
-        A frozen peer keeps its connections open, so its subscribers would otherwise be counted for ever.
+        A frozen peer keeps its connections open, so its subscribers would otherwise be counted forever.
         """
         if self._own.held:
             self._send_update()

@@ -1,15 +1,17 @@
-"""Subscription links: the connections on which `ironkv proxy` receives the messages for one of its clients.
+"""The node's side of *subscription links*, the connections on which `ironkv proxy` receives pub/sub messages.
 
-The proxy subscribes at two nodes for each client, so that the loss of one node costs the client no message
-(docs/internals/proxy.md). A subscription link logs in as the client's user and subscribes with the usual
-commands. After IRONKV FEED, the node treats the connection differently in three ways:
+For each subscribed client, the proxy opens such a link to two nodes, so that the client loses no message if
+one node fails (docs/internals/proxy.md). A link logs in as the client's user, sends IRONKV FEED, and then
+subscribes with the usual commands. After IRONKV FEED, the node treats the connection specially in three ways:
 
-- Each message ends with its position (`resp.positions`), which is the same on every node. Without positions,
-  the proxy could not tell a second copy of a message from a second message with the same text.
-- The node closes the link rather than leave out a message. So the proxy only has to remember the last
-  position that it has passed on, and does not have to look for gaps.
-- A subscription is counted only after IRONKV FEED-COUNT, and only once for all links that give the same
-  subscriber name. Otherwise PUBLISH would report two receivers for one client, and one during a failover.
+- Each message ends with its *position* (`resp.positions`), which is the same on every node. A position names
+  the message's *origin* (the node process that published it, the Raft log, or the keyspace events) and its
+  sequence number there. This lets the proxy tell the second copy of a message from a new message with the
+  same text.
+- If the node has missed a message, it closes the link. So a link has no gaps, and the proxy only needs to
+  remember the last position that it has passed on.
+- PUBLISH counts a subscription only after IRONKV FEED-COUNT, and counts it once for all links that give the
+  same subscriber name. Otherwise one client would count as two receivers, and as one during a failover.
 """
 
 from __future__ import annotations
@@ -50,11 +52,12 @@ class SubscriptionLinkCommands(Feature, Observer):
 
     @serves("IRONKV|FEED")
     def report_progress(self, client: Client, args: Args) -> Reply:
-        """IRONKV FEED: reply with this node's progress. The first call opens the subscription link.
+        """IRONKV FEED: reply with the number of the latest message that this node has from each origin.
 
-        The progress is a list of [origin, number of its last message, age of that message in ms]. On this
-        connection, all messages up to these numbers precede the reply, and all later ones follow it. The
-        origin `EVENTS` is listed only while keyspace notifications are enabled.
+        The first call also turns the connection into a subscription link. The reply is a list of [origin,
+        number of its last message, age of that message in ms]. On this connection, all messages up to these
+        numbers are sent before the reply, and all later messages after it. The origin `EVENTS` is listed only
+        while keyspace notifications are enabled.
         """
         applied = self.group.machine.applied
         if client.state(SubscriptionLinkState) is None:
@@ -74,9 +77,10 @@ class SubscriptionLinkCommands(Feature, Observer):
 
     @serves("IRONKV|FEED-COUNT")
     def count_subscriptions(self, client: Client, args: Args) -> Reply:
-        """IRONKV FEED-COUNT name: count the link's new subscriptions as those of the named subscriber.
+        """IRONKV FEED-COUNT name: make PUBLISH count the link's new subscriptions as receivers.
 
-        The reply waits until the other nodes count them, too.
+        `name` identifies the proxy's client, so that its links to two nodes count only once. The reply is
+        delayed until the other nodes count the subscriptions, too.
         """
         subscriber = args[2]
         if client.state(SubscriptionLinkState) is None or len(subscriber) > NAME_MAX:

@@ -1,4 +1,13 @@
-"""Subscriptions: the states of a client that listens for messages."""
+"""The state that pub/sub attaches to a client, above all the client's subscriptions.
+
+For a client of `ironkv proxy`, a node may see two kinds of connection: a *request link*, which carries the
+client's requests, and a *subscription link*, on which the proxy receives the client's messages. A
+subscription is *counted* if PUBLISH includes it in the number of receivers. The subscriptions of a
+subscription link are counted only once the proxy asks for that.
+
+A message reaches the other nodes in one of two ways. Normally it is sent to them directly. But if a follower
+forwards a PUBLISH to the leader together with writes, the message travels in the Raft log.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +35,7 @@ FOR_SUBSCRIBERS: Final = OwnTrait("for_subscribers")
 
 
 class SubscriptionKind(Enum):
-    """SubscriptionKind of a subscription. The value is the prefix of `subscribe` and `message` in replies."""
+    """Kind of a subscription. The value is the prefix of `subscribe` and `message` in replies."""
 
     CHANNEL = b""
     PATTERN = b"p"
@@ -42,10 +51,11 @@ def memory_of(kind: SubscriptionKind, name: bytes) -> int:
 
 
 class Subscriptions(Gate):
-    """State of a client with at least one subscription.
+    """The channels and patterns of a client that has at least one subscription.
 
-    In RESP2, a message looks like any other array, so a subscriber could not tell replies from messages. As
-    in Redis, this gate therefore allows a RESP2 client only the few commands that are meant for subscribers.
+    This is also a gate, which checks each of the client's requests. In RESP2, a message looks like any other
+    array, so a subscriber could not tell replies from messages. As in Redis, the gate therefore allows a
+    RESP2 client only the subscription commands, PING, QUIT and RESET.
     """
 
     listens = True
@@ -73,10 +83,11 @@ class Subscriptions(Gate):
         return self.names[kind].pop(name)
 
     def assign_uncounted(self, subscriber: Subscriber) -> list[tuple[SubscriptionKind, bytes]]:
-        """Assign all subscriptions that are not counted yet to a subscriber, and return them, oldest first.
+        """Mark the subscriptions that are not counted yet as counted for `subscriber`, and return them.
 
-        The uncounted subscriptions are always the newest ones, so the search begins at the end. Otherwise a
-        client that subscribes to many channels one by one would cost quadratic time.
+        The result has (kind, name) pairs, oldest first within each kind. Uncounted subscriptions are always
+        the newest ones, so the search runs backwards and stops at the first counted one. A full search would
+        take quadratic time for a client that subscribes to many channels one by one.
         """
         assigned = []
         for kind, names in self.names.items():
@@ -132,10 +143,11 @@ class SubscriptionLinkState(State):
 
 
 class RequestLinkState(State):
-    """State of the connection on which a proxy sends its client's requests.
+    """Marks the connection on which a proxy sends its client's requests.
 
-    The node checks, confirms and lists the subscriptions of this connection as usual. But it does not count
-    them and sends no published messages here, because the client's subscription links do both.
+    The node checks, confirms and lists SUBSCRIBE on this connection as usual. But it sends no messages here,
+    and PUBLISH does not count these subscriptions, because the proxy has separate subscription links for
+    both.
     """
 
     __slots__ = ()
@@ -143,10 +155,10 @@ class RequestLinkState(State):
 
 
 class ForwardedMessage(State):
-    """State of a follower's client whose last PUBLISH has gone to the leader with its writes, and was logged.
+    """Marks a follower's client whose last PUBLISH was forwarded to the leader, and went into the Raft log.
 
-    The next PUBLISH may go straight to the other nodes. It first waits until they have applied the log, or it
-    could overtake the earlier message there.
+    The client's next PUBLISH may be sent directly to the other nodes, which is faster than the log. To keep
+    the two messages in order, that PUBLISH first waits until the other nodes have applied the log.
     """
 
     __slots__ = ()
@@ -155,9 +167,10 @@ class ForwardedMessage(State):
 
 
 class DirectMessage(State):
-    """State of a client whose last PUBLISH has gone straight to the other nodes.
+    """Marks a client whose last PUBLISH was sent directly to the other nodes, and not through the Raft log.
 
-    Likewise, its next forwarded PUBLISH first waits until they have that message.
+    If the client's next PUBLISH goes through the log, it first waits until the other nodes have received the
+    direct message, so that the two messages stay in order.
     """
 
     __slots__ = ()

@@ -1,13 +1,16 @@
-"""Throttle: slows publishers down to the pace at which the other nodes take their messages.
+"""Backpressure for PUBLISH: slows publishers down when the other nodes cannot receive messages fast enough.
 
-PUBLISH is answered before the other nodes have the message. So a client can publish faster than the network
-carries the messages, and these would pile up in the buffers of the links. To prevent that, the clients of a
-node may publish only `CREDIT_BYTES` at a time. A client that exceeds this credit waits with its next message
-until no link has a backlog (`replication.peers.backlog`), which is usually so in the next turn of the event
-loop. A node that has stalled is not waited for. It closes its subscribers once it notices the gap.
+PUBLISH is answered before the other nodes have the message. So a client could publish faster than the network
+can carry the messages, which would pile up in the send buffers. To prevent that, the clients of a node share
+a *credit* of `CREDIT_BYTES`. Once it is used up, a publisher's next message waits until no connection to
+another node has a backlog (`replication.peers.backlog`), and the credit is then renewed. Usually this takes
+only one iteration of the event loop.
 
-A node that has just started serves clients a few milliseconds before it has connected to the other nodes. A
-link that is still connecting counts as a backlog, because the other node would miss the message.
+Publishers do not wait for a node that has stalled. That node misses messages, and disconnects its subscribers
+when it notices the gap.
+
+Publishers do wait for a connection that is still being established. Otherwise, messages that are published in
+the first milliseconds after a node's start would not reach the other nodes.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ CHECK_S: Final = 0.002
 
 
 class PublisherThrottle(Gate):
-    """Gate of the clients that have published beyond the credit. It holds back whatever may publish."""
+    """Gate that delays the PUBLISH commands and scripts of clients that have exceeded the credit."""
 
     survives_reset = True
 

@@ -1,8 +1,8 @@
-"""Busy script: makes clients wait while a script runs in a thread.
+"""Makes other clients wait while a slow script runs in a thread.
 
-After `busy-reply-threshold` the clients get the error BUSY. Commands with the flag `allow_busy` are always
-served, because they can abort the script. Unlike in Redis, so is INFO: an operator must see what the node
-does.
+Once the script has run for `busy-reply-threshold` milliseconds, the clients get the error BUSY instead.
+Commands with the flag `allow_busy`, such as SCRIPT KILL, are always served. Unlike in Redis, INFO is served
+too, so that an operator can see what the node is doing.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ class BusyScript(Gate):
         self.calls = CallStats()
         self.context: Context | None = None
         self.end: Abandoned | None = None
-        """Exception that the next `poll` raises in the script's thread to abort the call, or None."""
+        """Exception with which the next `poll` aborts the script in its thread, or None."""
         self.thread = 0
         """Identifier of the thread, once the call has begun there."""
         self.looks = 0
-        """Number of times that the event loop has looked at the thread."""
+        """Number of times that the event loop has checked on the thread (`Runner._watch`)."""
         self.process_bytes = 0
         """Size of the process when the call began, or when the free memory was last checked."""
         self.refuses = False

@@ -1,12 +1,16 @@
-"""Runner: runs a script, a transaction with one, or another request whose effects the log gets.
+"""Executes scripts, transactions with scripts, and other requests that are replicated by their effects.
 
-Each of them is a `ScriptCall`. A call begins on the event loop, and most calls finish there within
-microseconds. A longer one would delay heartbeats and cost the node its leadership. So after at most 100 ms
-(`server.budget`), the runner discards the call's work and starts it again in a thread. That is safe, because
-the call has changed only a draft.
+One such execution is a *call* (`ScriptCall`). A call that may write runs on the leader, on a *draft*, which
+is a private copy-on-write view of the data. The writes that it makes there are its *effects*. They take the
+call's place in the *batch*, the list of writes that becomes the next Raft log entry. The client gets the
+reply once that entry is committed.
 
-While the thread runs, the node still takes part in the cluster, but it applies no commands and its clients
-wait (`busy`). All calls share one Lua state, so only one runs at a time.
+A call starts on the event loop, and most calls finish there within microseconds. A long call would delay the
+heartbeats and cost the node its leadership. So after at most 100 ms (`server.budget`), the runner discards
+the call's work, and starts the call again in a thread. That is safe, because only the draft has changed.
+
+While the thread runs, the node still takes part in Raft, but it applies no commands, and its clients wait
+(see `busy`). All calls share one Lua interpreter, so only one call runs at a time.
 """
 
 from __future__ import annotations
@@ -65,7 +69,7 @@ That time does not count against the limit of reads. Otherwise a transaction tha
 would lose half of its replies behind a proxy.
 """
 WATCH_S: Final = 0.01
-"""Seconds between two looks at the command that a script is running in its thread."""
+"""Seconds between two checks on the command that a script is running in its thread."""
 LIMIT_AGE_S: Final = 0.01
 """Seconds after which Lua's memory limit is renewed before a call. Reading the limits takes time."""
 LONG_ARGUMENTS: Final = 1 << 20
@@ -229,7 +233,7 @@ class Runner:
         return Later.IN_THREAD
 
     def outcome_of(self, result: ScriptResult) -> Outcome:
-        """Return what replaces a call in its batch, and charge the batch with its memory."""
+        """Return what replaces a finished call in its batch, and account for the memory it will need."""
         if result.value is Later.NEXT_ENTRY:
             return Later.NEXT_ENTRY
         if result.encoded and result.context.meter is not None:
@@ -284,7 +288,10 @@ class Runner:
         scheduler.run_in_thread(work, finished)
 
     def _watch(self, busy: BusyScript, before_s: float) -> None:
-        """Abort a write of the call in the thread if it exceeds a limit. That thread gets no signals."""
+        """Check periodically on the script's thread, and abort a write that exceeds its limits.
+
+        On the event loop, a timer signal does this job, but Python delivers signals only to the main thread.
+        """
         if busy.context is None or busy.context.meter is None:
             return
         busy.looks += 1  # aborts a read (`_run_read`)
@@ -297,9 +304,10 @@ class Runner:
         interrupt_thread(busy.thread, must_end, Interrupted)
 
     def _watch_memory(self, busy: BusyScript) -> None:
-        """Abort the call in the thread if it is taking the last free memory.
+        """Abort the script in the thread if the machine is about to run out of memory.
 
-        Lua's values and the effects may each stay within their limit, and yet not fit together.
+        Lua's heap and the script's effects have separate limits. Each can stay within its limit while the two
+        together exceed the free memory.
         """
         size = self._admission.process_bytes()
         if size > busy.process_bytes + HELD_FREE:  # a full machine must still run scripts that need little
@@ -332,9 +340,10 @@ class Runner:
             charged.spend(clock.stopwatch_ns() - began_ns)
 
     def _holds_arguments(self, call: ScriptCall) -> bool:
-        """Return whether the machine has enough free memory for the copies of a script's arguments.
+        """Return whether the machine has enough free memory for all copies of a script's arguments.
 
-        Lua's own limit does not cover them all, and a failed allocation for an argument crashes the process.
+        A large argument is copied several times on its way through Lua to a write. Lua's memory limit does
+        not cover all these copies, and a failed allocation for an argument would crash the process.
         """
         if isinstance(call.original, Transaction):
             scripts = [part for part in call.original.parts if type(part) is list and find(part).runs_lua]
@@ -433,9 +442,10 @@ class Runner:
         return result
 
     def deliver(self, result: ScriptResult) -> Reply:
-        """Return the reply of a script call after its effects are committed.
+        """Return the reply of a call, and perform the side effects that had to wait for the commit.
 
-        Also record its statistics, show its commands to MONITOR and publish its messages.
+        These are: recording statistics and audit events, showing the script's commands to MONITOR, and
+        publishing its pub/sub messages.
         """
         context = result.context
         call = result.call
@@ -500,12 +510,18 @@ class Runner:
     # hands long reads to the event loop.
 
     def _run_read(self, read: Callable[[], Reply], is_long: bool) -> Reply:
-        """Run a read where it can be aborted. `read` must call a function that `runs_reads`.
+        """Run a script's read command in such a way that it can be aborted if it takes too long.
 
-        A read that is not known to be long stays in the thread only until the event loop's
-        next look, and then begins again on the loop. The thread aborts that read itself, from a profile
-        function. An exception from another thread could arrive at any instruction, also amid a change of the
-        state.
+        The time limit for reads uses a signal, which only the event loop's thread receives. So if `is_long`
+        is set, the script's thread hands the read to the event loop. Any other read starts in the script's
+        thread, because that is faster. If it is still running at the event loop's next periodic check
+        (`_watch`), it is abandoned, and starts again on the event loop.
+
+        The thread abandons the read itself, from a `sys.setprofile` hook. An exception that is injected by
+        another thread would be unsafe, because it can arrive at any instruction, even in the middle of a
+        change to the state.
+
+        `read` must call a function with the decorator `runs_reads`.
         """
         busy = self.running
         if busy is not None and not is_long:
@@ -579,7 +595,11 @@ def _run_command(context: Context, command: Command, db: Database, args: Args, n
 
 
 def _run_part(context: Context, db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
-    """Return the reply to one command of a transaction, or the command if it is answered after the commit."""
+    """Run one command of a transaction, and return its reply.
+
+    A local command such as CONFIG SET must not run before the commit. It is returned in place of its reply,
+    and `Runner.deliver` runs it later.
+    """
     if (now_s := clock.stopwatch_s()) > context.polls_at_s:
         context.polls_at_s = now_s + redis_call.POLL_S
         context.poll()

@@ -1,11 +1,13 @@
-"""Scripts: the path of EVAL and FCALL through the server, and the commands that concern a running script.
+"""Decides where EVAL and FCALL run, and serves SCRIPT KILL and the other commands about a running script.
 
-A script that may write is admitted like any write. It joins a batch as a `ScriptCall`, and the leader runs it
-on a draft when that batch is prepared. A read-only script runs at once, on the state of any node.
+A script that may write passes the same checks as any write, and is queued for the next log entry. The leader
+then runs it on a *draft*, which is a private copy-on-write view of the data, and logs the writes that it has
+made. A read-only script needs no log entry, and runs immediately, on the leader or on a follower.
 
-Most scripts do not declare whether they write. Like a replica of Redis Cluster, a follower runs them for
-some clients (`runs_at_follower`). At the first write it aborts the script, and names the leader. Nothing has
-happened by then, so the client can send the script there.
+Most scripts do not declare whether they write. Like a replica in Redis Cluster, a follower tries such a
+script for some clients, for example after READONLY (`runs_at_follower`). If the script tries to write, the
+follower aborts it and redirects the client to the leader. Nothing has changed by then, so the client can
+safely send the script again.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ _NO_ROOM: Final = (
 
 
 class WantsDebugger(Gate):
-    """Gate of a client that has asked to debug its scripts, and expects a dry run."""
+    """Gate that rejects the scripts of a client that has asked for a debugger (`Scripts.script_debug`)."""
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         return CommandError(NO_DEBUGGER) if command.runs_lua else command
@@ -101,11 +103,12 @@ class Scripts(Feature):
         return self.server.writes.run(client, command, args)
 
     def _run_at_follower(self, client: Client, command: Command, args: Args) -> bool:
-        """Run EVAL, EVALSHA or FCALL as a read.
+        """Try a script on this follower as a read. Return False if the request must wait.
 
-        Cluster clients send READONLY on all connections, so the script may be meant for a former leader. It
-        might release a lock, for example, and would wrongly do nothing if it read a stale owner. So only a
-        script with the flag `no-writes` reads a stale state.
+        Unless the script has the flag `no-writes`, the follower first catches up with the leader, even if the
+        client has allowed stale reads with READONLY. The reason is that cluster clients send READONLY on all
+        connections, so the client may believe that this node is still the leader. For example, a script that
+        releases a lock would wrongly do nothing if it read an outdated owner.
         """
         if client.pending:
             return False
@@ -124,10 +127,11 @@ class Scripts(Feature):
         return True
 
     def read(self, client: Client, command: Command, original: Args | Transaction) -> None:
-        """Answer a read-only script, or a transaction with one.
+        """Run a read-only script, or a read-only transaction that contains one, and answer the client.
 
-        The caller ensures that the client is owed no earlier reply, and that the state is current. On a
-        follower, the log must also have every expiry up to the time of the read (`replication.ticks`).
+        The caller must ensure that all earlier requests of the client are answered, and that this node's data
+        is current. On a follower, the log must also have advanced to the time of the read, so that it is
+        decided which keys have expired (`replication.ticks`).
         """
         call = self.on_draft(client, command, original)
         keyspace = self.keyspace
@@ -199,8 +203,9 @@ class Scripts(Feature):
     def script_debug(self, client: Client, args: Args) -> Reply:
         """SCRIPT DEBUG (YES | SYNC | NO): only NO is supported, because a debugger would stop the whole node.
 
-        redis-cli ignores the refusal and sends the script, and its user expects a dry run. The script would
-        change real data. So this client may run no scripts until SCRIPT DEBUG NO or RESET.
+        YES and SYNC return an error, but `redis-cli --ldb` ignores that error and sends the script anyway.
+        Its user expects a debugging session whose writes are discarded, while the script would change real
+        data. So after YES or SYNC, the node rejects this client's scripts until SCRIPT DEBUG NO or RESET.
         """
         if args[2].upper() == b"NO":
             client.leave(WantsDebugger)
@@ -216,10 +221,11 @@ class Scripts(Feature):
 
 
 def runs_at_follower(client: Client, command: Command, args: Args) -> bool:
-    """Return whether a follower tries a request that may write as a read, instead of naming the leader.
+    """Return whether a follower should try a script itself, instead of redirecting the client to the leader.
 
-    It does so for a script after READONLY. In `redirect` mode it also does so for a script without keys,
-    which has no slot for MOVED. A script whose flags say that it writes never runs on a follower.
+    A follower tries the script if the client has sent READONLY. With `on_follower_write = redirect`, it also
+    tries a script without keys, because there is no hash slot to name in a MOVED error. It never tries a
+    script whose flags declare that it writes, nor any other kind of request.
     """
     group = client.clients.group
     if not command.runs_lua or declaration_of(group.keyspace, command, args) is Declaration.WRITES:

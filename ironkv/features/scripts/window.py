@@ -1,10 +1,12 @@
-"""Window: limits how many scripts of a pipeline are in batches at once, by the size of their replies.
+"""Limits how many scripts of one client's pipeline may be in progress, so that their replies fit in memory.
 
-A script in a batch runs whether or not its client reads the replies, and nobody knows in advance how large
-its reply will be. Without a limit, a pipeline of short requests could fill the memory with replies.
+Once a script is queued for the log, it runs whether or not its client reads the replies, and the size of its
+reply is not known in advance. Without a limit, a pipeline of short requests could fill the memory with large
+replies.
 
-So a pipeline is admitted in *rounds*. The first round has few scripts, and each further round is larger as
-long as the replies are small. Between two rounds, the client must have read most of its replies.
+So the scripts of a pipeline are admitted in *rounds*. The first round has only a few scripts, and each
+further round is larger as long as the replies stay small. Before the next round begins, the client must have
+read most of its replies.
 """
 
 from __future__ import annotations
@@ -39,9 +41,10 @@ class Window(State):
         """Number of replies like the largest of this round that fit into `WINDOW_BYTES`."""
 
     def admits(self) -> bool:
-        """Count one more script of the pipeline.
+        """Return whether another script fits into the current round, and count the script if it does.
 
-        Return False if the round is full. The client must then wait for the replies that it is owed.
+        After False, the client must wait until its earlier requests are answered. The next call then starts a
+        new round.
         """
         if self._left is None:
             self._left = self._size = max(1, min(GROWTH * self._size, self._fitting))

@@ -1,4 +1,9 @@
-"""Gate that divides a request group if the group has more requests than the leader may record."""
+"""Handles a request group that has more requests than the leader can store replies for.
+
+A *request group* is a series of one client's requests that a proxy or a follower sends to the leader
+together. The replicas store the replies, so that the sender can find out after a failover which requests have
+run.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +19,13 @@ DIVIDED: Final = NotAvailable("TRYAGAIN too many writes in one run")
 
 
 class DividedGroup(Gate):
-    """Gate of a client whose request group has more requests than the leader may record (`GROUP_MAX`).
+    """Gate that rejects all requests of a request group after the first `GROUP_MAX`.
 
-    For example, of 20,000 INCRs in one request group, the first 16,384 run, and the gate refuses the rest.
-    The rest would otherwise happen without a receipt, and happen again after a change of leader.
+    For example, of 20,000 INCRs in one request group, the first 16,384 run, and the rest get TRYAGAIN.
+    Otherwise the rest would run without being recorded, and could run a second time after a failover.
 
-    The sender then sends the refused requests as a new request group. A proxy does so on a new connection. A
-    follower uses the same remote connection, whose next RUN removes this gate.
+    The sender then sends the rejected requests as a new request group. A proxy does so on a new connection. A
+    follower keeps its connection, and the start of its next request group removes this gate.
     """
 
     survives_reset = True

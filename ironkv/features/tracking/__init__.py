@@ -1,6 +1,5 @@
-"""Tracking: client-side caching (CLIENT TRACKING).
+"""Client-side caching: CLIENT TRACKING tells clients when keys that they may have cached change.
 
-A client gets the invalidation of a key no later than the first reply that contains its change.
-
-Read `tracking`, which has the table of keys, then `tracked_client` and `mode`.
+A client receives the invalidation of a key no later than the first reply that reflects the change. Read
+`tracking`, which holds the table of tracked keys, and then `tracked_client` and `mode`.
 """

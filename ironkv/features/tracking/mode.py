@@ -80,10 +80,11 @@ def joined(before: TrackingMode | None, mode: TrackingMode) -> TrackingMode:
 
 
 def _check_overlaps(given: tuple[bytes, ...], held: tuple[bytes, ...]) -> None:
-    """Raise CommandError if a key can have one of the given prefixes and also another prefix.
+    """Raise CommandError if a new BCAST prefix overlaps with another one, as `user:` does with `user:1`.
 
-    Comparing all pairs would take minutes for a request of one megabyte. In sorted order, a prefix is
-    directly followed by one that begins with it, if there is any.
+    `given` are the new prefixes, and `held` are those that the client already has. Comparing all pairs would
+    take minutes for a request of one megabyte. It is enough to sort the prefixes and compare neighbors,
+    because a prefix sorts directly before the strings that begin with it.
     """
     if given and b"" in held:  # it came from a BCAST without PREFIX, so it may overlap with held ones, too
         raise _overlap(given[0], b"", is_held=True)

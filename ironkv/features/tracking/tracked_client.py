@@ -1,4 +1,9 @@
-"""Tracked client: the state of CLIENT TRACKING, which decides which replies the client may cache."""
+"""The CLIENT TRACKING state of one client: which of its replies it may cache, and how it gets invalidations.
+
+A follower cannot track the keys of requests that it forwards to the leader, because it does not run them. So
+it invalidates these keys directly after the replies (`ForwardedReads`). A *request group* is a series of one
+client's requests that are forwarded together.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +56,7 @@ def _tracking_handler(command: Command, tracked: TrackedClient) -> Callable[[Dat
 
 
 class CachedRead(Command):
-    """Command of a request whose reply the client may cache."""
+    """Copy of a command table entry that also tracks the keys read, because the client may cache them."""
 
     __slots__ = ("_tracked",)
     is_cached = True
@@ -163,7 +168,7 @@ class TrackedClient(Gate):
         return cached
 
     def distrust(self, keys: Sequence[bytes]) -> None:
-        """Invalidate keys behind the current reply, because they may have changed since it was computed."""
+        """Invalidate keys directly after the current reply, whose values may already be outdated."""
         prefixes = self.mode.prefixes
         wanted = [key for key in dict.fromkeys(keys) if not prefixes or key.startswith(prefixes)]
         if wanted:
@@ -192,7 +197,7 @@ class TrackedClient(Gate):
 
 
 class ScriptReads(State):
-    """State of a remote connection whose client may cache the replies of the current request group."""
+    """On the leader, collects the keys that scripts read for a follower's client that uses tracking."""
 
     __slots__ = ("keys",)
 
@@ -206,11 +211,12 @@ class ScriptReads(State):
 
 
 class ForwardedReads:
-    """Keys that a client may cache from the replies to one request group, which the leader computes.
+    """On a follower, the keys to invalidate after the replies to a forwarded request group.
 
-    A script may read keys that it does not declare, so only the leader knows them, and reports them after
-    each attempt. A lost leader takes its report along. There is no report either
-    if the keys are too many (`ReadKeys`).
+    The keys of ordinary reads follow from their arguments. But a script can read keys that it does not
+    declare, so the leader sends a *report* of the keys that the scripts have read. The report is missing if
+    the leader fails, or if there are too many keys (`ReadKeys`). In that case, the client's whole cache is
+    invalidated.
     """
 
     __slots__ = ("_keys", "_missing_reports", "has_script")

@@ -1,17 +1,17 @@
-"""Tracking: invalidates what clients have cached (CLIENT TRACKING), when the keys change.
+"""CLIENT TRACKING: remembers which keys each client may have cached, and invalidates them when they change.
 
-Every node does this for its own clients, because it sees each change when it applies the log. It sends an
-invalidation no later than the first reply that contains the change.
+Each node does this for its own clients, because every node sees every change when it applies the log. An
+invalidation is sent no later than the first reply that reflects the change. The node keeps a *table* from
+keys to clients, and a heap of expiry times, with two invariants:
 
-Invariants
-    T1  after a reply that a client may cache, the table has its keys for this client, or their invalidation
-        follows
-    T2  the heap has each key of the table that expires or has fields that expire, with the next deadline or
-        an earlier time
+    T1  After a reply that a client may cache, either the table lists the reply's keys for that client, or an
+        invalidation of these keys follows the reply.
+    T2  If a key in the table has a TTL, or has hash fields with a TTL, the heap holds the key, with a time no
+        later than its next expiry.
 
-For T1, `CachedRead` adds a key when the command reads it. This may be long after the request has arrived.
-Some replies are not computed from this node's state at the time of the reply: those from the leader, and
-those of scripts that write. Their keys are invalidated directly behind the reply.
+To keep T1, `CachedRead` adds a key to the table at the moment when the command reads it, which may be long
+after the request arrived. That is not enough for replies that come from the leader, or from a script that
+writes, because the keys may have changed since. Their keys are invalidated directly after the reply.
 
 https://redis.io/docs/latest/develop/reference/client-side-caching/
 """
@@ -242,7 +242,7 @@ class Tracking(Feature, Observer):
             self._deadlines = sorted((at, name) for name, at in earliest.items())
 
     def _ask_for_tick(self) -> None:
-        """Ask for a tick when a cached key is past its deadline. Only a logged expiry invalidates the key."""
+        """Ask the leader to log the time if a tracked key is due to expire, so that it is invalidated."""
         time_ms = self.group.leader_time_ms() if self._deadlines else 0
         if time_ms and self._deadlines[0][0] <= time_ms and not self.server.ticks.is_logged(time_ms):
             self.server.ticks.ask(time_ms)

@@ -1,7 +1,9 @@
 """Transactions: MULTI, EXEC and WATCH.
 
-A transaction is one item of the log, so nothing can divide it. WATCH misses no change, because the leader
-checks the watched keys only after all earlier entries are applied.
+A transaction is atomic because it is stored in a single Raft log entry, and is applied as one unit. WATCH
+cannot miss a write that is still being replicated: if such a write might touch a watched key, the leader
+waits until it is applied, and only then checks the watched keys.
 
-Read `queue` (the state between MULTI and EXEC), `transactions` (EXEC), then `watched_keys`.
+Read `queue` (a client's state between MULTI and EXEC) first, then `transactions` (EXEC), `parts` (the
+commands that are not logged) and `watched_keys`.
 """

@@ -15,7 +15,11 @@ ARGUMENT_BYTES: Final = 50
 
 
 class TransactionQueue(Gate):
-    """Commands of a transaction. As a gate, it passes requests to `enqueue` instead of their executor."""
+    """The commands that a client has queued since MULTI.
+
+    The queue is also one of the client's gates, which see each request before it runs. It diverts requests to
+    the function `enqueue`, except for commands such as EXEC and DISCARD.
+    """
 
     __slots__ = (
         "_enqueue",
@@ -44,14 +48,14 @@ class TransactionQueue(Gate):
         self.has_script = False
         """Whether a queued command, such as EVAL, must run on the leader and be logged as its effects."""
         self.has_local = False
-        """Whether a queued command may change the connection state: any LOCAL one that is not a message."""
+        """Whether a queued command may change the connection state: any local one that does not publish."""
         self.has_query = False
         """Whether a queued command needs the contents of a search index."""
         self.changes_users = False
         self.is_relied_on = False
         """Whether the requests behind EXEC depend on a queued command, such as SELECT."""
         self.flaw = b""
-        """Encoded error of the first refused request, because of which EXEC must fail; or empty."""
+        """Encoded error of the first rejected request, which makes EXEC fail. Empty if there is none."""
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         return command if command.not_queued else self._enqueue

@@ -1,7 +1,13 @@
-"""Transactions: queues the requests after MULTI, and logs them as one item at EXEC.
+"""MULTI, EXEC and WATCH: queues the requests after MULTI, and at EXEC logs them as one atomic unit.
 
-The log holds only the writes. The client's node runs the reads and local commands between them while it
-applies the item. A transaction without writes is not logged at all; it is a single read.
+Only the writes of a transaction go into the Raft log. Its reads, and local commands such as PING, run only on
+the client's node, each at its place between the writes, when that node applies the transaction. A transaction
+without writes is not logged at all, and is served like a single read.
+
+Two terms of the request loop appear here. A *gate* is a check that a client's requests must pass before they
+run, such as the ACL check. An `Executor` is a function that runs a request, and returns False if the request
+must wait and be tried again.
+
 docs/decisions/0006-the-leader-decides.md explains why WATCH misses no change.
 """
 
@@ -71,11 +77,11 @@ class Transactions(Feature):
         self.watches = WatchedKeys(self.group)
         self._exec_command = TABLE[EXEC]
         self.elsewhere = ExtensionPoint[Callable[[Client, TransactionQueue], bool]]("Transactions.elsewhere")
-        """Returns whether it has taken a transaction for another node. Only forwarding provides it."""
+        """Hook that may forward a transaction to the leader, and returns whether it has done so."""
         self.reply_to_watch = ExtensionPoint[Callable[[Client, Watch], Reply]](
             "Transactions.reply_to_watch", lambda client, watch: OK
         )
-        """Returns the reply to a WATCH. That to a proxy says more (`features.proxied_clients`)."""
+        """Hook that builds the reply to WATCH. A proxy gets more than OK (`features.proxied_clients`)."""
         self.unwatched: Event[[Client]] = Event()
         """A client no longer watches any key."""
         self.route(self._exec, lambda command: command.name == "EXEC")
@@ -119,10 +125,11 @@ class Transactions(Feature):
     def queue_again(
         self, client: Client, queue: TransactionQueue, command: Command, args: Args
     ) -> ReplyError | None:
-        """Queue a request that was queued on an earlier connection, or return why it cannot be queued.
+        """Queue a request of a transaction that the proxy restores on a new connection after a failover.
 
-        Unlike a new request, it is not refused because the memory is full or this node does not lead. Either
-        may change before EXEC, which checks both.
+        Return None on success, or the error if the request cannot be queued. Unlike a new request, this one
+        is not rejected because the memory is full or because this node is not the leader. Both can change
+        before EXEC, and EXEC checks them again.
         """
         if (tracked := client.state(TrackedClient)) is not None:
             command = tracked.in_transaction(command, args)
@@ -158,10 +165,11 @@ class Transactions(Feature):
         return queue
 
     def load(self, client: Client, requests: list[Args]) -> None:
-        """Queue the commands of a transaction that another node has queued, checked and forwarded.
+        """Queue, on the leader, the commands of a transaction that a follower has forwarded at EXEC.
 
-        A full disk or memory is left to EXEC, whose error names the reason. The client has already got QUEUED
-        for each command, so "previous errors" would tell it nothing.
+        A full disk or full memory is not checked here, but by EXEC, whose error then names that reason. If a
+        command were rejected here, EXEC would only report "previous errors". That would confuse the client,
+        which has received QUEUED for every command.
         """
         queue = client.enter(TransactionQueue(self._enqueue))
         for args in requests:
@@ -184,7 +192,7 @@ class Transactions(Feature):
             self.discard(client)
 
     def _on_reply_to_exec(self, client: Client, queue: TransactionQueue, reply: object) -> None:
-        """Look at the reply to a transaction, wherever it has run. This is a `ReplyObserver`."""
+        """Protect the client's later requests if EXEC has failed. This is a `ReplyObserver`."""
         if isinstance(reply, ReplyError | Encoded) and reply.wire.startswith(b"-") and not client.lost:
             self._draw_consequence(client, self._exec_command, reply.wire, queue)
 
@@ -266,7 +274,7 @@ class Transactions(Feature):
         return True
 
     def _follow_objection(self, client: Client, args: Args, gate: Gate, verdict: Verdict) -> bool:
-        """Treat an EXEC as a gate wants to treat one of the queued commands. Return False if it must wait."""
+        """Apply a gate's verdict on a queued command to the whole EXEC. Return False if EXEC must wait."""
         if verdict is None:
             client.suspend(gate)
             return False
@@ -276,7 +284,7 @@ class Transactions(Feature):
         return verdict(client, self._exec_command, args)
 
     def _redirect(self, client: Client, queue: TransactionQueue) -> bool:
-        """Discard a transaction whose writes were queued while this node led."""
+        """Discard a transaction with writes, and tell the client that this node is no longer the leader."""
         error = self.group.redirects.not_leader(first_slot(queue.commands), is_write=True)
         if client.is_proxied or not str(error).startswith("MOVED "):
             return self._abort(client, error)
@@ -290,7 +298,7 @@ class Transactions(Feature):
         return True
 
     def _parts(self, client: Client, queue: TransactionQueue) -> list[Part]:
-        """Stop queueing, and return the parts that EXEC runs."""
+        """End the queueing, and convert the queued commands into the list of parts that EXEC runs."""
         client.leave(TransactionQueue)
         server = self.server
         guard = client.state(Guard)
@@ -365,9 +373,11 @@ class Transactions(Feature):
             self._admission.close_if_full()
 
     def _receiver(self, client: Client, queue: TransactionQueue) -> ReplyReceiver:
-        """Return the receiver for the reply to EXEC.
+        """Return the object to which the reply to EXEC is to be delivered.
 
-        If the transaction may change the connection state, suspend the client until the reply is there.
+        That is normally the client itself. But if the transaction may change the connection's state, for
+        example with SELECT, later requests must not run before it. The client is then suspended until the
+        reply arrives.
         """
         if not _changes_connection_state(queue):
             return client
@@ -380,13 +390,16 @@ class Transactions(Feature):
         return receiver
 
     def _decide(self, watch: Watch, item: Transaction) -> Reply:
-        """Clear a watch, and return the reply of EXEC if a watched key has changed. This is a `Decision`."""
+        """Check and release a watch. Return EXEC's nil reply if a watched key has changed, otherwise None.
+
+        This is a `Decision`: the Raft group can call it later, once all earlier writes are applied.
+        """
         item.expires_at_ms = self.watches.expires_at_ms(watch)
         self.watches.forget(watch)
         return NULL_ARRAY if watch.dirty else None
 
     def _command_for(self, client: Client, queue: TransactionQueue) -> Command:
-        """Return the command EXEC for a transaction that runs as a script does."""
+        """Return the command table's entry for EXEC, adapted for CLIENT TRACKING if the client uses it."""
         tracked = client.state(TrackedClient)
         return self._exec_command if tracked is None else tracked.of_exec(self._exec_command, queue.commands)
 
@@ -434,7 +447,7 @@ class Transactions(Feature):
         return True
 
     def _may_read(self, client: Client, must_be_exact: bool) -> bool:
-        """Return whether the state is current for a transaction. If not, suspend its client."""
+        """Return whether this node's data is current enough to read. If not, suspend the client."""
         reads = self.server.reads
         is_current = reads.is_exact_for(client) if must_be_exact else reads.is_current_for(client)
         return is_current and not reads.waits_for_tick(client)
@@ -506,10 +519,13 @@ def _selection(select: LocalCommand, client: Client, args: Args) -> list[Part]:
 
 
 def _objection_of_gates(client: Client, queue: TransactionQueue) -> tuple[Gate, Verdict] | None:
-    """Show the queued commands to the gates in front of the queue again. Return the first other verdict.
+    """Check the queued commands again at EXEC, against the gates that they passed when they were queued.
 
-    A gate may have changed its mind, or may be new. For example, ACL SETUSER was queued before the cluster
-    became a shard, and would now change the users of that shard alone.
+    A gate may be new, or may decide differently by now. For example, ACL SETUSER was queued before the
+    cluster became a shard, and would now change the users of that one shard only.
+
+    Return the first gate that does not let a command pass, together with its verdict, or None if all commands
+    pass.
     """
     for gate in client.gates:
         if gate is queue:

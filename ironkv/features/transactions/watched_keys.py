@@ -1,7 +1,8 @@
-"""WATCH: records watched keys and whether they have changed.
+"""WATCH: records which keys each client watches, and whether they have changed.
 
-Only the leader knows of changes that are not applied yet, so only its watches can guard a write. A follower's
-watch guards a transaction that reads, and that transaction first waits until the state is current.
+A transaction that writes must have its keys watched on the leader, because only the leader knows of writes
+that are logged but not yet applied. A watch on a follower can protect only a read-only transaction, and that
+transaction first waits until the follower has caught up with the leader.
 """
 
 from __future__ import annotations
@@ -22,10 +23,11 @@ from ironkv.state.types.field_expiry import NEVER, ExpiringHash
 KEY_BYTES: Final = 450
 """Bytes of memory for each watched key, in addition to the key's name."""
 VISITED_MAX: Final = 1_000
-"""Number of watched keys that the flushes and swaps of one entry may visit. Beyond it, all watches fail.
+"""Maximum number of watched keys that FLUSHDB, FLUSHALL and SWAPDB may examine within one log entry.
 
-Both are plain writes. A transaction of 1,000 SWAPDB would otherwise visit a million watched keys 1,000 times.
-A key counts once for each of its watches, and once more for each `KEY_BYTES` of its name.
+Beyond this number, all watches simply fail. The leader does not measure these commands in a dry run, so a
+transaction of 1,000 SWAPDB could otherwise examine a million watched keys 1,000 times. A key counts once for
+each of its watches, and once more for each `KEY_BYTES` of its name.
 """
 
 
@@ -93,10 +95,11 @@ class WatchedKeys(Observer):
                     watch.dirty = True
 
     def _invalidate_all(self) -> None:
-        """Mark all watches as changed, because this node may miss changes.
+        """Mark all watches as changed, so that the next EXEC of each watching client fails.
 
-        A node that no longer leads would not see the new leader's writes in time. Any other change of role
-        counts, too, because a client must repeat a failed transaction anyway.
+        This is done when the node might miss a change. For example, a node that has lost the leadership would
+        not see the new leader's writes in time. For simplicity, every change of role has this effect. That is
+        safe, because a client that uses WATCH must be prepared to repeat its transaction anyway.
         """
         for watching in self._by_key.values():
             for watch in watching:
@@ -130,7 +133,7 @@ class WatchedKeys(Observer):
                 watch.dirty = True
 
     def keys_replaced(self, replacement: Replacement) -> None:
-        """Mark the watches of the keys that a flush or a swap has removed or brought, as Redis does."""
+        """Mark a watch as changed if a flush or SWAPDB has removed or created one of its keys."""
         keys_before = replacement.keys_before
         if replacement.cause in (Cause.SNAPSHOT, Cause.REFETCH):  # a follower has skipped entries
             self.invalidate(lambda key: True)
@@ -173,9 +176,9 @@ class Watching(State):
         return self.watch.memory
 
     def hand_over(self, client: Client) -> Watch:
-        """Detach the watch from its client, but keep it recording changes.
+        """Take the watch away from the client and return it. The watch continues to record changes.
 
-        The caller must pass it to `WatchedKeys.forget` later.
+        The caller must release it later with `WatchedKeys.forget`.
         """
         watch = self.watch
         self.watch = Watch()
