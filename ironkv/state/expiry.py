@@ -98,11 +98,11 @@ class ExpiryIndex:
             part.add(key)
 
     def discard(self, key: bytes, deadline_ms: int) -> bytes:
-        """Remove a key from the bucket of `deadline_ms`, and return the name object that the index held.
+        """Remove a key from the bucket of `deadline_ms`, and return the bytes object that the index held.
 
-        That object is shared with the dicts of the key's slot, whereas `key` is usually a copy from a later
-        request. A caller that moves the key to another bucket adds the returned object, so that the name is
-        still stored only once. If the index does not have the key, the result is `key` itself.
+        The result equals `key`, but is the object that the database itself stores, whereas `key` is usually a
+        copy from a later request. A caller that changes a TTL should pass the result to `add`, so that the
+        key's name is in memory only once. If the index does not have the key, the result is `key` itself.
         """
         number = deadline_ms >> BUCKET_BITS << PART_BITS
         name = hash_key(number)
@@ -159,10 +159,11 @@ class ExpiryIndex:
             heapify(self._order)
 
     def _drop(self, number: int) -> None:
-        """Remove a part whose keys are gone. Its number stays in the heap, which cannot remove it cheaply.
+        """Remove a part that has become empty.
 
-        A session whose TTL of 30 days is refreshed by every request moves to a new bucket every second. If
-        empty parts were kept until their time, that one key would leave millions of them behind.
+        Empty parts must not be kept until their expiry time. For example, a key whose TTL of 30 days is
+        refreshed by every request moves to a new bucket every second, and would leave millions of empty parts
+        behind. The part's number stays in the heap `_order` for now, because a heap cannot remove it cheaply.
         """
         del self.parts[hash_key(number)]
         if self._divided:

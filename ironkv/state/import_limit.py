@@ -1,11 +1,11 @@
-"""Import limit: how full a shard may get by keys that move to it. Nodes and tools must agree on that."""
+"""The limit on a shard's memory usage while hash slots are moved to it, as used by both nodes and tools."""
 
 from __future__ import annotations
 
 from typing import Final
 
 IMPORT_SHARE: Final = 0.75
-"""Fraction of a target's memory for keys that imports may fill. The rest is kept for its own clients."""
+"""Fraction of a shard's memory for keys that incoming slots may fill. The rest is left for client writes."""
 
 
 def import_limit(maxmemory: int, empty: int) -> int:

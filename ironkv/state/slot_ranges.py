@@ -1,10 +1,10 @@
-"""Sets of hash slots.
+"""Sets of hash slots, and the conversions between their representations.
 
-A set of slots has three forms:
+A set of slots has three representations:
 
-    ranges   (first, last) pairs, for storage and messages
-    bits     an integer in which bit n stands for slot n, for unions and differences
-    table    one byte for each slot, for the lookup in each request
+    ranges   (first, last) pairs. This form is stored and sent in messages.
+    bits     an integer in which bit n stands for slot n. This form makes unions and differences easy.
+    table    one byte for each slot. This form is the fastest for testing the slot of a request.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from typing import Final
 
 SLOTS: Final = 16_384
 BRACE: Final = ord("{")
-"""First byte of a hash tag as a number. `b"{" in key` raises and drops an exception internally each time."""
+"""The brace that opens a hash tag, as a number. `b"{" in key` is slower, as it raises internally."""
 
 
 def hash_tag(key: bytes) -> bytes:

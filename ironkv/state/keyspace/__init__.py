@@ -1,18 +1,20 @@
-"""The keyspace: 16 databases of typed values with deadlines, and the tables with all other replicated state.
+"""The keyspace: the 16 databases with their keys and expiry times, and all other replicated state.
 
-Guarantees
-    A key is expired for all replicas from the same entry on. A draft never changes the keyspace below it.
-    Observers learn of every change.
+This package guarantees that a key expires at the same log entry on all replicas, and that other components
+can be notified of every change.
 
 Reading order
-    keyspace            the whole state, its time, and what concerns several databases
+    keyspace            the whole state, its current time, and operations on several databases
     database            the keys of one database, the rules of expiry, and the invariants
-    observers           how the parts of a node learn of changes
-    draft               a private view on which a script runs
-    slot_codec          the image of a slot in a snapshot, and digests
-    slot_counts         cached numbers of keys and deadlines
-    size_count          the size that counts against `maxmemory`; this is not replicated
-    garbage             frees large values in slices; this is not replicated
-    counters            statistics; these are not replicated
-    accesses, victims   which keys are evicted first; this is not replicated
+    observers           notifies components such as WATCH of changes
+    draft               a private copy-on-write view of the keyspace, on which the leader runs a script
+    slot_codec          encodes a hash slot for a snapshot, and computes digests of the state
+    slot_counts         caches the numbers of keys for DBSIZE and INFO
+
+The remaining files hold data that is local to one node, and not replicated:
+
+    size_count          the size that counts against `maxmemory`
+    garbage             frees large deleted values incrementally
+    counters            statistics for INFO
+    accesses, victims   track the use of keys, and choose the keys to evict
 """

@@ -1,14 +1,18 @@
-"""Accesses: when or how often each key was used, for eviction policies, OBJECT IDLETIME and OBJECT FREQ.
+"""Tracks when or how often each key was used, for eviction policies, OBJECT IDLETIME and OBJECT FREQ.
 
-Each node records the reads of its own clients, and the writes in the log. So records differ between nodes.
-They are not state, and no write may depend on them. A database has records only while its policy needs them.
+Each key has one *record*: an integer with its last access time (LRU) or its access counter (LFU). A database
+has records only while its eviction policy needs them. Each node sees all writes, but only the reads of its
+own clients. So records differ between nodes, and the result of a write must never depend on them.
 
-A key gets its record when it is created, and the record shares the key's name object. If a later request
-added the record, it would store a second copy of the name. Overwriting or reading small keys would then take
-about 100 more bytes per key, which `maxmemory` does not count.
+A key gets its record when the key is created, so that the record shares the bytes object of the key's name.
+If a later request added the record, the name would be stored twice. That would cost about 100 more bytes per
+key, which `maxmemory` does not count.
 
-Keys that are older than the recording, for example those of a snapshot, count as last used when the recording
-began. They get their records slot by slot: when a slot is first used, or else within about two minutes.
+Keys that existed before the tracking began, such as those loaded from a snapshot, count as last used at that
+moment. Their records are created one hash slot at a time: when the slot is first used, or else within about
+two minutes.
+
+The clock of the records is updated about every 50 ms, by `advance`. One such interval is called a *turn*.
 """
 
 from __future__ import annotations
@@ -61,14 +65,14 @@ class _Records:
         """Record for a key that has not been used since the recording began."""
 
     def skips_bulk(self, count: int, *, others: bool = False) -> bool:
-        """Return whether a bulk of `count` commands may leave the records of existing keys as they are.
+        """Return whether a *bulk*, which is `count` calls of one command run together, may skip its records.
 
-        A busy node skips every other bulk, because updating a record costs as much as the command itself. A
-        hot key soon gets another chance. The choice is random, so that no client is always skipped. A new key
-        must get its record even in a skipped bulk.
+        Updating a record costs as much as a simple command. So a busy node skips half of all bulks, which is
+        accurate enough because a hot key is soon used again. The choice is random, so that no client is
+        always skipped. Even in a skipped bulk, the caller must create the records of new keys.
 
-        `others` means that the commands come from the clients of another node. This node does not see the
-        reads of those clients anyway, so it skips all such bulks while it is busy.
+        Set `others` if the commands come from the clients of another node. A busy node skips all such bulks,
+        because it does not see the reads of those clients anyway.
         """
         self._in_runs += count
         return self._in_runs > BUSY and (others or random.random() < SKIPPED)
@@ -88,10 +92,11 @@ class _Records:
             shrink_if_sparse(records)
 
     def _turn(self) -> None:
-        """Begin a turn, and make the records of the next few slots match their keys.
+        """Do the periodic work of one turn: repair the records of the next `CHECKED` hash slots.
 
-        Records are missing for keys that came from a snapshot or from another shard. A record is left over if
-        a script has used a key that it had created itself, and that key was never committed.
+        This adds records for keys without one, which came from a snapshot or from another shard. It also
+        removes records without a key, which remain when a script creates and uses a key but its writes are
+        never committed.
         """
         self._in_runs = min(max(self._in_runs - BUSY, 0), BUSY_TURNS * BUSY)
         slots = range(self._slot, self._slot + CHECKED)
@@ -142,9 +147,10 @@ class AccessTimes(_Records):
         records[key] = self.now_ms
 
     def direct(self) -> list[dict[bytes, int] | None] | None:
-        """Return the records by slot, to set them to `now_ms` without a call of `note` for each key.
+        """Return the per-slot dicts of records, so that a fast path can update them without calling `note`.
 
-        A slot without records needs `note`. While `paused` is set, so does each slot.
+        The caller records a use with `records[slot][key] = now_ms`. It must call `note` instead if the slot's
+        dict is None, or if this method returns None, as it does while `paused` is set.
         """
         return None if self.paused else self.by_slot
 
@@ -158,7 +164,7 @@ class AccessTimes(_Records):
 
 
 class ModificationTimes(AccessTimes):
-    """The time of each key's last write, for the LRM policies. A write renews all keys that it finds."""
+    """The time of each key's last write, for the LRM policies. All keys that a write looks up count."""
 
     __slots__ = ("_is_writing",)
 

@@ -25,9 +25,10 @@ class KeyspaceCounters(Struct):
     """Large values, and keys of flushed databases, that `Keyspace.sweep` has freed."""
 
     def reset(self) -> None:
-        """Reset the counters that INFO shows (CONFIG RESETSTAT).
+        """Reset the counters that INFO shows, for CONFIG RESETSTAT.
 
-        `changes` and `clears` continue, because their users compare them with earlier values.
+        `changes` and `clears` are not reset, because other code compares them with earlier values to detect
+        that something has happened.
         """
         self.expired = 0
         self.expired_fields = 0

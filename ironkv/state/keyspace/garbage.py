@@ -1,20 +1,20 @@
-"""Garbage: large objects that the state no longer holds, and that are freed in slices (Redis: lazyfree).
+"""Frees large deleted values incrementally, like the lazy freeing of Redis.
 
-Python frees an object with all its contents when the last reference goes. For a hash of a million fields,
-that stops the event loop for longer than many requests, and on all nodes at once, because they all apply the
-same UNLINK. A thread would not help: it would hold the interpreter's lock for just as long. So `Garbage`
-keeps such an object, and empties its lists and dicts a few thousand items at a time.
+Python frees an object with all its contents when the last reference is dropped. For a hash of a million
+fields, that blocks the event loop, and on all nodes at the same time, because they all apply the same UNLINK.
+A thread would not help, because it would hold the GIL for just as long. So `Garbage` keeps such an object,
+and empties its lists and dicts in *slices* of a few thousand items.
 
 Invariant
-    G1  An object is changed only if the garbage holds the only reference to it.
+    G1  An object is emptied only if `Garbage` holds the only reference to it.
 
-A deleted value may well be in use. A fork shares its lists, a move or a reply may still read it, and a JSON
-document shares most blocks with its next version. A list of all such users would be incomplete one day, and
-the result would be lost data. So the interpreter's reference count decides, for the value and again for each
-object in it. Of a shared object, the garbage only drops its own reference, and the last user frees it as
-usual.
+A deleted value may still be in use. For example, a script's copy-on-write copy shares its lists, a slot move
+or a reply may still be reading it, and a JSON document shares most of its contents with its next version. A
+hand-written list of all such cases would be incomplete one day, and data would be lost. So `Garbage` checks
+Python's reference count, for the value and again for each object in it. If an object is shared, `Garbage`
+only drops its own reference, and Python frees the object as usual after its last use.
 
-Nothing here is part of the state. Each node frees at its own pace, or immediately.
+Nothing here is replicated. Each node frees memory at its own pace, or immediately.
 """
 
 from __future__ import annotations
@@ -99,17 +99,20 @@ class Garbage:
         self.allowance = size
 
     def add_value(self, value: Value, *, is_counted: bool = True) -> None:
-        """Take a value that has left its key, if it is large. `is_counted`: INFO counts it as an object.
+        """Queue a deleted or overwritten value for incremental freeing, if the value is large.
 
-        The time for this may grow with the value, for example with the groups of a stream. No estimate covers
-        that time, so a value that only gets another key must not come here.
+        `is_counted` says whether INFO counts the value among the lazily freed objects.
+
+        Do not call this for a value that is only moved to another key, as by RENAME. Measuring the value can
+        be slow, for example for a stream with many consumer groups, and the cost estimates of such commands
+        do not include that time.
         """
         may_wait = self.allowance and type(value) not in _FLAT
         if may_wait and type_of(value).elements_to_free(value) >= LARGE_ELEMENTS:
             self.add(value, value.size_bytes(), is_counted=is_counted)
 
     def add_slots(self, slots: Iterable[dict[bytes, Any] | None]) -> None:
-        """Take what is large in these dicts of values or deadlines, which the caller is about to drop."""
+        """Queue the large objects in the dicts of some hash slots, before the caller drops these dicts."""
         if not self.allowance:
             return
         for slot in filter(None, slots):
@@ -120,9 +123,10 @@ class Garbage:
                     self.add_value(value, is_counted=False)  # a flush counts its keys itself
 
     def add(self, discarded: object, size: int, *, is_counted: bool = False) -> None:
-        """Take any object of about `size` bytes, unless that exceeds the allowance.
+        """Queue any object of about `size` bytes for incremental freeing.
 
-        Without the allowance, an entry that copies and deletes a large value a hundred times would need the
+        If the queue would reach `allowance` bytes, the object is not queued, so Python frees it at once.
+        Without that limit, a log entry that copies and deletes a large value a hundred times would need
         memory for all hundred copies.
         """
         earlier = self.heaps.pop(id(discarded), None)  # two heaps would keep each other in use

@@ -1,20 +1,21 @@
-"""Size count: the bytes of a database that count against `maxmemory` (decision 69).
+"""Computes the size of a database that counts against `maxmemory` (decision 69).
 
-The size of a key is the length of its strings, plus fixed amounts for the key, its deadline and each element.
-For example, `SET user:1 hello` counts `KEY_BYTES` + 6 + 5 bytes. The fixed amounts are averages of what
-Python needs. So the count does not jump when a hash table doubles, and it does not grow when clients
-overwrite values with others of the same length.
+The size of a key is the length of its strings, plus fixed amounts for the key, its TTL and each element. For
+example, `SET user:1 hello` counts `KEY_BYTES` + 6 + 5 bytes. The fixed amounts are averages of what Python
+needs. So the count does not jump when a hash table doubles, and it does not grow when clients overwrite
+values with others of the same length.
 
-Storing or removing a string adjusts the count immediately. But a handler changes a structure without telling
-the database. So the database *opens* the key before it hands the structure to a write, which records how much
-the value has counted so far. `settle` later adds the difference, once for any number of writes.
+Storing or removing a string adjusts the count immediately. But a command changes a *structure* (a mutable
+value, such as a list) in place, without telling the database. So the database *opens* the key before it hands
+the structure to a write: it remembers how many bytes it has counted for the value so far. Later, `settle`
+measures each opened value again and adds the difference, once for any number of writes.
 
-A small collection is unpacked for a write, and is packed again shortly afterwards (`types.packing`). In that
-time it takes up to 14 times the memory, but counts as if it were packed. Otherwise a nearly full cache would
-evict keys whenever clients write to many small hashes.
+A small collection is normally *packed* into one bytes object. It is unpacked for a write, and packed again
+shortly afterwards (`types.packing`). In that time it takes up to 14 times the memory, but counts as if it
+were packed. Otherwise a nearly full cache would evict keys whenever clients write to many small hashes.
 
 The count is not part of the replicated state. It differs a little between nodes, so it must never affect the
-result of an entry.
+result of applying a log entry.
 """
 
 from __future__ import annotations
@@ -77,11 +78,14 @@ class SizeCount:
     def settle(
         self, by_slot: list[dict[bytes, Value]], index: int, waiting: Container[object]
     ) -> list[bytes]:
-        """Count what writes have changed within structures. No handler may be running.
+        """Measure all opened structures again, and update the count. No command handler may be running.
 
-        `by_slot` has the values of the database with the number `index`. `waiting` has (index, key) for each
-        structure that is waiting to be packed. Return the keys of the other structures that have become small
-        enough to be packed. Whether a longer hash or set has a flat form is not known without trying.
+        `by_slot` has the values of the database with the number `index`. `waiting` contains (index, key) for
+        each structure that is already queued for packing.
+
+        Return the keys of structures that are not queued, but have shrunk enough to be packed. Only
+        structures of up to `ELEMENTS_MAX` elements are considered. Some longer hashes and sets can be packed
+        too, but only packing them would show that.
         """
         shrunk = []
         for key, counted in self.opened.items():

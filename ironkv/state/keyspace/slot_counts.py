@@ -1,11 +1,16 @@
-"""Slot counts: the numbers of keys and deadlines of a database, for INFO, DBSIZE, RANDOMKEY and SWAPDB.
+"""Cached numbers of keys and of TTLs in a database, for INFO, DBSIZE, RANDOMKEY and SWAPDB.
 
-Adding up 16,384 slots takes about a millisecond, and a counter would slow down every write. So the sums are
-cached for *blocks* of 128 slots, and only blocks that have changed are counted again.
+Adding up the sizes of 16,384 hash slots takes about a millisecond, and a running counter would slow down
+every write. So the sums are cached for *blocks* of 128 slots, and only blocks that have changed are counted
+again.
 
-Every write already tests the flag `Database.write_seen` of its slot. Counting a block clears its flags, so
-the next write there calls `Database.touch`, which drops the cached sums. Therefore nothing may count between
-that test and the change itself, as an observer could. `len(database)` uses no cache, and is always allowed.
+Changes are detected at no extra cost. Every write already tests its slot's flag in `Database.write_seen`, and
+calls `Database.touch` if the flag is clear. Counting a block clears the block's flags, so the next write to
+the block calls `touch`, which drops the cached sums.
+
+As a consequence, code that runs in the middle of a write, such as an observer, must not ask for these counts.
+The write has already tested the flag, so the cached sum would become stale. Such code can call
+`len(database)`, which uses no cache.
 """
 
 from __future__ import annotations

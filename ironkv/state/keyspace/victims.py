@@ -1,13 +1,14 @@
-"""Victims: chooses keys to evict by the policy of each database.
+"""Chooses the keys to evict, according to the `maxmemory-policy` of each database.
 
-The leader examines a random sample of the keys, and takes the coldest of them. Each key has the same chance
-to be in a sample. The keys of some slots would not do: keys with one hash tag share a slot, which may hold
-most of the data, and they tend to be hot or cold together. A dict cannot return a random key, so thousands of
-*candidates* are drawn in one pass and shuffled, and the samples are taken from these.
+The leader examines a random sample of the keys, and evicts the *coldest* ones: those that the policy ranks
+first, such as the least recently used. Every key must have the same chance to be sampled. Sampling whole hash
+slots would be biased, because keys with the same hash tag share a slot, which may hold most of the data, and
+they tend to be hot or cold together. A Python dict cannot return a random key, so thousands of *candidates*
+are collected in one pass and shuffled, and later samples are taken from these.
 
-Each examined key costs a cache miss or two, which is most of the cost of an eviction. Redis examines
-`maxmemory-samples` keys for each evicted one. To take the coldest keys of one large sample is more accurate,
-so fewer are enough for the same hit rate.
+Examining a key costs one or two CPU cache misses, which is most of the cost of an eviction. Redis examines
+`maxmemory-samples` keys for each key that it evicts. IronKV evicts many keys from one large sample, which is
+more accurate, so it reaches the same hit rate with fewer examined keys.
 """
 
 from __future__ import annotations
@@ -74,9 +75,10 @@ class VictimChooser:
         self._candidates = []
 
     def coldest(self, count: int) -> list[Candidate]:
-        """Return up to `count` keys to evict, the coldest first, or none if the policies allow none.
+        """Return up to `count` keys to evict, the coldest first. The list is empty if no key may be evicted.
 
-        Databases whose policies have different orders give up keys in proportion to their sizes.
+        Keys cannot be compared across policies such as LRU and LFU. If databases use different ones, each
+        policy contributes keys in proportion to its number of evictable keys.
         """
         orders = {database.index: policy.order for database, policy in self._evictable()}
         chooses = any(order != "random" for order in orders.values())
@@ -162,9 +164,11 @@ class VictimChooser:
 def _evenly_spaced(
     slots: Sequence[Collection[bytes]], starts: Sequence[int], stride: int
 ) -> Iterator[tuple[int, list[bytes]]]:
-    """Yield `NEIGHBOURS` of every `stride` keys from a random place on, as (position in `slots`, keys).
+    """Sample keys evenly from many slots: yield `NEIGHBOURS` adjacent keys out of every `stride` keys.
 
-    The keys of all slots count as one sequence. `starts` has the place of each slot in it, and then its end.
+    The keys of all `slots` are treated as one long sequence, and the sampling starts at a random offset.
+    `starts` has the position in this sequence at which each slot begins, followed by the total length. Each
+    result is (index into `slots`, keys from that slot).
     """
     number = -1
     keys: Iterator[bytes] = iter(())

@@ -1,7 +1,7 @@
-"""Lua sandbox for EVAL and FCALL. It reaches commands only through a `Caller`.
+"""The Lua sandbox in which EVAL and FCALL run. It knows nothing about commands, except through a `Caller`.
 
-`interpreter` runs scripts in one Lua state, and `conversion` translates replies and results. The `.lua` files
-build the sandbox inside that state. Each begins with its purpose.
+`interpreter` runs the scripts, and `conversion` translates between Redis replies and Lua values. The `.lua`
+files set up the sandbox and its libraries inside Lua, and each begins with a description.
 
 See docs/decisions/0008-scripts.md.
 """

@@ -1,8 +1,8 @@
-"""Conversion between Python and Lua values.
+"""Converts Redis replies to Lua values, and the result of a script back to a reply.
 
-Lua receives bytes, numbers, booleans, and tables of these, but never a Python object. Python receives only
-strings and numbers. The sandbox encodes a script's result as MessagePack, because reading a script's table
-from Python could run its metamethods.
+For safety, only plain data crosses the boundary. Lua receives strings, numbers, booleans and tables of these,
+but never a Python object. Python receives only strings and numbers. In particular, the sandbox encodes a
+script's result as MessagePack, because reading a Lua table from Python could run the script's metamethods.
 """
 
 from __future__ import annotations

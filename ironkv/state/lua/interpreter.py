@@ -1,11 +1,13 @@
-"""Interpreter: runs scripts and library functions in one Lua state.
+"""Interpreter: runs EVAL scripts and FCALL functions in one shared Lua state, through the library lupa.
 
-An exception of the `Caller` aborts a script at any instruction, and the script may then be started again.
-Whatever a script has changed in the Lua state is undone before the next one, except for a library's local
-variables.
+A script runs its commands through a `Caller`, which the interpreter also polls about every millisecond. If
+the `Caller` raises an exception other than a command error, the script is aborted, and may later be restarted
+from the beginning. Any change that a script has made to the Lua state is undone before the next script runs,
+except for changes to a library's local variables.
 
-Python functions are only reachable as upvalues of the sandbox. They must not raise exceptions, because a
-script could catch them. Instead they store the exception in `_problem`, and Lua aborts the script.
+The *sandbox* is the trusted Lua code in this directory. Only the sandbox holds references to Python
+functions, as upvalues. These functions must not raise exceptions, because a script could catch them with
+pcall. Instead, they store the exception in `_problem` and tell the sandbox to abort the script.
 """
 
 from __future__ import annotations
@@ -151,9 +153,10 @@ class Interpreter:
         self._collect()
 
     def fit_into(self, free: int) -> None:
-        """Limit the memory of the next scripts, because the process can get only `free` further bytes.
+        """Set Lua's memory limit for the following scripts, given that the process has `free` bytes left.
 
-        No script may be running. Half of the bytes are left for lupa and for the allocator.
+        The limit is half of Lua's current memory plus `free`, kept between `MEMORY_MIN` and `MEMORY_BYTES`.
+        The other half is a reserve for lupa and the allocator. No script may be running.
         """
         limit = max(MEMORY_MIN, min(MEMORY_BYTES, (self._used() + free) // 2))
         if limit != self._limit:
@@ -169,9 +172,11 @@ class Interpreter:
             self._script(sha, source)
 
     def run(self, sha: bytes, source: bytes, keys: list[bytes], argv: list[bytes], caller: Caller) -> Reply:
-        """Return the script's reply. An error that the script raised is also a reply.
+        """Run an EVAL script, compiling it if necessary, and return its reply.
 
-        Raises CommandError if the script does not compile or runs out of memory, and what `caller` raises.
+        An error that the script raises is returned as an error reply. Raises CommandError if the script does
+        not compile or runs out of memory. If an exception of `caller` aborts the script, that exception is
+        raised again.
         """
         self._caller = caller
         self._source = source
@@ -196,9 +201,10 @@ class Interpreter:
         return self._execute(function, name, keys, argv)
 
     def functions(self, sha: bytes, source: bytes, caller: Caller) -> list[Any]:
-        """Run a library's code again and return its functions. Raises as `run` does.
+        """Run the top-level code of a function library, and return the functions that it registers.
 
-        Each function is a list of name, description or None, and flags.
+        Each function is returned as [name, description or None, flags]. The code runs even if the library is
+        already cached. Raises the same errors as `run`.
         """
         self._caller = caller
         found = self._load_library(sha, source)
@@ -267,9 +273,11 @@ class Interpreter:
         return problem or LuaOutOfMemory(_NO_MEMORY)
 
     def _place_of_return(self, name: bytes | None = None) -> bytes:
-        """Return the source position of `return f(...)`, which Lua does not keep.
+        """Guess the position of a failed tail call, `return f(...)`, for an error message.
 
-        This is the line of the first returned call that contains the name, or else of the first one.
+        Lua keeps no line number for a tail call. So this method searches the script's text for the first tail
+        call that mentions the command `name`, or else for the first tail call of all. The result looks like
+        `user_script:3: `.
         """
         calls = _returned_calls(self._source)
         named = [call for call in calls if name and name.lower() in call[0].lower()]
@@ -312,9 +320,11 @@ class Interpreter:
             self._lua.set_max_memory(self._limit + min(SPARE_BYTES, self._limit // 2))
 
     def _collect(self) -> None:
-        """Free all garbage, which would otherwise count against `maxmemory` until scripts have made more.
+        """Run Lua's garbage collector repeatedly, until it frees hardly any more memory.
 
-        One collection only halves Lua's buffer for concatenations, its stack and its table of strings.
+        One pass is not enough, because each pass only halves Lua's concatenation buffer, its stack and its
+        string table. Without this call, the garbage would keep its memory until later scripts trigger a
+        collection.
         """
         self._unpolled(b"release")
         while True:
@@ -383,9 +393,11 @@ class Interpreter:
             return _ABORTED
 
     def _call(self, *values: Any) -> Any:
-        """Return the reply to a command as a Lua value, or one of the numbers above and its values.
+        """Run a command for `redis.call` or `redis.pcall`, and return its reply in a form for the sandbox.
 
-        The caller has checked that Lua has memory for a short reply.
+        Integers, nulls and short strings are returned directly. Any other outcome is returned as a marker
+        such as `_OK`, `_ERROR` or `_ABORTED`, followed by its data, if any. The sandbox must have checked
+        that Lua has enough memory for a short reply.
         """
         args = []
         for value in values:
@@ -456,10 +468,10 @@ class Interpreter:
 
 
 def _abort_on_panic(runtime: Any) -> None:
-    """Make the process abort where Lua would call exit(1).
+    """Make a Lua panic abort the process with SIGABRT, instead of calling exit(1).
 
-    Memory may run out in a call that lupa makes without protection. After a signal, the node prints where
-    it has crashed. An exit would look like an ordinary shutdown.
+    Lua panics if it runs out of memory in an unprotected call by lupa. After SIGABRT, the node prints a
+    traceback of the crash, whereas an exit would look like an ordinary shutdown.
     """
     thread = str(runtime.eval("tostring(coroutine.create(function() end))"))  # `thread: 0x…`, its address
     library = ctypes.PyDLL(lua51.__file__)
@@ -474,10 +486,13 @@ def _returned_calls(source: bytes) -> list[re.Match[bytes]]:
 
 
 def _has_long_parameters(text: bytes, must_end: Callable[[], bool] = lambda: False) -> bool | None:
-    """Return whether a function has more than 3 parameters before `...`, or None after an abort.
+    """Return whether Lua source text defines a function with more than 3 named parameters followed by `...`.
 
-    Lua 5.1 reserves no stack for them. A call that omits them writes beyond the stack (CVE-2014-5461). Three
-    fit. The patterns take linear time for any text.
+    Such a script must be rejected because of CVE-2014-5461: Lua 5.1 reserves no stack space for these
+    parameters, so a call that omits them writes beyond the stack. Up to three still fit.
+
+    The scan takes linear time for any text. It calls `must_end` regularly, and stops with the result None if
+    that returns True.
     """
     for escape in (b"\\\\", b'\\"', b"\\'"):
         text = text.replace(escape, b"__")

@@ -1,9 +1,9 @@
-"""The state machine: how a committed log entry changes the state, and which replies result.
+"""The state machine: applies a committed log entry to the keyspace, and computes the replies for clients.
 
 Reading order
-    items, entry_codec   what an entry contains, and how it is encoded
-    state_machine        applies one entry: sets the time, expires keys, and calls the applier
-    applier              applies the writes of an entry, both to the real keyspace and to drafts
-    hooks                how a module rejects writes, or adds writes of its own
-    receipts             stores replies in a session, so that a retry after a failover does not write twice
+    items, entry_codec   what a log entry contains, and how it is encoded
+    state_machine        applies one entry: advances the time, removes expired keys, and calls the applier
+    applier              runs the command handler of each write in an entry
+    hooks                lets an optional module reject writes, or add writes of its own
+    receipts             stores replies on every replica, so that a retry after a failover never writes twice
 """

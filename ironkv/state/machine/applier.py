@@ -1,8 +1,10 @@
-"""Applier: applies the items of a log entry to a keyspace. No other code does this.
+"""Applier: runs the writes of a log entry on a keyspace. No other code does this.
 
-The leader, the followers, the replay after a restart and the offline tools all use the applier through
-`StateMachine`. The leader also uses it on a draft, for dry runs and for the writes that precede a script
-(`replication.preparation`). If any of them had a separate implementation, replicas could diverge silently.
+An entry is a list of *items*, most of which are write commands (see `items`). The leader, the followers, the
+replay after a restart and the offline tools all apply them with this class, through `StateMachine`. The
+leader also uses the class on a *draft*, which is a private copy-on-write view of the keyspace, for dry runs
+and for the writes that precede a script (`replication.preparation`). If any of these had a separate
+implementation, replicas could diverge silently.
 
 The result must depend only on the keyspace and the entry, never on the settings of a node. The same rule
 decides how an exception is handled. An error that every replica gets, such as WRONGTYPE, becomes the
@@ -48,7 +50,7 @@ class Applier:
         stamp_ms: int,
         recorder: Recorder | None = None,
     ) -> None:
-        """Prepare to apply one entry. `recorder` is None on a draft, and if nothing records changes."""
+        """Prepare to apply one entry. `recorder` is None on a draft, and if no change feed is recording."""
         self._keyspace = keyspace
         self._recorder = recorder
         self._find_handler: FindHandler = handlers.get
@@ -63,14 +65,17 @@ class Applier:
         """Number of effects that failed here, although they had succeeded on the leader's draft."""
 
     def apply(self, items: Sequence[object]) -> None:
-        """Apply the items of a batch or a decoded entry in order, and append their replies to `replies`.
+        """Run the items of one log entry in order, and append their replies to `replies`.
 
-        A decoded entry contains only lists, which are writes, and integers, which select a database. For
-        example, [[b"SET", b"a", b"1"], 2, [b"DEL", b"b"]] sets `a` in database 0 and deletes `b` in database
-        2. The leader's batch can also contain `Item` objects. For each of those, the leader applies the same
-        write that the followers find in the entry, and then lets the item compute the reply.
+        In an entry that was decoded from the log, each item is either a write command, as a list, or an
+        integer that selects a database. For example, [[b"SET", b"a", b"1"], 2, [b"DEL", b"b"]] sets `a` in
+        database 0 and deletes `b` in database 2.
 
-        Raises FatalError if this node may now differ from the other replicas.
+        The leader passes the items that it has kept in memory instead, and these may include `Item` objects,
+        such as transactions. For an `Item`, this method runs `item.write`, which makes the same changes as on
+        the followers, and then calls `item.reply` for the client's reply.
+
+        Raises FatalError if this node's data may now differ from that of the other replicas.
         """
         keyspace = self._keyspace
         find_handler = self._find_handler
@@ -119,9 +124,10 @@ class Applier:
             encoding_limits.active = encoding_limits.DEFAULT
 
     def _apply_bulk(self, together: BulkHandler, database: Database, calls: list[Args]) -> bool:
-        """Apply many calls of one command with the command's bulk handler, which is faster.
+        """Apply many consecutive calls of one command, such as 100 SETs, with a single call of `together`.
 
-        Return False, without changing anything, if the calls must be applied one by one.
+        That is faster than calling the ordinary handler for each. Return False, without changing anything, if
+        the calls must be applied one by one.
         """
         keyspace = self._keyspace
         if keyspace.observers.want_keys and _is_observed(database, calls):

@@ -1,19 +1,24 @@
-"""Entry codec: encodes and decodes the batch of commands in one Raft entry.
+"""Entry codec: encodes and decodes the data of a Raft log entry, which is a batch of write commands.
 
-    msgpack([1, stamp_ms, [item, …]])      item = [name, arg, …]   a write, its name in upper case
-                                                  | int            database of the following items
-                                                  | ["EXEC", expires_at_ms, [item, …]]   a transaction
-                                                  | ["EFFECTS", [item, …]]   the effects of a script
+    entry = msgpack([1, stamp_ms, [item, …]])
+          | msgpack([2, stamp_ms, [item, …], [receipt, …]])
 
-A transaction is applied as a whole, or not at all if `stamp_ms` >= `expires_at_ms` (0: no limit). It begins
-with the number of its database. A database that is selected inside it applies to this transaction only.
+    item  = [name, arg, …]                       a write command, with its name in upper case
+          | int                                  selects the database for the following items
+          | ["EXEC", expires_at_ms, [item, …]]   a transaction
+          | ["EFFECTS", [item, …]]               the writes that a script has made on the leader
 
-Effects are writes that cannot fail (`state.commands.scripting.effects`). They begin with the number of their
-database.
+The leading number is the version of the format. `stamp_ms` is the leader's timestamp for the entry. Receipts
+tell the replicas which replies to store for retries after a failover (`state.machine.receipts`). Database 0
+is selected at the start of each entry. An entry without items is called a *tick*: it only advances the time.
 
-The first items use database 0. A batch without items is a tick: it only advances the state's time.
-The leading number is the version of the format. An entry with receipts (`state.machine.receipts`) is
-[2, stamp_ms, [item, …], [receipt, …]].
+A transaction is applied as a whole. `expires_at_ms` is the earliest expiry time of its watched keys, or 0 if
+there is none. If `stamp_ms` has reached that time, the transaction is aborted. The first item of a
+transaction selects its database, and no selection inside a transaction affects the items after the
+transaction.
+
+The writes in EFFECTS have already succeeded on the leader, so they are not expected to fail
+(`state.commands.scripting.effects`). They also begin with an item that selects their database.
 """
 
 from __future__ import annotations
@@ -52,10 +57,10 @@ def decode(data: bytes) -> tuple[int, list[Item]]:
 
 
 def decode_all(data: bytes) -> tuple[int, list[Item], list[Any]]:
-    """Return (stamp_ms, items, receipts).
+    """Decode the data of a log entry, and return (stamp_ms, items, receipts).
 
-    Raises FatalError if the version is unknown or the data is not a batch. Replicas that guessed could
-    diverge.
+    Raises FatalError if the data is malformed or has an unknown format version. The node must not guess what
+    such an entry means, because it could then diverge from the other replicas.
     """
     try:
         version, stamp_ms, items, *more = unpack(

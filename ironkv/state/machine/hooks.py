@@ -1,7 +1,8 @@
-"""Hooks of apply: the two ways in which a module takes part in every entry.
+"""Two hooks by which an optional module takes part in applying every log entry.
 
-Both depend only on the replicated state, so every replica, a replay and the offline tools use the same. In a
-plain cluster neither is active, and neither costs a call.
+A `WriteGuard` rejects writes, and a `Recorder` adds writes of its own. Whether a hook is active depends only
+on the replicated state, so all replicas, the replay after a restart and the offline tools use the same hooks.
+In a cluster that does not use these modules, no hook is active and none is called.
 """
 
 from __future__ import annotations
@@ -19,33 +20,42 @@ FindHandler: TypeAlias = Callable[[bytes], Handler | None]
 
 
 class WriteGuard(NamedTuple):
-    """Refuses writes while an entry is applied. It is active while the contents of its table are not None.
+    """A module's check that can reject writes at the moment when their log entry is applied.
 
-    A gate is not enough for a rule that the log itself can switch on. A leader admits writes while earlier
-    entries are not applied yet, and one of those may be that switch. For example:
+    Most writes are rejected by the leader before they are logged. That is not enough for a rule that a log
+    entry can switch on, because the leader may accept a write while that entry is logged but not yet applied.
+
+    A guard belongs to a `Table` of replicated state, and is active while the contents of that table are not
+    None. It works by wrapping the function that finds the handler for a command name. This guard rejects
+    every DEL while the table LOCK is set:
 
         def restrict(lock: Lock, find_handler: FindHandler, items: Sequence[Any]) -> FindHandler:
             return lambda name: refuse if name == b"DEL" else find_handler(name)
 
         GUARD = WriteGuard(LOCK, restrict)
 
-    `refuse` must return its error. A raised one would mean that this version does not know the command's
-    form. The guard of the first module in the list decides first. No guard sees the effects of a script.
+    The handler `refuse` must return its error instead of raising it, because a raised error can be taken for
+    a sign that this version does not support the logged command. Guards are asked in the order of the list of
+    modules. They do not see the writes of a script.
     """
 
     table: Table[Any]
     restrict: Callable[[Any, FindHandler, Sequence[Any]], FindHandler]
-    """(Contents before the entry, lookup, items) -> lookup for this entry.
+    """Takes (the table's contents before the entry, the handler lookup, the items), and returns a lookup.
 
-    Return the same lookup if all items may be applied, because another one turns the bulk handlers off.
+    Return the same lookup if no item needs to be rejected, because any other turns off the bulk handlers.
     """
 
 
 class Recorder(ABC):
-    """Adds writes of its own to one entry. Each entry has a new one while the keyspace has a `recording`.
+    """Base class for code that watches the changes of one log entry, and appends records of them.
 
-    An observer must not write, because it exists on one node only. A recorder runs on every replica, but
-    never on a draft. So it must write only in `append`, where no command of the entry can see the result.
+    Change feeds use this. While the keyspace has a `recording`, every replica creates a new recorder for each
+    entry. So a recorder may write, unlike an `Observer`, which exists on only one node.
+
+    A recorder does not run when the leader executes a script or a dry run ahead of the log. Commands would
+    get different results there if they could see the recorder's writes. So a recorder must write only in
+    `append`, which is called after the entry's last command.
     """
 
     has_notes: bool
@@ -65,4 +75,4 @@ class Recorder(ABC):
 
     @abstractmethod
     def append(self) -> None:
-        """Stop observing, and write. No item follows."""
+        """Stop observing the keyspace, and write the records. This is called after the entry's last item."""

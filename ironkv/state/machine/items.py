@@ -1,19 +1,21 @@
-"""Items: what a batch consists of.
+"""Items: the requests that the leader has collected for its next log entry.
 
-The leader collects requests in a *batch*, and each batch becomes one entry of the log. An item knows more
-than the entry will: how to compute its reply, and what to send to the next leader if this one fails.
+The leader collects the requests of all clients in a *batch*, and each batch becomes one entry of the Raft
+log. An *item* is one element of a batch. Besides what is logged, an item knows how to compute its client's
+reply, and which request to send to the next leader if the batch cannot be logged.
 
-    Args          a write, as the bare list of its arguments. Most items are one, and cost no further object.
-    int           the index of the database for the following items
-    Transaction   writes that are applied together, with reads between them
-    Effects       changes that this node has decided on, such as an eviction
-    Deferred      a reply that is computed at its position in the batch, such as that of a GET behind a SET
-                  of the same client. It is not logged.
-    NeedsState    a request whose writes are not known yet, such as a script. It first runs on a draft of the
-                  state, and a `Prepared` with its effects then takes its place.
+    Args          a write command, as the plain list of its arguments. Most items are of this kind.
+    int           selects the database for the following items
+    Transaction   the commands between MULTI and EXEC
+    Effects       changes that the leader has already worked out, such as an eviction
+    Deferred      a reply that must wait for the same client's earlier writes, such as that of the GET in the
+                  pipeline `SET k v`, `GET k`. It is not logged.
+    NeedsState    a request whose writes are not known yet, such as a script. The leader first runs it on a
+                  *draft*, which is a private copy-on-write view of the keyspace. A `Prepared` item with the
+                  resulting writes then replaces it.
 
-Each item except the index of a database gets exactly one reply, which is how replies find their clients. An
-item joins a batch only together with its estimated cost (`replication.proposals`).
+Every item except an int gets exactly one reply, so replies are matched to clients by their position. Each
+item is added to a batch together with its estimated cost (`replication.proposals`).
 """
 
 from __future__ import annotations
@@ -67,7 +69,7 @@ class Item:
         return None
 
     def logged(self) -> Write | entry_codec.Encoded | None:
-        """Return what the log entry holds for this item, or None. Unlike `write`, that has no reads."""
+        """Return this item as it is written to the log, or None. Unlike `write`, this omits any reads."""
         return self.write
 
     @property
@@ -81,7 +83,7 @@ class Item:
 
     @property
     def source(self) -> Args | Transaction | None:
-        """The request for the next leader if the batch is refused; None if this node can answer it."""
+        """The request to send to the next leader if the batch is not logged; None if it needs no leader."""
         return None
 
     def commands(self) -> Sequence[Args | int]:
@@ -107,7 +109,7 @@ class Transaction(Item):
         self.queued = queued
         """The queued requests, for the next leader; None after WATCH, which no other leader knows of."""
         self.expires_at_ms = 0
-        """Earliest deadline of a watched key in ms, or 0. In an entry from then on, EXEC is aborted."""
+        """Earliest expiry time of a watched key in ms, or 0. EXEC aborts if its entry is not earlier."""
         self.watched: Collection[bytes] = ()
         """Keys that were watched. An eviction that frees memory for the transaction must spare them."""
 
@@ -159,7 +161,7 @@ class Effects(Item):
 
 
 class Deferred(Item):
-    """Reply to a request that follows unacknowledged writes of its client."""
+    """A reply that is computed only after the same client's earlier writes have been applied."""
 
     __slots__ = ("_answer", "_request", "database", "reads")
 
@@ -195,7 +197,10 @@ class Deferred(Item):
 
 
 class KnownReply(Deferred):
-    """Reply that is known already, and only waits for its turn. Its `request` is empty: no log shows it."""
+    """A reply that is already known, but must not overtake the replies to the client's earlier writes.
+
+    Its `request` is empty, so it never appears in SLOWLOG.
+    """
 
     __slots__ = ("_reply",)
 
@@ -213,7 +218,7 @@ class KnownReply(Deferred):
 
 
 class Prepared(Effects):
-    """Result of a script call on a draft: its effects. A subclass has its reply."""
+    """The writes that a script has made on a draft, ready to be logged. Subclasses add the client's reply."""
 
     __slots__ = ("encoded", "is_void", "reply_bytes")
 
@@ -284,11 +289,11 @@ class Later(Enum):
 
 
 Outcome: TypeAlias = Prepared | Args | Transaction | Later
-"""Result of a script call. A write or a transaction has only had a dry run, and is logged like any other."""
+"""Result of running an item on a draft. After a mere dry run, it is the original write or transaction."""
 
 
 class NeedsState(Item):
-    """Request that runs once, on the leader, when all earlier entries are applied."""
+    """A request, such as a script, that the leader runs on a draft once all earlier entries are applied."""
 
     __slots__ = ("original",)
 
@@ -324,7 +329,7 @@ class NeedsState(Item):
 
 
 class DraftRead(NeedsState):
-    """Read whose reply must be in a receipt (`receipts`), and so be known before the entry is logged."""
+    """A read that runs on a draft, because its reply must be logged for retries (see `receipts`)."""
 
     __slots__ = ("_answer",)
 

@@ -1,8 +1,11 @@
-"""Append-only files: commands as clients send them, with the number of their database before the first one.
+"""Reads the append-only files (AOF) of Redis, for importing their data.
 
-Redis 7 has a directory with a manifest and several files: a base, which may be an RDB file, and the commands
-after it. Older versions have one file, which may begin with an RDB file. Lines that begin with # hold the
-time of the next commands.
+An AOF is a sequence of commands in RESP, as a client would send them, with SELECT for choosing the database.
+Lines that begin with # are timestamps, and are skipped.
+
+Redis 7 keeps a directory with several files, which a manifest lists: a base file, which may be in RDB format,
+and incremental files with the later commands. Older versions have a single file, which may begin with data in
+RDB format.
 """
 
 from __future__ import annotations
@@ -20,9 +23,10 @@ _ARGUMENTS_MAX: Final = 1 << 25
 
 
 def parts(manifest: str) -> list[str]:
-    """Return the names of the current files in a manifest, in order. Raises Corrupt.
+    """Parse an AOF manifest, and return the names of the files to load, in order. Raises Corrupt.
 
-    A line is `file NAME seq NUMBER type b`, with type b for the base, i for commands, and h for old files.
+    Each line has the form `file NAME seq NUMBER type TYPE`. The type is `b` for the base file, `i` for an
+    incremental file, or `h` for an obsolete file, which is left out.
     """
     found: list[tuple[int, str]] = []
     for line in manifest.splitlines():
@@ -70,9 +74,11 @@ def _number(line: bytes, mark: bytes) -> int:
 
 
 def complete(source: ByteSource) -> Iterator[tuple[int, list[list[bytes]]]]:
-    """Yield (offset of the end, commands) for each command or transaction that is complete.
+    """Yield the commands of an AOF, with the commands between MULTI and EXEC grouped together.
 
-    Raises Truncated if the last one is not, and Corrupt.
+    Each result is (the file offset just after the group, a list of commands). A command outside a transaction
+    is a group of its own. Raises Truncated if the file ends within a command or a transaction, and Corrupt
+    for other damage.
     """
     transaction: list[list[bytes]] | None = None
     for command in commands(source):

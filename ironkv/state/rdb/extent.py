@@ -1,8 +1,9 @@
-"""Extent of a DUMP payload: upper bounds of what loading it creates, found without loading it.
+"""Estimates how much data a RESTORE payload contains, without decoding the payload.
 
-Admission must know the cost of a RESTORE before the command is logged. The size of the payload is no
-measure of that cost: a compressed string may be 88 times as long as its data, and may hold an element in
-every second byte.
+The leader must know the cost of a RESTORE before it logs the command, because every replica then has to
+execute it. The payload's size does not show that cost: a compressed string may expand to 88 times its size,
+and the result may hold an element in every second byte. So this module computes upper bounds for the
+decompressed bytes and the number of elements, which it calls the payload's *extent*.
 """
 
 from __future__ import annotations

@@ -1,21 +1,20 @@
-"""RDB files, such as `dump.rdb`.
+"""Reads and writes whole RDB files, such as `dump.rdb`, with only one key in memory at a time.
 
-A file begins with REDIS and a version of four digits. Then come records, each after a code of one byte:
+A file begins with REDIS and a version of four digits. Records follow, each starting with one of these bytes:
 
-    type   a key and its value
-    0xFC   the deadline of the next key, in ms (8 bytes); 0xFD has it in seconds (4 bytes)
-    0xF8   the idle time of the next key; 0xF9 has its use count
-    0xF3   what modules have attached to the next key
+    type   a key and its value; the byte is the number of the value's type
+    0xFC   the expiry time of the next key, in ms (8 bytes); 0xFD has it in seconds (4 bytes)
+    0xF8   the LRU idle time of the next key; 0xF9 has its LFU counter
+    0xF3   metadata that Redis modules have attached to the next key
     0xFE   the number of the database of the following keys
-    0xFB   a hint: two counts of the keys of that database; 0xF4 has those of a slot
+    0xFB   the numbers of keys and of TTLs in that database, as a hint; 0xF4 has those of a hash slot
     0xFA   a name and a value that describe the server that wrote the file
-    0xF5   a library of functions
-    0xF7   data of a module that belongs to no key
-    0xF2   field names that later hashes refer to
-    0xFF   the end, followed by a CRC-64, or by 0 for none
+    0xF5   a function library
+    0xF7   data of a Redis module that belongs to no key
+    0xF2   a list of field names that later hashes refer to
+    0xFF   the end of the file, followed by a CRC-64, or by 0 if there is no checksum
 
 Files of Valkey 9 begin with VALKEY and three digits. In these, 0xF3 marks slots that were being imported.
-Reader and writer hold one key in memory at a time.
 """
 
 from __future__ import annotations
@@ -86,9 +85,10 @@ class RdbReader:
     def __init__(
         self, stream: BinaryIO, on_unsupported: Callable[[UnsupportedKey], object] | None = None
     ) -> None:
-        """Begin to read. `on_unsupported` gets each key of a type that IronKV does not have.
+        """Prepare to read an RDB file from `stream`.
 
-        Without it, such a key is an error.
+        A key whose type IronKV does not support is skipped and passed to `on_unsupported`. Without that
+        callback, such a key raises Unsupported.
         """
         self._source = ByteSource(more=stream.read)
         self._on_unsupported = on_unsupported
@@ -110,9 +110,9 @@ class RdbReader:
         self._deadline_ms: int | None = None
 
     def skip_documents_above(self, size: int, on_skipped: Callable[[int, bytes, int], object]) -> None:
-        """Skip documents of more than `size` encoded bytes, whose decoding could exhaust the memory.
+        """Skip JSON documents of more than `size` encoded bytes, because decoding them could exhaust memory.
 
-        `on_skipped` gets the database, the key and the size of each.
+        `on_skipped` is called for each of them, with its database, its key and its size.
         """
         self._source.document_bytes_max = size
         self._on_oversized = on_skipped
@@ -301,11 +301,13 @@ def write(
     libraries: Iterable[bytes] = (),
     version: int = VERSION,
 ) -> int:
-    """Write a file and return its number of keys.
+    """Write a complete RDB file to `stream`, and return the number of keys written.
 
-    `items` are (database, key, value, deadline in ms or None), and `libraries` the texts of function
-    libraries. `version` is 10 to 12, or 80. Redis 7.0 and Valkey can read 10, only Redis 7.4 and later 12,
-    and only Valkey 9 and later 80.
+    Each of `items` is (database, key, value, absolute expiry time in ms or None). `libraries` are the source
+    texts of function libraries, and `aux` has the file's metadata fields.
+
+    `version` is the RDB version: 10, 11, 12 or 80. Redis 7.0 and Valkey can read version 10. Version 12 needs
+    Redis 7.4 or later, and version 80 needs Valkey 9 or later.
     """
     writer = RdbWriter(stream.write, aux or {}, version)
     for library in libraries:

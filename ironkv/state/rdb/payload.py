@@ -1,9 +1,11 @@
-"""Payloads of DUMP and RESTORE: a value, the RDB version, and a checksum.
+"""Encodes and decodes the payloads of DUMP and RESTORE, and of FUNCTION DUMP and FUNCTION RESTORE.
 
-    type (1)  value  version (2, little-endian)  CRC-64 (8, little-endian)
+The payload of a key has four parts:
 
-Before the type, Redis 8.6 and later may write 0xF3 and what modules have attached to the key. Payloads of
-FUNCTION DUMP contain 0xF5 and the text of each library instead of type and value.
+    type (1 byte)   value   RDB version (2 bytes, little-endian)   CRC-64 (8 bytes, little-endian)
+
+Redis 8.6 and later may put the byte 0xF3 and the key's module metadata before the type. In a payload of
+FUNCTION DUMP, the type and the value are replaced by the byte 0xF5 and the source text for each library.
 """
 
 from __future__ import annotations
@@ -60,10 +62,11 @@ def _version_of(payload: bytes) -> int:
 
 
 def with_deadlines_in_range(payload: bytes) -> bytes:
-    """Return a payload whose field deadlines RESTORE accepts.
+    """Return a DUMP payload in which no hash field has a later expiry time than IronKV supports.
 
-    Valkey allows later deadlines of hash fields than IronKV. They become the latest that IronKV allows, so
-    that a migration does not stop at such a key. Any other payload is returned as it is.
+    Valkey allows later expiry times for hash fields than IronKV. RESTORE would reject such a hash, and a
+    migration would stop at its key. So these times are reduced to IronKV's maximum. A payload that is not a
+    Valkey hash with field TTLs is returned unchanged.
     """
     if payload[:1] == bytes((HASH_VALKEY,)) and is_whole(payload):
         with contextlib.suppress(Corrupt):  # RESTORE reports it
@@ -90,10 +93,11 @@ def check_limits(payload: bytes, old: Value | None, limits: WriteLimits) -> None
 
 
 def load(payload: bytes, *, clamps: bool = False, level: int | None = None) -> Value:
-    """Return the value of a payload, which `is_whole` must have checked. Raises Corrupt.
+    """Decode a DUMP payload and return its value. Check the payload with `is_whole` first.
 
-    Code that applies an entry must pass the cluster's feature level (see `values.find_decoder`). For
-    `clamps`, see `hash_type.hash_of_valkey`.
+    `level` is the cluster's feature level. It must be given while a log entry is applied, so that a type that
+    not all replicas support yet is rejected on all of them. With `clamps`, field expiry times from Valkey
+    that exceed IronKV's maximum are reduced instead of rejected. Raises Corrupt.
     """
     kind, source = open_value(payload)
     value = ValueReader(_version_of(payload), clamps=clamps, level=level).read(kind, source)
@@ -103,9 +107,9 @@ def load(payload: bytes, *, clamps: bool = False, level: int | None = None) -> V
 
 
 def load_libraries(payload: bytes) -> Iterator[bytes]:
-    """Yield the texts of the libraries in a payload, which `is_whole` must have checked.
+    """Yield the source text of each library in a FUNCTION DUMP payload.
 
-    Raises Corrupt, in Redis's words.
+    Check the payload with `is_whole` first. Raises Corrupt, with the same message that Redis would give.
     """
     source = ByteSource(payload[:-_FOOTER])
     while not source.is_at_end():

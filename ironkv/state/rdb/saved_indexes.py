@@ -1,14 +1,17 @@
-"""Saved indexes: what can be told about the search indexes in an RDB file without knowing their layout.
+"""Extracts the names and aliases of the RediSearch indexes in an RDB file.
 
-Redis stores the definitions as data of the module type `ft_index0`. Their layout changes often: it has the
-versions 24, 25 and 27 in Redis 8.0, 8.4 and 8.10. So IronKV does not read definitions from a file. But the
-frame around them is the same in all these versions:
+An import needs the names to report which indexes it leaves out. It needs the aliases because FT.INFO does not
+show them.
 
-    when   number of indexes   for each: name  flags  number of fields  first field  …  number n  n aliases
+Redis stores the index definitions as data of the module type `ft_index0`. Their format changes often (it has
+the versions 24, 25 and 27 in Redis 8.0, 8.4 and 8.10), so IronKV does not parse them. It relies only on the
+outline that all these versions share:
 
-That suffices to name the indexes that an import leaves out, and to find the aliases, which FT.INFO does not
-show. The frame is known from the source code of RediSearch. It was checked on the files of RediSearch 2.0 to
-8.0 in that project's tests, none of which has an alias.
+    a flag, the number of indexes, and then for each index:
+        name, flags, number of fields, first field, … (not parsed) …, number of aliases, aliases
+
+This outline comes from the source code of RediSearch. It was checked against the files of RediSearch 2.0 to
+8.0 in that project's tests, but none of those files has an alias.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""One value of any type in RDB: its type number, then its contents.
+"""Encodes and decodes one value of any type in RDB format: a type number, followed by the contents.
 
-This module only finds the codec, which belongs to the definition of the value's type.
+The functions here only dispatch. The code for each data type is in `state.types.definitions`.
 """
 
 from __future__ import annotations
@@ -26,14 +26,15 @@ def version_for(value: Value, version: int = VERSION) -> int:
 
 
 def find_decoder(rdb_id: int | ModuleId, level: int | None = None) -> RdbDecoder | None:
-    """Return the decoder for a type number or for a module's type, or None if there is none.
+    """Return the decoder for an RDB type number or a Redis module's type, or None if there is none.
 
-    Code that applies an entry must pass the cluster's feature level. A type that a higher level has added
-    then counts as unknown, as it does on the members that still run an older version. Otherwise a RESTORE
-    during an upgrade would create the key on some replicas and fail on the others.
+    While a log entry is applied, the caller must pass the cluster's feature level as `level`. A type that was
+    added at a higher level is then treated as unknown, just as on members that still run an older version.
+    Otherwise a RESTORE during a rolling upgrade would succeed on some replicas and fail on others.
 
-    For the same reason, a build that omits a module with a value type must not treat an unknown type of a
-    Redis module as an error of the client. With a `level`, this raises UnknownData then.
+    Replicas could also diverge if this build of IronKV omits an optional module with a data type, which other
+    replicas may have. So if such a build is given a `level` and an unknown module type, this function raises
+    the fatal error UnknownData instead of returning None.
     """
     value_type = TYPES_BY_RDB_ID.get(rdb_id)
     is_of_unknown_module = value_type is None and isinstance(rdb_id, ModuleId)
@@ -45,9 +46,11 @@ def find_decoder(rdb_id: int | ModuleId, level: int | None = None) -> RdbDecoder
 
 
 def decode(kind: int, source: ByteSource, level: int | None = None) -> Value:
-    """Read a value with the type number `kind`. Raises Corrupt. For `level`, see `find_decoder`.
+    """Read a value with the RDB type number `kind` from `source`. Raises Corrupt.
 
-    This knows nothing of RDB versions and modules. `versions.ValueReader` does.
+    `level` is the cluster's feature level, above which a type counts as unknown (see `find_decoder`). Most
+    callers should use `versions.ValueReader` instead, which also handles module types, and type numbers whose
+    meaning depends on the RDB version.
     """
     if kind in (MODULE_1, MODULE_2):
         raise Corrupt(f"a value of the module {ModuleId.from_number(source.length()).name} cannot be read")

@@ -1,13 +1,15 @@
-"""RDB versions of Redis and Valkey, and the value types that only some of them have.
+"""The RDB versions of Redis and Valkey, and the value types that only some versions have.
+
+Each version number belongs to these releases:
 
     10  Redis 7.0      12  Redis 7.4 to 8.4      14  Redis 8.8       80  Valkey 9.0 and 9.1
     11  Redis 7.2      13  Redis 8.6             15  Redis 8.10
 
-Valkey 7 and 8 write version 11. Up to type 21, both projects mean the same. Above that, a number may have two
-meanings, so a `ValueReader` knows the version.
+Valkey 7 and 8 write version 11. The type numbers up to 21 have the same meaning in Redis and Valkey. A higher
+number may mean different things in the two, so a `ValueReader` must be told the RDB version.
 
-Redis 8.10 stores hashes with the same field names as templates. A template is a list of field names. Such a
-hash contains the names itself, or the number of a template earlier in the file.
+Redis 8.10 can store a hash with a *template*, which is a list of field names that many hashes share. Such a
+hash either includes its template, or refers by number to a template earlier in the file.
 """
 
 from __future__ import annotations
@@ -98,10 +100,11 @@ class ValueReader:
         self._templates[number] = [source.string() for _ in range(source.length())]
 
     def _read_templated_hash(self, kind: int, source: ByteSource) -> Value:
-        """Read a hash in one of four forms.
+        """Read a hash that Redis 8.10 has stored with a template. `kind` selects one of four formats.
 
-        The field names are either given or referred to by the number of a template. The values are either
-        separate strings, or a listpack that begins with the number of the template.
+        The formats differ in two ways. The field names are either included, or are those of an earlier
+        template with a given number. The values are either separate strings, or one listpack whose first
+        element is the template's number.
         """
         if kind == _TEMPLATE_ARRAY:
             fields = _read_fields(source)

@@ -1,15 +1,17 @@
-"""Tables: the replicated state outside the keys.
+"""Tables: the parts of the replicated state that are not keys, such as users and cached scripts.
 
 Reading order
-    table                      what each table must provide
-    registry                   the list of all tables, and the two ways to change one
-    views                      what the core reads from the tables of modules
+    table             the base class of all tables
+    registry          the list of all tables, and the two ways to change one
+    views             the interfaces through which the core reads the tables of optional modules
 
 The tables
-    scripts, refused_scripts   the script cache, and an obsolete table that old snapshots may hold
-    users, libraries           ACL users and function libraries; `size_limits` bounds these and the scripts
-    encoding_limits            the sizes at which a value changes its encoding
-    feature_level              which commands and results all members can apply
-    sessions                   the replies that let a request be sent again and happen once
-    master_name                the name under which Sentinel knew the source of a migration
+    scripts           the script cache of EVALSHA
+    users, libraries  ACL users and function libraries; `size_limits` bounds these and the scripts
+    encoding_limits   the sizes at which a value changes its encoding
+    keyspace_events   the value of notify-keyspace-events
+    feature_level     which commands and formats all members support during a rolling upgrade
+    sessions          stored replies, so that a request that is retried after a failover runs only once
+    master_name       the Sentinel master name of a Redis server from which the data was migrated
+    refused_scripts   an obsolete table that old snapshots may contain
 """

@@ -1,9 +1,12 @@
-"""Encoding limits: sizes at which a value changes its encoding, such as `hash-max-listpack-entries`.
+"""The sizes at which a value changes its encoding, such as `hash-max-listpack-entries`.
 
-The encoding shows in more than OBJECT ENCODING: the order of HGETALL and the choice of SPOP depend on it. So
-replicas must agree, and the limits are part of the state. A log entry changes them, and snapshots keep them.
-Before an entry is applied, `active` is set to the limits of its keyspace. Values read `active`, because
-they do not know their keyspace, and an argument would have to accompany every change of every element.
+The encoding affects more than OBJECT ENCODING: the order of HGETALL and the member that SPOP chooses depend
+on it. So all replicas must use the same limits. They are therefore replicated state, which log entries change
+and snapshots store, and not settings of a node.
+
+Data structures such as `Hash` read the limits from the global variable `active`, which the state machine sets
+before it applies a log entry. A global is used because a value has no reference to its keyspace, and the
+limits would otherwise have to be passed with every change of an element.
 """
 
 from __future__ import annotations

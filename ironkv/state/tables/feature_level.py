@@ -1,12 +1,13 @@
-"""Feature level: a number that says which commands and results all cluster members can apply.
+"""Feature level: a number that says which commands and behaviours all members of a cluster support.
 
-During a rolling upgrade, old and new nodes apply the same log. If the leader logged something new at once,
-the old nodes would stop, or compute another state. So each such change has a level, and is used only once the
-cluster has reached that level.
+During a rolling upgrade, old and new nodes apply the same log. If a new leader logged a new command
+immediately, or gave an old command a new result, the old nodes would stop or diverge. So each such change is
+assigned a level, and takes effect only once the cluster has reached that level.
 
-A version supports the levels from `OLDEST` to `LEVEL`. The level in use is state (`Keyspace.feature_level`).
-The leader raises it by a log entry, once all members support a higher one (`replication.feature_level`).
-docs/decisions/0058-oldest-supported-version.md explains which old data still loads.
+This version of IronKV supports the levels from `OLDEST` to `LEVEL`. The cluster's current level is part of
+the replicated state (`Keyspace.feature_level`). The leader raises it with a log entry, once all members
+support a higher one (`replication.feature_level`). docs/decisions/0058-oldest-supported-version.md explains
+which old data can still be loaded.
 """
 
 from __future__ import annotations

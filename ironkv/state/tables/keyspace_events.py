@@ -1,7 +1,7 @@
-"""Keyspace events: the value that CONFIG SET has given to notify-keyspace-events.
+"""The value that CONFIG SET has given to notify-keyspace-events, replicated to all nodes.
 
-Applications send this CONFIG SET themselves, once, to the node at which they are connected. If it changed
-only that node, they would silently lose their notifications at the next failover.
+Applications typically send this CONFIG SET themselves, once, to the node that they are connected to. If it
+changed only that node, they would silently lose their notifications at the next failover.
 """
 
 from __future__ import annotations
@@ -10,9 +10,10 @@ from ironkv.state.tables.table import Table, TableFields
 
 
 class KeyspaceEventsTable(Table[str | None]):
-    """Letters of the event classes. None until the first CONFIG SET: each node's own setting then applies.
+    """The cluster-wide value of notify-keyspace-events, such as `KEA`.
 
-    An empty string is a value like any other. It turns the events off, whatever the settings say.
+    The value is None until the first CONFIG SET, and each node then uses its own configuration. An empty
+    string is different: it turns notifications off on all nodes.
     """
 
     for_all_shards = True

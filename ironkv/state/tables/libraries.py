@@ -1,6 +1,7 @@
-"""Function libraries, loaded by FUNCTION LOAD and called by FCALL. They are part of the state.
+"""The function libraries that FUNCTION LOAD has added, as part of the replicated state.
 
-The functions that a library has registered are stored beside its text. So no code has to run to list them.
+Each library is stored with its source text and with the list of functions that it has registered. So FUNCTION
+LIST needs to run no Lua code.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Master name: the name by which the clients of a migrated Redis asked Sentinel for their server.
+"""The Sentinel master name, such as `mymaster`, of the Redis server from which the data was migrated.
 
-A migration from Sentinel sets the name, and the name outlasts that migration. The nodes answer SENTINEL
-commands for it, so these clients need new addresses, but no new name.
+A migration from Redis with Sentinel stores the name, and it stays after the migration. IronKV's nodes answer
+SENTINEL commands for this name. So applications that use Sentinel only need to be given the addresses of the
+IronKV nodes, and can keep their master name.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Refused scripts: an obsolete table, which is only kept so that old data has the same digest.
+"""An obsolete table of Lua scripts that older versions refused to run after a crash.
 
-`state.commands.scripting.refused_scripts` has the commands that refuse and allow a script.
+The table is kept only so that data from those versions still has the same digest, which replicas compare.
+`state.commands.scripting.refused_scripts` applies the old log entries that change it.
 """
 
 from __future__ import annotations

@@ -1,14 +1,15 @@
-"""The list of all tables, and their contents in one keyspace.
+"""The list of all tables, and the class that holds their contents for one keyspace.
 
-There are two ways to change a table, and both report the change to the observers of the keyspace:
+A *table* is replicated state outside the keys, such as the ACL users. There are two ways to change a table,
+and both notify the components that observe the keyspace:
 
-    keyspace.tables.master_name = b"mymaster"                     # new contents
-
-    with keyspace.tables.changing(Tables.users) as users:         # a change in place
+    keyspace.tables.master_name = b"mymaster"                     # replace the contents
+    with keyspace.tables.changing(Tables.users) as users:         # change the contents in place
         users[name] = user
 
-Never change contents in place outside of `changing`. A draft shares the contents with its keyspace until
-`changing` copies them. So the leader would change its real state before the entry is committed.
+Never change the contents in place without `changing`. The leader runs some commands on a *draft*, a private
+view of the keyspace, before it logs them. A draft shares each table with the real keyspace until `changing`
+copies it. So a direct change would alter the leader's real state before anything is committed.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class Tables:
     def __init__(
         self, on_change: Callable[[Table[Any], Any], None] | None = None, below: Tables | None = None
     ) -> None:
-        """Create empty tables, or those of a draft, which begin with the contents of the tables `below`.
+        """Create empty tables. For a draft, pass the real tables as `below` to start with their contents.
 
         `on_change` is called after each change, with the table and the object that held its contents before.
         """

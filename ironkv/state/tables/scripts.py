@@ -19,10 +19,11 @@ EVALUATED_MAX: Final = 500
 
 @dataclass(slots=True)
 class ScriptCache:
-    """Scripts by their SHA-1, in lowercase hexadecimal digits.
+    """The texts of scripts, by their SHA-1 in lowercase hexadecimal digits.
 
-    A *loaded* script came from SCRIPT LOAD, and stays until SCRIPT FLUSH. An *evaluated* script came only
-    from EVAL. The oldest of those are removed, because some applications generate a new text for each call.
+    A *loaded* script came from SCRIPT LOAD, and stays until SCRIPT FLUSH. An *evaluated* script was only ever
+    sent with EVAL. The number and size of evaluated scripts are limited, and the oldest are evicted, because
+    some applications generate a new script for each call.
     """
 
     texts: dict[bytes, bytes] = field(default_factory=dict)

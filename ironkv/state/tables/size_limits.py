@@ -1,10 +1,11 @@
-"""Size limits: how large users, libraries, cached scripts and the definitions of indexes may be in total.
+"""Limits on the total size of users, function libraries, cached scripts and search index definitions.
 
-Unlike keys, they are never evicted or divided: a snapshot encodes them in one piece, and every shard gets a
-copy of the users and libraries. Without a limit, one client could make that piece larger than the memory of
-all nodes.
+Unlike keys, this data is not evicted under memory pressure, and a snapshot encodes all of it in one piece.
+Every shard also gets a copy of the users and libraries. Without limits, one client could make this data
+larger than the memory of the nodes.
 
-The limits are constants, because all replicas must agree on them. Changing one needs a feature level.
+The limits are constants instead of settings, because all replicas must agree on them. Changing one requires a
+new feature level, so that it takes effect only when all nodes are upgraded.
 """
 
 from __future__ import annotations
@@ -26,9 +27,11 @@ ENTRY_BYTES: Final = 64
 
 
 def check_total(what: str, before: int, after: int, limit: int, remedy: str) -> None:
-    """Raise CommandError if a change makes `what` larger than the limit. All sizes are in bytes.
+    """Raise CommandError if a change would grow the total size of `what` beyond `limit` bytes.
 
-    A state that an upgrade has brought along may exceed one. Only a change that enlarges it fails.
+    `before` and `after` are the totals without and with the change. Data from an older version may already
+    exceed the limit, so a change that does not increase the total is always allowed. `what` and `remedy` go
+    into the error message.
     """
     if after > max(before, limit):
         raise CommandError(f"ERR {what} would take {after} bytes, above the limit of {limit}: {remedy}")

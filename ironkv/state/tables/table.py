@@ -1,18 +1,18 @@
-"""The interface of a table: one kind of replicated state that is not a key, such as the ACL users.
+"""The base class of tables. A *table* is one kind of replicated state outside the keys, such as the users.
 
-A `Table` describes its contents but does not hold them, like a column of a database. `Tables.users` is the
-description, and `keyspace.tables.users` are the users of one keyspace. So the contents can be whatever suits
-them best: a dict, a number, a frozen struct, or an object of their own class.
+A `Table` object describes how to create, copy and serialize the data, but does not hold the data, which is
+called its *contents*. For example, `Tables.users` is the `Table`, and `keyspace.tables.users` are the users
+of one keyspace. The contents can have any type, such as a dict, a number or a custom class.
 
-A module keeps its description in a constant, and names that in `Module.tables`:
+An optional module keeps its `Table` in a constant, and lists that in `Module.tables`:
 
     ALIASES = AliasesTable(16, "aliases")
-
     aliases = ALIASES.of(keyspace)
     keyspace.tables.replace(ALIASES, {**aliases, name: key})
 
-Snapshots, digests, drafts, flushes, shards, migrations and the offline tools know no particular table. They
-loop over `registry.TABLES` and call the methods below. docs/internals/recipes.md shows how to add a table.
+Generic code, such as that of snapshots and FLUSHALL, loops over `registry.TABLES` and calls the methods
+below. So does a *draft*, the private view of the keyspace on which the leader runs scripts and dry runs.
+docs/internals/recipes.md shows how to add a table.
 """
 
 from __future__ import annotations
@@ -54,10 +54,10 @@ class Table(ABC, Generic[T]):
     """
 
     def __init__(self, position: int, name: str = "") -> None:
-        """Describe a table. One that is declared in `registry.Tables` gets its name from there.
+        """Create a table's description. `name` may be omitted for an attribute of `registry.Tables`.
 
-        `position` orders the fields in a snapshot, so it determines the digest and must never change. A new
-        table takes the next free number.
+        `position` is the table's place in the order in which a snapshot stores the tables. It must never
+        change, because replicas compare digests of that data. A new table takes the next unused number.
         """
         self.position = position
         if name:
@@ -69,18 +69,20 @@ class Table(ABC, Generic[T]):
 
     @abstractmethod
     def to_fields(self, contents: T) -> TableFields:
-        """Return the contents for a snapshot. Equal contents must give equal bytes on every replica.
+        """Serialize the contents for a snapshot, as a dict of named values that MessagePack can encode.
 
-        Return no fields for empty contents. An older version refuses a snapshot with an unknown field, and
-        the fields are part of the digest. So a table that is unused must leave no trace.
+        Equal contents must be encoded to the same bytes on every replica, because replicas compare digests.
+        Return an empty dict if the table is empty. An older version of IronKV rejects a snapshot with a name
+        that it does not know, so a table that was never used must not appear in snapshots.
         """
 
     @abstractmethod
     def from_fields(self, fields: TableFields) -> T:
-        """Remove this table's fields from those of all tables, and return the contents that they describe.
+        """Rebuild the contents from a snapshot. This is the reverse of `to_fields`.
 
-        Strings arrive as bytes, and tuples as lists. Raises ValueError, TypeError or LookupError if a field
-        is not valid.
+        `fields` holds the values of all tables. The method must remove its own from that dict, so that the
+        caller can detect leftover values of an unknown table. Strings arrive as bytes, and tuples as lists.
+        Raises ValueError, TypeError or LookupError if a value is not valid.
         """
 
     def copy(self, contents: T) -> T:
@@ -88,9 +90,10 @@ class Table(ABC, Generic[T]):
         return deepcopy(contents)
 
     def after_flush(self, contents: T, databases: Container[int]) -> T:
-        """Return the contents after FLUSHDB or FLUSHALL has emptied the databases with these indexes.
+        """Return the contents as they should be after FLUSHDB or FLUSHALL has emptied `databases`.
 
-        Do not change `contents` in place, because a draft may share them with its keyspace.
+        To remove something, return a new object. Changing `contents` in place is not allowed, because on a
+        draft they may still be shared with the real keyspace.
         """
         return contents
 
@@ -106,11 +109,11 @@ class Table(ABC, Generic[T]):
         """Raise CommandError if SWAPDB must not swap the databases with these indexes."""
 
     def obstacle_to_sharding(self, contents: T) -> str:
-        """Return why these contents keep a cluster from becoming a shard, and the remedy; or nothing."""
+        """Return why a cluster with these contents cannot become a shard, with the remedy, or else ""."""
         return ""
 
     def missing_in_rdb(self, contents: T) -> str:
-        """Return what an RDB file lacks although its reader would expect it, for a warning; or nothing."""
+        """Return a warning if an exported RDB file would lack these contents unexpectedly, or else ""."""
         return ""
 
     def is_empty(self, contents: T) -> bool:

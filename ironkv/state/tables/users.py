@@ -1,7 +1,7 @@
-"""ACL users, as in Redis: which commands, keys and channels a user may use. They are part of the state.
+"""The ACL users, with the commands, keys and channels that each may use, as part of the replicated state.
 
-`state.commands.acl.rules` parses the words of a rule. `state.commands.acl.permissions` checks what a user may
-do.
+This file has only the data classes. `state.commands.acl.rules` parses the rules of ACL SETUSER, and
+`state.commands.acl.permissions` checks a request against a user's permissions.
 
 https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/
 """

@@ -1,15 +1,16 @@
-"""Views: the three facts that the core reads from the tables of modules.
+"""The three interfaces through which the core reads replicated state that belongs to optional modules.
 
-Most tables concern only their own commands. But a few change how all commands behave: a key may belong to
-another shard, or may not expire. The core must know such a fact, but not the module behind it. So a table
-names the view that it fills (`Table.view`), and `Tables` offers that view as an attribute. It is None in
-a plain cluster, and reading it calls no function:
+Most of a module's state concerns only the module's own commands. But some state changes how all commands
+behave: for example, a key may belong to another shard, or may not expire during a migration. The core must
+know these facts without importing the module. So a module's table (`Table`) can provide a *view*: an object
+with one of the protocols below, which the core finds as an attribute of `keyspace.tables`. The attribute is
+None if the feature is not in use:
 
     ownership = keyspace.slot_ownership
     if ownership is not None and not ownership.served[slot]:
         raise ownership.refusal(slot)
 
-A view follows from the table's contents alone, so every replica and every draft has the same.
+A view is computed only from the table's contents, so it is the same on every replica.
 """
 
 from __future__ import annotations
@@ -62,10 +63,11 @@ class SlotOwnership(Protocol):
 
 
 class Upstream(Protocol):
-    """Another server that alone decides which keys there are.
+    """The Redis server from which this cluster is being migrated, and whose writes it replicates.
 
-    Meanwhile the time of the state stands still at `NO_EXPIRY_MS`, nothing is evicted, and scripts cannot
-    write. A key that this cluster removed by itself would be missing for the other server's next write.
+    While there is an upstream, only that server may remove keys. If this cluster removed a key by itself, the
+    upstream's next write to the key would give a different result here. So no key is evicted, scripts cannot
+    write, and the keyspace's time is frozen at `NO_EXPIRY_MS`, so that no key expires.
     """
 
     @property
@@ -90,9 +92,10 @@ class Upstream(Protocol):
 
 
 class Recording(Protocol):
-    """Streams to which any entry may append, although no command names them (`state.machine.hooks.Recorder`).
+    """The streams in which change feeds record the changes of other keys (`state.machine.hooks.Recorder`).
 
-    Eviction spares these streams, and a WATCH cannot tell from the commands in flight that one is unchanged.
+    Any log entry may append to these streams, even if none of its commands names them. So WATCH cannot
+    conclude from the pending commands that such a stream is unchanged. These streams are also never evicted.
     """
 
     def streams_in(self, database: int) -> set[bytes]:

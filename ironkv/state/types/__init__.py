@@ -1,15 +1,15 @@
-"""The types of values: data structures without commands, and all that other code must know about each type.
+"""The data types of Redis as data structures. The commands that use them are in `state.commands`.
 
 Reading order
-    values                what a value offers: `bytes` for a string, a `Structure` for any other type
-    value_types           the table of types, through which all generic code handles values
-    definitions           the entries of that table: RDB, import, export, listings and the console
-    hashes, lists, sets, zsets, streams   the structures
-    field_expiry          hashes whose fields have deadlines
-    packing               small collections as strings of bytes, while they are not in use
-    overlay               cheap copies of large collections, for drafts
-    sparse_tables         shrinks the hash tables that deletes have emptied
-    bits, hyperloglog, geohash   computations on strings and on scores
-    write_limits          the sizes that the leader allows a write to create
-    recent                caches of parsed arguments, which a node clears when it returns memory
+    values            the interface of a value: `bytes` for a string, and `Structure` for any other type
+    value_types       the registry of types, used by code that handles values of any type
+    definitions       one class per type that says how to copy, export, import and display its values
+    hashes, lists, sets, zsets, streams   the data structures
+    field_expiry      hashes whose fields have TTLs
+    packing           stores a small collection as one bytes object while it is not in use
+    overlay           copy-on-write dicts and lists, so that a script can work on a cheap copy of a value
+    sparse_tables     shrinks a dict after most of its items were deleted
+    bits, hyperloglog, geohash   the algorithms of bitmaps, HyperLogLogs and GEO commands
+    write_limits      limits on the size of values, which the leader checks before it logs a write
+    recent            small caches, which a node clears when it returns memory to the operating system
 """

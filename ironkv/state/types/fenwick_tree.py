@@ -1,8 +1,9 @@
-"""Fenwick tree: finds the block of the n-th element, and counts the elements before a block.
+"""Fenwick tree: finds an element by its index in a long list or sorted set that is stored in blocks.
 
-Long collections are stored in blocks of a few hundred elements. The tree holds the sizes of the blocks.
-Changing a size, a prefix sum and a search take O(log blocks). When blocks are added or removed, the tree is
-dropped, and rebuilt at the next query. That is rare: hundreds of insertions add one block.
+Each block has a few hundred elements, and the tree holds the sizes of the blocks. Updating a size, counting
+the elements before a block, and finding the block of the n-th element each take O(log blocks). The tree
+cannot add or remove blocks, so its owner discards it then, and builds a new one for the next query. That is
+rare, because it takes hundreds of insertions to add one block.
 
 https://en.wikipedia.org/wiki/Fenwick_tree
 """

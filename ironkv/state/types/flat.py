@@ -1,22 +1,24 @@
-"""Flat tables: the members of a set, or the pairs of a hash, as one string that `bytes.find` can search.
+"""Flat tables: a medium-sized set or hash stored as one string, and searched with `bytes.find`.
 
-A collection of a few hundred elements is too large to be unpacked for each command: that would take longer
-than the command itself. So its packed value (`packing`) holds the elements between separators, in the order
-of the dict. With `|` for NAME and `=` for VALUE:
+To save memory, a small collection is packed into one bytes object, and unpacked when a command uses it
+(`packing`). With a few hundred elements, unpacking would take longer than the command itself. So such a
+collection is stored in a form that needs no unpacking: its elements, in order, between separator bytes. With
+`|` for the byte NAME and `=` for the byte VALUE:
 
     a set     |17|4|256|
     a hash    |name=Ada|born=1815|
 
-HGET of `born` searches for `|born=`. That can only match the right field, because no element of a flat table
-contains a separator. UTF-8 never uses these two bytes. A collection with binary data that does is not packed.
+HGET of `born` searches for `|born=`. That can only match the right field, because no element contains a
+separator. The two bytes never occur in UTF-8, and a collection with binary data that contains them is not
+stored this way.
 
-A flat table stands in for the dict of a `Hash` or a `Set`, as an overlay does, and behaves exactly like that
-dict. A search takes about a microsecond for each kilobyte, which is cheap only for a few searches. So after
-`SEARCHES_MAX` of them, the table builds a real dict, and passes everything on to it. That makes a hot key as
-fast as ever, and no handler has to know of the form.
+A `FlatTable` wraps such a string and behaves like a dict, so `Hash` and `Set` use it in place of their dict
+without special code. A search takes about a microsecond per kilobyte, which is too slow for a hot key. So
+after `SEARCHES_MAX` searches, the table builds a real dict and uses that instead.
 
-Reads share one table, also with the thread of a script. They change nothing but the number of searches, the
-last position found, and whether the dict exists. None of these affects a result.
+Several reads may share one table, even across threads. That is safe because a read changes only the search
+counter, the cached result of the last search, and whether the dict has been built. None of these affects a
+result.
 """
 
 from __future__ import annotations
@@ -82,7 +84,7 @@ class FlatTable:
         return self._dict
 
     def expect(self, count: int) -> None:
-        """Build the dict now if `count` further searches would take longer, or would lead to that anyway."""
+        """Build the dict now if that is cheaper than `count` more searches, or if they would trigger it."""
         if count > self._PARSING_SEARCHES or count > self._searches_left:
             self.as_dict()
 

@@ -1,9 +1,12 @@
 """Geohashes: positions on earth as 52-bit numbers, so that a sorted set can be searched by distance.
 
-Longitude and latitude are halved repeatedly, in turns. Each halving gives one bit, the first one the highest.
-All positions in a cell of `step` halvings each way share the first 2 * step bits, so a cell is a range of
-scores. The formulas are those of Redis, operation by operation, so that scores, orders and digits are the
-same.
+The ranges of longitude and latitude are halved 26 times each, alternately. Each halving gives one bit of the
+number, starting with the highest, and the number is the member's score in the sorted set. A *cell* is the
+rectangle that is left after `step` halvings in both directions. All positions in a cell share their first 2 *
+`step` bits, so a cell is one range of scores.
+
+The formulas follow those of Redis operation by operation, so that scores, the order of results and printed
+digits are identical.
 """
 
 from __future__ import annotations
@@ -133,9 +136,10 @@ def point_of(score: float) -> GeoPoint:
 
 
 def places_of(scores: Sequence[float]) -> list[Place]:
-    """Return the center of each score's cell. The scores must fit into 64 unsigned bits.
+    """Decode geohash scores into (longitude, latitude) pairs, each the center of its cell.
 
-    Their bits are gathered all at once, in one long integer.
+    Each score must fit into 64 unsigned bits. For speed, all scores are concatenated into one long integer,
+    and their bits are de-interleaved together.
     """
     bits = int.from_bytes(array("Q", map(int, scores)), sys.byteorder)
     latitudes = bits

@@ -162,10 +162,11 @@ class Sparse:
         """Registers that were found high enough. Finding one takes up to 40 µs, and elements may repeat."""
 
     def raise_to(self, index: int, value: int, sparse_max: int) -> bool | None:
-        """Raise a register to at least `value`, and return whether it was lower.
+        """Raise the register at `index` to at least `value`, and return whether the register has changed.
 
-        Return None if the result needs the dense format: `value` does not fit into a run, or the runs do not
-        fit into `sparse_max` bytes. Raises CorruptHyperLogLog.
+        Return None, without any change, if the caller must first convert to the dense format. That is the
+        case if `value` is above 32, or if the encoded registers would exceed `sparse_max` bytes. Raises
+        CorruptHyperLogLog.
         """
         if value > _VALUE_MAX:
             return None
@@ -191,9 +192,11 @@ class Sparse:
 
 
 def _locate(body: bytes, index: int) -> tuple[int, int, int, int]:
-    """Find the run with a register -> (its start, its stop, its registers before and after that one).
+    """Find the run that contains register `index` in the body of a sparse HyperLogLog.
 
-    Registers are spread evenly, so a few leaps lead close to it. Raises CorruptHyperLogLog.
+    Return (the run's start offset, its end offset, its registers before `index`, its registers after
+    `index`). Registers are spread evenly over the body, so the search skips ahead by interpolation instead of
+    decoding every run. Raises CorruptHyperLogLog.
     """
     start = 0
     leap = len(body) * index // REGISTERS
@@ -279,9 +282,11 @@ def _run(value: int, length: int) -> bytes:
 
 
 def _sparse_runs(values: dict[int, int]) -> tuple[bytes, int, int]:
-    """Encode registers, given as index -> value, in as few runs as possible. No value may be too high.
+    """Encode registers in the sparse format, with as few runs as possible.
 
-    Return the runs, their size if no two registers shared a run, and the most adjacent registers above 0.
+    `values` maps the index of each nonzero register to its value, which must be at most 32. Return (the
+    encoded runs, their size in bytes if each nonzero register had its own run, the length of the longest
+    sequence of adjacent nonzero registers). The last number is 0 if no two are adjacent.
     """
     runs: list[bytes] = []
     merges = 0
@@ -346,15 +351,16 @@ class HyperLogLog:
                 self.add(element)
 
     def _fill_at_once(self, elements: Sequence[bytes]) -> bool:
-        """Set all registers of an empty HyperLogLog at once. Return False, and change nothing, if in doubt.
+        """Add all `elements` to an empty HyperLogLog in one step, which is much faster than one by one.
 
-        Finding each element's run takes five times as long as its hash. But the bytes must be those that
-        Redis gets by adding the elements one by one, and these can depend on the order in two ways:
+        The resulting bytes must equal those that Redis gets by adding the elements in order. So this method
+        returns False, and changes nothing, if a value is too high for the sparse format, or if the order of
+        the elements could matter. The order can matter in two cases:
 
-        - Five adjacent registers of the same value need two runs, which may be split as 4 + 1, 3 + 2 and so
-          on. Up to four adjacent registers always end up in the fewest runs.
-        - The format becomes dense as soon as the runs are too long, even if a later element would merge two
-          of them. The runs are never longer than the final ones without any merges.
+        - More than four adjacent registers are nonzero. A run holds at most four, so five equal registers
+          could be split as 4 + 1 or as 3 + 2.
+        - The final runs fit into the sparse format only because some of them are merged. Redis might have
+          exceeded the size limit earlier, and converted to the dense format for good.
         """
         values: dict[int, int] = {}
         for index, value in map(register_of, elements):

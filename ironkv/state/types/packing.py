@@ -1,24 +1,25 @@
-"""Packing: a small hash, set, sorted set or list that is not in use is stored as one string of bytes.
+"""Packing: saves memory by storing a small hash, set, sorted set or list as one bytes object.
 
-As a structure, such a value needs an object for each element and several tables: up to 14 times the memory
-that Redis needs. Handlers never see the packed form, because `Database.find` unpacks it (decision 21):
+The unpacked form of a value, its *structure*, needs a Python object for each element and several tables: up
+to 14 times the memory that Redis needs. So a small value is packed while it is not in use. Command handlers
+never see the packed form, because `Database.find` unpacks it (decision 21):
 
-    a write  gets a structure that has already replaced the packed value in its slot, so the handler need not
-             store its changes back. The key is noted (`Keyspace.pack_later`) and packed again some commands
-             later.
+    a write  gets a structure that has already replaced the packed value in the database, so the handler need
+             not store its changes back. The key is queued (`Keyspace.pack_later`), and packed again later.
     a read   gets an unpacked copy from a cache. Other reads share that copy, so it must not be changed.
 
 Invariants
-    P1  the form is not part of the state: replies, images and digests are the same for both forms, and
-        replicas need not agree on it
+    P1  whether a value is packed has no visible effect: replies, snapshots and digests are the same for both
+        forms, and replicas need not agree on the form
     P2  a value is packed only between two commands, when no handler holds its structure
 
-A packed value is the MessagePack array [form, [item, …]]. The items are those of `Structure.pieces`, as in a
-snapshot, except that the members of an intset are numbers.
+A packed value is the MessagePack array [form, [item, …]]. `form` is a number for the type and encoding. The
+items are the strings and numbers that a snapshot stores for the value (`Structure.pieces`), except that the
+members of an intset are numbers.
 
-A hash or set with more than `ELEMENTS_MAX` elements would take too long to unpack for each command. If Redis
-keeps it compact, too, it gets a *flat* form instead: the same five bytes of header, and then a string that
-its structure searches and changes without unpacking it (`flat`).
+A hash or set with more than `ELEMENTS_MAX` elements would take too long to unpack for each command. If it
+still has a compact encoding in Redis, it is packed in a *flat* form instead: five bytes of header, followed
+by a string that can be searched and changed without unpacking it (`flat`).
 """
 
 from __future__ import annotations
@@ -188,9 +189,10 @@ def packed(value: Value) -> Value:
 
 
 def packed_bytes(value: Structure) -> int | None:
-    """Estimate the length of `packed(value)` without packing. Return None if the value is too large for that.
+    """Estimate the bytes of a value once it is packed; None if its type or size rules out packing.
 
-    The estimate is rather too low than too high, so that unpacking a value never makes a node evict keys.
+    An unpacked value counts against `maxmemory` with this estimate until it is packed again. The estimate
+    errs on the low side, so that merely unpacking a value never causes evictions.
     """
     kind = type(value)
     if kind not in _PACKABLE:
@@ -219,10 +221,10 @@ def _flat_value(value: Hash | Set, length: int) -> Value:
 
 
 def to_encoded(value: PackedValue) -> tuple[Packed, int, int] | None:
-    """Return a value as a snapshot holds it, the number of its items, and the sum of their lengths.
+    """Convert a packed value to its snapshot encoding, by replacing only its header.
 
-    This is the reverse of `from_encoded`: it only replaces the header. Return None if the value is flat, or
-    if some items are numbers.
+    Return (the encoded value, its number of items, the total length of the items). Return None if this
+    shortcut does not apply: for a flat value, an intset or a sorted set. `from_encoded` is the reverse.
     """
     head = _IMAGE_HEADS.get(value[1])
     if head is None:
@@ -238,12 +240,12 @@ def to_encoded(value: PackedValue) -> tuple[Packed, int, int] | None:
 def from_encoded(
     values: list[bytes | tuple[bytes, bytes, Packed]], decoded: Callable[[bytes, bytes, Packed], Structure]
 ) -> list[Value]:
-    """Return the values of a snapshot in the form in which a slot stores them.
+    """Convert values from a snapshot to the form in which a database stores them.
 
-    Each of `values` is a string, or (type, encoding, items in MessagePack). A packed value holds the same
-    MessagePack array. So a small collection is packed by putting a header in front of its encoded items,
-    which makes loading much faster than building each structure first. All other collections are passed to
-    `decoded`, which builds their structures.
+    Each of `values` is a string, which is returned as it is, or a collection as (type, encoding, items as a
+    MessagePack array). A packed value contains the same array, so a small collection only needs a new header.
+    That makes loading much faster than building each structure and packing it. For any other collection, the
+    callback `decoded` builds the structure.
     """
     found: list[Value] = []
     # Neighbouring values mostly have the same type and encoding, so the facts about the last pair are kept.

@@ -1,12 +1,12 @@
-"""Portable math: the sine, cosine and arcsine of the GEO commands, with the same bits on every machine.
+"""Sine, cosine and arcsine for the GEO commands, with bit-identical results on every machine.
 
-Results of the C library differ. Their rounding depends on its version, and for the same build on the
-CPU: with and without FMA, one sine in two thousand differs. If such results were written, replicas
-would differ. Here all calculations use integers, with some hundred spare bits, and round once. The C library,
-and so Redis, nearly always gives the same result.
+The rounding of the C library depends on its version, and even on the CPU: with and without FMA instructions,
+one sine in two thousand differs. If a command such as GEOSEARCHSTORE stored those results, replicas would
+diverge. So this module calculates with fixed-point integers that have about a hundred spare bits, and rounds
+only once. The result nearly always equals that of the C library, and so that of Redis.
 
-All internal numbers are multiplied by `ONE`. Where a calculation starts from a result of the C library, the
-remaining error is too small to affect the rounded result.
+A fixed-point number is the real value multiplied by `ONE`. The arcsine starts from an approximation by the C
+library, but corrects it until the remaining error is too small to affect the rounded result.
 """
 
 from __future__ import annotations

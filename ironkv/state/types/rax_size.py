@@ -1,8 +1,9 @@
-"""Radix tree size: the number of nodes that XINFO STREAM reports, without building the tree.
+"""Computes the `radix-tree-nodes` field of XINFO STREAM, although IronKV has no radix tree.
 
-The count follows Redis's tree. A key is a number of 128 bits, and its 16 bytes are the path from the root.
-There is one node for every key, one for every branching, and one for every run of bytes without a branching.
-Such a run starts after the branching's own byte.
+Redis indexes the blocks of a stream in a radix tree. Each key of the tree is a 128-bit stream id, whose 16
+bytes are the path from the root. The tree has one node for each key, one for each point where paths branch,
+and one for each compressed run of bytes without a branch. This module counts those nodes from the sorted keys
+alone.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Caches of recent results, such as the parsed options that most requests repeat.
+"""LRU caches for pure functions, such as option parsers, that can all be cleared with one call.
 
-Their small objects lie between those of the keys, and each holds an arena of the allocator after the keys are
-gone. So an emptied node clears all of them (`features.memory.defragmenter`).
+The small objects in these caches are allocated between those of the keys. After the keys are deleted, one
+cached object can keep a whole arena of Python's allocator from being returned to the operating system. So a
+node clears all these caches when it returns memory (`features.memory.defragmenter`).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Sparse tables: shrinks the hash table of a dict from which most items were deleted.
+"""Shrinks a dict or an array after most of its items were deleted.
 
-A Python dict keeps its hash table when items leave. After nine tenths of a set were removed, the table would
-take more memory than the remaining members, and `maxmemory` would not count that memory
-(`keyspace.size_count`). Redis shrinks its tables, too.
+A Python dict does not shrink its hash table when items are deleted. After nine tenths of a set were removed,
+the table would take more memory than the remaining members, and `maxmemory` would not count that memory
+(`keyspace.size_count`). Redis shrinks its hash tables, too.
 """
 
 from __future__ import annotations
@@ -22,15 +22,16 @@ SMALL_BYTES: Final = 400
 
 
 def table_bytes(*tables: Sized) -> int:
-    """Return the size that dicts count without their items. The real size also depends on their history."""
+    """Estimate the bytes of the hash tables of these dicts, without the objects that they refer to."""
     return ITEM_BYTES * sum(map(len, tables))
 
 
 def shrink_if_sparse(table: dict[bytes, Any]) -> None:
-    """Rebuild a sparse dict with a table that fits its items. An overlay or a flat table is never sparse.
+    """Shrink a dict in place if its hash table is much larger than its items need.
 
-    The dict keeps its identity, because a snapshot finds a slot by that, and it keeps its order. The rebuilt
-    table is at most half as large, so all rebuilds together take less time than the deletes.
+    The dict keeps its order. It also stays the same object, because a running snapshot identifies a hash slot
+    by its dict. Each rebuild at least halves the table, so the amortized cost per deletion is constant.
+    Dict-like objects from `overlay` and `flat` are left alone.
     """
     if table.__sizeof__() > ITEM_BYTES_MAX * len(table) + SMALL_BYTES:
         items = dict(table)

@@ -1,7 +1,8 @@
-"""The table of value types. Code that handles values of any type finds the type's entry here.
+"""The registry of data types, for code that handles values of any type, such as snapshots and DUMP.
 
-A type of the core is one line in `_ENTRIES`, and a module names its own in `Module.value_types`. All other
-tables here are derived from these. `definitions.value_type` says what an entry contains.
+Each type is described by one `ValueType` object, its *entry* (see `definitions.value_type`). To add a core
+type, add its entry to `_ENTRIES`. An optional module lists its types in `Module.value_types` instead. All
+other lookup tables in this file are derived from those two lists.
 """
 
 from __future__ import annotations
@@ -66,9 +67,10 @@ def type_of(value: Value) -> ValueType:
 
 
 def stored_name(structure: Value) -> bytes:
-    """Return the name under which snapshots and moves store a structure.
+    """Return the type name that is stored with a non-string value in snapshots and in moves between shards.
 
-    This is the name of its type, except for a hash with field deadlines, whose pieces have another layout.
+    This is the name that TYPE returns, except for a hash with field TTLs. Such a hash is serialized in a
+    different format, so it has a name of its own.
     """
     if type(structure) is ExpiringHash and structure.has_deadlines():
         return EXPIRING

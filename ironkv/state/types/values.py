@@ -1,10 +1,11 @@
-"""Values: what a key holds.
+"""The interface of values: what a key can hold.
 
-A string is plain `bytes`, which saves an object for each key. Every other type is a class that implements
-`Structure`. While a small structure is not in use, its slot may hold it in packed form (`packing`).
+A string is plain `bytes`, which saves a wrapper object for each key. A value of any other type is an object
+that implements the protocol `Structure`. To save memory, the database may hold a small structure in packed
+form while it is not in use (`packing`).
 
-A structure knows its own contents. What other modules must know about its type, such as the format in RDB
-files, is in the type's entry of `value_types`.
+A structure only manages its own contents. Everything else about a type, such as its format in RDB files, is
+in the type's `ValueType` (see `value_types`).
 """
 
 from __future__ import annotations
@@ -22,56 +23,60 @@ EMBEDDED_MAX: Final = 44
 
 
 class Structure(Protocol):
-    """A value that is not a string.
+    """The protocol for every value that is not a string, such as a list or a hash.
 
-    Snapshots, digests and moves between shards see a structure as a flat sequence of *items*, each of which
-    is bytes, an int, a float or None. An *element* consists of a fixed number of items. For example, the hash
-    {a: 1, b: 2} has two elements and the four items a, 1, b, 2. A *piece* is a list of consecutive items.
+    For snapshots, digests and moves between shards, a structure is serialized as a flat sequence of *items*,
+    each of which is bytes, an int, a float or None. Each *element* of the structure gives a fixed number of
+    items. For example, the hash {a: 1, b: 2} has two elements and the four items a, 1, b, 2. The sequence is
+    produced in *pieces*, which are lists of consecutive items.
     """
 
     type_name: ClassVar[bytes]
     """Name in the reply of TYPE: `list`, `set`, `zset`, `hash`, `stream`."""
 
     def __len__(self) -> int:
-        """Return the number of elements.
+        """Return the number of elements, such as the fields of a hash.
 
-        Size hints charge some work for each element, and a value with many is stored and moved in several
-        steps. So a type that is one long text counts the chunks in its pieces here, and not its bytes.
+        Other code uses this number to estimate the cost of commands, and to decide whether to save or move
+        the value in several steps. So a type that consists of one long text should return the number of
+        chunks in which it is serialized, not its bytes.
         """
 
     def encoding(self) -> bytes:
         """Return the name in the reply of OBJECT ENCODING, such as `listpack` or `hashtable`."""
 
     def size_bytes(self) -> int:
-        """Return the bytes that count against `maxmemory`: about the memory that the value takes.
+        """Return the approximate memory of the value in bytes, which counts against `maxmemory`.
 
-        This is called for writes, so the time must not grow with the number of elements. The result must not
-        grow when an element is replaced by another of the same length (`keyspace.size_count`).
+        This is called after writes, so it must not iterate over the elements. Replacing an element with
+        another of the same length must not increase the result (`keyspace.size_count`).
         """
 
     def copy(self) -> Self:
         """Return an equal value that shares no mutable data with this one."""
 
     def fork(self) -> Self:
-        """Return an equal value that a script may change on a draft. The cost must not depend on the size.
+        """Return a copy-on-write copy for a script or a dry run. The cost must not depend on the size.
 
-        Changes to the fork never reach the original. The original must not change while the fork is in use,
+        Changes to the copy never affect the original. The original must not change while the copy is in use,
         but other threads may read it. An immutable value returns itself.
         """
 
     def pieces(self, maximum: int) -> Iterator[list[Any]]:
-        """Yield all items, in lists of about `maximum` whole elements.
+        """Serialize the value: yield its strings and numbers in flat lists of about `maximum` elements.
 
-        Replicas compare digests of the pieces. So equal values must yield equal pieces, however they are laid
-        out in memory. The value must not change until the last piece has been taken.
+        For example, the hash {a: 1, b: 2} yields [a, 1, b, 2]. Replicas compare digests of these lists, so
+        equal values must yield equal lists, however they are laid out in memory. The value must not change
+        until the iteration is finished.
         """
 
     @classmethod
     def from_pieces(cls, encoding: bytes, items: list[Any]) -> Self:
-        """Create a value from its encoding and its items.
+        """Rebuild a value from its encoding and from the concatenated lists that `pieces` has yielded.
 
-        The result must equal the original in everything that a later command can observe: order, encoding
-        and counters. `items` may be only the first elements of a large value (see `ValueType.extended`).
+        The result must equal the original in everything that a later command can observe: order, encoding and
+        counters. For a large value, `items` may hold only the first elements, and the rest is then added with
+        `ValueType.extended`.
         """
 
 
@@ -98,11 +103,10 @@ def encoding(value: Value) -> bytes:
 
 
 def unshared(items: list[T]) -> list[T]:
-    """Return a list of equal strings or numbers that are new objects.
+    """Return a deep copy of a list of strings or numbers, so that COPY really allocates new memory.
 
-    If two keys shared their strings, the second key would take almost no memory, and the check of the
-    machine's free memory would not notice it. After a restart each key has strings of its own, and the data
-    might no longer fit.
+    If two keys shared their string objects, the second key would take almost no memory, and would pass the
+    check of free memory. But after a restart each key has its own strings, and the data might no longer fit.
     """
     new: list[T] = unpack_trusted(pack_fast(items))
     return new

@@ -1,14 +1,16 @@
-"""Write limits: the sizes that the leader allows a client's write to create.
+"""Limits on the size of the values that a client's write may create, such as a JSON document.
 
-These limits come from the leader's settings, so they must never decide how an entry is applied: replicas with
-other settings would differ. A handler therefore finds them as `keyspace.limits` only while the leader runs a
-client's write on a draft. Everywhere else that attribute is None, and the handler accepts any size:
+The limits come from the leader's settings. Other replicas may have different settings, so a limit must never
+be checked while a log entry is applied. Instead, the leader checks it before logging, when it executes the
+write on a private copy of the data (a dry run or a script). Only then is `keyspace.limits` set. At all other
+times it is None, and the command's handler must accept any size:
 
     limits = db.keyspace.limits
     if limits is not None and size > limits.json_document_bytes:
         raise LimitExceeded("ERR the document is larger than ...")
 
-Such a command must not be `+plain`, because the leader logs a plain write without running it.
+A command that checks a limit must not have the flag `+plain` in the command table, because the leader logs
+such commands without a dry run.
 """
 
 from __future__ import annotations

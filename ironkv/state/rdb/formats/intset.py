@@ -1,6 +1,7 @@
-"""Intsets: integers in ascending order, all of the same size.
+"""Reads and writes intsets, Redis's compact encoding for a small set of integers.
 
-size of an integer (4: 2, 4 or 8)  number of integers (4)  integers …
+An intset begins with the size of each integer (2, 4 or 8 bytes) and the number of integers, as two
+little-endian 32-bit fields. The integers follow in ascending order.
 """
 
 from __future__ import annotations

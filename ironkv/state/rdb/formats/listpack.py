@@ -1,8 +1,12 @@
-"""Listpacks: short lists of strings and integers in one block of bytes.
+"""Reads and writes listpacks, Redis's compact encoding for a short list of strings and integers.
 
-    total bytes (4)  number of elements (2, 65535: count them)  elements …  0xFF
+A listpack has this layout:
 
-An element is its encoding, its content, and a trailer: the length of these two, which is read backwards.
+    total size (4 bytes)   number of elements (2 bytes; 65535 if unknown)   elements …   0xFF
+
+Each element consists of its encoding, its content, and a *trailer* with the length of those two, which lets
+Redis iterate backwards.
+
 https://github.com/antirez/listpack/blob/master/listpack.md
 """
 
@@ -30,9 +34,10 @@ _INTEGER_BYTES: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 
 
 def read(blob: bytes) -> list[bytes]:
-    """Return the elements, with integers in decimal. Raises Corrupt.
+    """Decode a listpack into its elements, with integers as decimal strings. Raises Corrupt.
 
-    Each element is a new object, even a small number. `values.unshared` says why.
+    Each element is a newly allocated object, even a small number. If values shared objects, they would take
+    less memory now than after a restart (see `values.unshared`).
     """
     last = len(blob) - 1
     if last < _HEAD.size or blob[last] != _END or _HEAD.unpack_from(blob)[0] != len(blob):
@@ -54,9 +59,9 @@ def read(blob: bytes) -> list[bytes]:
 
 
 def skip_and_count(source: ByteSource) -> int:
-    """Skip a string, and return an upper bound of the elements that `read` would find in it.
+    """Skip an RDB string that contains a listpack, and return an upper bound of its number of elements.
 
-    This decompresses only the header of the listpack. Raises Corrupt.
+    If the string is compressed, only the listpack's header is decompressed. Raises Corrupt.
     """
     head, size = source.skip_string(_HEAD.size)
     count = int.from_bytes(head[4:6], "little")
@@ -91,10 +96,10 @@ def _element(blob: bytes, at: int) -> tuple[bytes, int]:
 
 
 def _backwards(size: int) -> bytes:
-    """Encode the length of an element as its trailer.
+    """Encode an element's length as the trailer that follows the element.
 
-    The trailer has seven bits in each byte. Only its first byte lacks the highest bit, because it is read
-    backwards.
+    Each byte holds seven bits of the length. Redis reads the trailer backwards, so the high bit, which means
+    that more bytes follow, is set in every byte except the first.
     """
     count = 1 + bisect_right(_TRAILER_LIMITS, size)
     parts = [size >> 7 * place & 0x7F | 0x80 for place in reversed(range(count))]

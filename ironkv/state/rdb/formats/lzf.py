@@ -1,8 +1,11 @@
-"""LZF decompression. Redis compresses strings of more than 20 bytes with LZF.
+"""LZF decompression. Redis compresses strings of more than 20 bytes in RDB data with LZF.
 
-There are two instructions. 000LLLLL copies the following L + 1 bytes. LLLooooo oooooooo repeats L + 2 bytes
-of the output, from o + 1 bytes before its end. If L = 7, another byte after the first one is added to the
-length.
+Compressed data is a sequence of two kinds of instructions, shown here as bits:
+
+    000LLLLL            a literal: copy the next L + 1 input bytes to the output
+    LLLooooo oooooooo   a back reference: copy L + 2 bytes, starting o + 1 bytes before the end of the output
+
+If L is 7 in a back reference, an extra byte stands between the two bytes, and is added to the length.
 """
 
 from __future__ import annotations

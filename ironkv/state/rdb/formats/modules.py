@@ -1,8 +1,10 @@
-"""Data of Redis modules: values of their types, and what they store beside the keys.
+"""The RDB format for the data of Redis modules, such as a RedisJSON document.
 
-    module id (a length)   any number of: opcode (a length), datum   the opcode END
+The data begins with a module id, which says to which module type it belongs. Any number of items follow, each
+preceded by an opcode for its kind, such as STRING or DOUBLE. The opcode END closes the data. The module id
+and the opcodes are encoded as RDB lengths.
 
-The opcodes say how long each datum is. So a reader can skip the data of a module that it does not know.
+Because each item has an opcode, a reader can skip the data of a module that it does not know.
 """
 
 from __future__ import annotations
@@ -42,9 +44,10 @@ class ModuleId(NamedTuple):
 
 
 def module_data(source: ByteSource) -> Iterator[int | bytes | None]:
-    """Yield the data that follows a module id, up to the opcode END. Raises Corrupt.
+    """Read the items that follow a module id, up to the opcode END, and yield each. Raises Corrupt.
 
-    Integers come as unsigned ones. A floating-point number is skipped, and yields None.
+    A string is yielded as bytes, and an integer as an unsigned int. A floating-point number is not decoded,
+    and is yielded as None.
     """
     while (opcode := source.length()) != END:
         if opcode in (SIGNED, UNSIGNED):

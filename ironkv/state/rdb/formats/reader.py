@@ -146,9 +146,9 @@ class ByteSource:
         return number
 
     def double_text(self) -> float:
-        """Read a double of a type 3 sorted set.
+        """Read a score that is stored as text, as in the old RDB type 3 for sorted sets.
 
-        One byte holds the length of its text, or stands for a special value.
+        The first byte is the length of the text, except that 253, 254 and 255 stand for NaN, +inf and -inf.
         """
         size = self.byte()
         if size >= 253:

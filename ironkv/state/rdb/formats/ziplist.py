@@ -1,9 +1,14 @@
-"""Ziplists and zipmaps: the predecessors of listpacks. They can only be read.
+"""Reads ziplists and zipmaps, the compact encodings that Redis used before listpacks.
 
-    ziplist   total bytes (4)  offset of the last element (4)  number of elements (2)  elements …  0xFF
-    zipmap    number of pairs (1)  length, key, length, unused (1), value, unused bytes …  0xFF
+IronKV never writes them. Their layouts, with sizes in bytes, are:
 
-An element of a ziplist begins with the length of the previous one. https://rdb.fnordig.de/file_format.html
+    ziplist   total size (4), offset of the last element (4), number of elements (2), elements …, 0xFF
+    zipmap    number of pairs (1), pairs …, 0xFF
+
+Each element of a ziplist begins with the length of the previous element. Each pair of a zipmap consists of
+the key's length, the key, the value's length, the number of padding bytes (1), the value, and the padding.
+
+https://rdb.fnordig.de/file_format.html
 """
 
 from __future__ import annotations
@@ -92,9 +97,10 @@ def read_zipmap(blob: bytes) -> list[bytes]:
 
 
 def _word(blob: bytes, at: int, spare: int) -> tuple[bytes, int]:
-    """Return a word of a zipmap, and the index of the next one.
+    """Read the key or value that starts at offset `at` of a zipmap. Return it, and the offset after it.
 
-    `spare` is 1 if a byte after the length gives the number of unused bytes after the word, else 0.
+    Pass `spare` = 0 for a key and 1 for a value. A value has an extra byte after its length, which says how
+    many bytes of padding follow the value.
     """
     long = blob[at : at + 1] == b"\xfe"
     size = int.from_bytes(blob[at + 1 : at + 5] if long else blob[at : at + 1], "little")

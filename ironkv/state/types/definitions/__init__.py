@@ -1,11 +1,12 @@
-"""Definitions of the value types: one class for each type, whose instance is its entry in `value_types`.
+"""One `ValueType` subclass for each data type, which says how to copy, export, import and show its values.
 
-The methods of a definition that reads call, such as `rdb_encode`, may be interrupted at any
-point (`ironkv.interruption`). So they must change nothing but their own variables.
+Read commands such as DUMP call some of these methods, for example `rdb_encode`. A read that takes too long
+can be aborted at any point (`ironkv.interruption`), so such a method must change nothing but its local
+variables.
 
 Reading order
-    value_type        what an entry contains, and who uses each field
-    string_type       the shortest definition, and that of an immutable type
+    value_type        the base class, with all attributes and methods that a type must provide
+    string_type       the shortest definition, and an example of an immutable type
     collection_type   what lists, sets, hashes and sorted sets have in common
-    list_type, set_type, hash_type, zset_type, stream_type (with `stream_rdb`), json_type
+    list_type, set_type, hash_type, zset_type, stream_type (with `stream_rdb`)   the other core types
 """

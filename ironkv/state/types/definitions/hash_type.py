@@ -1,4 +1,7 @@
-"""Definition of hashes, with and without deadlines of fields, and their forms in RDB."""
+"""The `ValueType` of hashes, with the code that reads and writes them in Redis's RDB format.
+
+A field's *deadline* is its absolute expiry time in ms, as set by HEXPIRE.
+"""
 
 from __future__ import annotations
 
@@ -59,10 +62,11 @@ def _encode_for_valkey(value: Hash, deadlines: dict[bytes, int]) -> bytes:
 
 
 def _encode_listpack_with_deadlines(value: Hash, deadlines: dict[bytes, int]) -> bytes:
-    """Encode the earliest deadline, then a listpack of field, value, deadline (0 for none), and so on.
+    """Encode a small hash with field TTLs in RDB format.
 
-    The fields are ordered by deadline, and those without one come last. Redis relies on that order when it
-    looks for expired fields.
+    The earliest deadline comes first. A listpack follows with the name, the value and the deadline (0 for
+    none) of each field. The fields are sorted by deadline, and those without one come last, because Redis
+    relies on that order to find expired fields.
     """
     pairs = value.pairs()
     fields = sorted(deadlines, key=deadlines.__getitem__)
@@ -73,9 +77,10 @@ def _encode_listpack_with_deadlines(value: Hash, deadlines: dict[bytes, int]) ->
 
 
 def _encode_table_with_deadlines(value: Hash, deadlines: dict[bytes, int]) -> bytes:
-    """Encode the earliest deadline, then each field's deadline, name and value.
+    """Encode a large hash with field TTLs in RDB format.
 
-    A field's deadline is written as its distance from the earliest one plus 1, so that 0 can mean none.
+    The earliest deadline and the number of fields come first, followed by each field's deadline, name and
+    value. A field's deadline is written as `deadline - earliest + 1`, and 0 means that the field has none.
     """
     pairs = value.pairs()
     earliest_ms = min(deadlines.values())
@@ -113,9 +118,10 @@ def hash_from(words: list[bytes]) -> Hash:
 
 
 def _hash(words: list[bytes], longest: int = 0) -> Hash:
-    """Create a hash from field, value, field, value, and so on.
+    """Create a hash from the flat list `words` of fields and values, with the encoding that Redis would use.
 
-    `longest` is the length of the longest of them, or 0 if it does not affect the encoding.
+    `longest` is the length of the longest word. Pass 0 where Redis chooses the encoding by the number of
+    fields alone. Raises Corrupt if a value is missing or a field occurs twice.
     """
     check_pairs(words)
     check_distinct(words[::2])
@@ -155,10 +161,10 @@ def _read_listpack_with_deadlines(source: ByteSource) -> Hash:
 
 
 def hash_of_valkey(source: ByteSource, *, clamps: bool = False) -> Hash:
-    """Read a hash of Valkey 9: each field with its value and its deadline, or -1 for none.
+    """Read a hash in the RDB format of Valkey 9: each field with its value and its deadline (-1 for none).
 
-    Valkey allows later deadlines than Redis and IronKV. If `clamps`, they become `DEADLINE_MAX`, in the year
-    4199. Otherwise they raise Corrupt.
+    Valkey allows later deadlines than `DEADLINE_MAX`, the limit of Redis and IronKV, which is in the year
+    4199. If `clamps` is set, such a deadline is reduced to the limit. Otherwise this function raises Corrupt.
     """
     words: list[bytes] = []
     deadlines: dict[bytes, int] = {}
@@ -220,10 +226,11 @@ class HashType(CollectionType):
         return structure.from_pieces(value.encoding(), items)
 
     def move_batches(self, value: Hash, maximum: int) -> tuple[int, Iterable[list[Any]]]:
-        """Send each deadline together with its field.
+        """Split a hash into lists for a move to another shard. Return (items per field, the lists).
 
-        The pieces of a snapshot name fields by their positions. Those would shift during a move, because
-        fields go on expiring at the source and at the target.
+        A hash with field TTLs is sent as field, value and deadline for each field. The snapshot format cannot
+        be used for it, because that format refers to fields by index, and the indexes shift when fields
+        expire during the move.
         """
         if isinstance(value, ExpiringHash) and value.has_deadlines():
             return 3, value.triples(maximum)
@@ -260,10 +267,12 @@ class HashType(CollectionType):
         return one.deadlines_by_field() == other.deadlines_by_field() and one.pairs() == other.pairs()
 
     def record_fields(self, value: Hash, limit: int) -> list[bytes]:
-        """Return each field with a dot before its name, so that none is taken for a field of the record.
+        """Return the hash's fields and values as a flat list, for a record in a change feed.
 
-        Fields that have expired but are not purged yet count towards the maximum number. Finding the live
-        ones could take any time, and their purge makes another record.
+        Each field name gets a leading dot, so that it cannot clash with the record's own fields. The result
+        is empty if the hash has more than `limit` bytes or more than `record_fields_max` fields. Expired
+        fields that are still in memory count towards that maximum, because skipping them could take unbounded
+        time. Their later removal produces a new record anyway.
         """
         stored = value.stored if isinstance(value, LiveFields) else value
         if len(stored) > self.record_fields_max:

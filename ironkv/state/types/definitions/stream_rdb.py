@@ -1,12 +1,16 @@
-"""Streams in RDB: blocks of entries as listpacks, counters, groups with pending ids, and consumers.
+"""Reads and writes streams in Redis's RDB format.
 
-A listpack begins with a master entry: number of entries, number of deleted ones, number of fields, the names
-of these fields, 0. Each entry is
+A stream is stored as its blocks of entries, then its counters, and then its consumer groups with their
+pending ids and consumers. Each block consists of a *key*, which is the id of the first entry ever added to
+the block, and a listpack.
 
-    flags  id minus the key (two numbers)  [number of fields, field, value … or the values]  elements so far
+The listpack begins with a *master entry*: the number of entries, the number of deleted entries, the number of
+fields, the field names, and 0. Each entry then has these elements:
 
-Flag 1 marks a deleted entry, and flag 2 an entry with the master entry's fields. A block's key is the id with
-which it was created.
+    flags      1: the entry is deleted; 2: it has the same field names as the master entry
+    id         milliseconds and sequence number, each relative to the block's key
+    contents   with flag 2, only the values; otherwise the number of fields, then each field and its value
+    count      the number of listpack elements above, for iterating backwards
 """
 
 from __future__ import annotations
@@ -139,10 +143,10 @@ def count_elements(source: ByteSource, size: int) -> int:
 
 
 def _skip_producers(source: ByteSource) -> None:
-    """Skip what XADD IDMP needs, which IronKV does not have.
+    """Skip the data with which Redis detects duplicates for XADD IDMP, which IronKV does not support.
 
-    These are a duration, a maximum, the producers and two counts. A producer has a name, and message ids with
-    stream ids.
+    The data consists of two settings, a list of producers with their recent message ids, and two counters. If
+    there is any producer, the loss is noted in `source.dropped`.
     """
     source.length()  # how long message ids are kept
     source.length()  # how many are kept

@@ -1,8 +1,12 @@
-"""ValueType: everything that code outside a type's commands must know about the type.
+"""ValueType: the base class that describes a data type to generic code, such as snapshots and DUMP.
 
-A fact has a default only if that default is correct for every type, although it may be slow. All other facts
-must be given, or creating the entry raises TypeError when the package is imported. The tests in
-tests/state/types/test_value_types.py check the facts of each entry against the real behaviour.
+Several methods use the serialized form of a value (`types.values.Structure`). That is a flat sequence of
+strings and numbers, called *items*, which is produced in lists called *pieces*. Each *element* gives a fixed
+number of items: for example, a hash field gives two. A *move* transfers keys to another shard in this form.
+
+An attribute or method has a default only if that default is correct for every type, although it may be slow.
+A subclass must define all others, or importing the package raises TypeError.
+tests/state/types/test_value_types.py checks each definition against the type's real behaviour.
 """
 
 from __future__ import annotations
@@ -35,9 +39,10 @@ def elements_by_size(source: ByteSource, size: int) -> int:
 
 
 class RdbDecoder(NamedTuple):
-    """How to read one of the forms that a type has in RDB. The source stands after the type's number or id.
+    """The functions that read one of a type's RDB formats, such as a hash that is stored as a listpack.
 
-    Both functions must expect hostile data, and may raise only Corrupt.
+    Both functions get a `ByteSource` that is positioned just after the RDB type number or module id. They
+    must expect malicious input, and may raise only Corrupt.
     """
 
     read: Callable[[ByteSource], Value]
@@ -166,9 +171,10 @@ class ValueType(ABC):
     # -- sizes
 
     def elements_to_free(self, value: Value) -> int:
-        """Return the work of freeing a value, as a number of elements with a few small objects each.
+        """Estimate the work of freeing a value, in elements that consist of a few small objects each.
 
-        A value with many is freed in slices (`keyspace.garbage`), whatever lists and dicts it consists of.
+        If the result is large, a deleted value is freed incrementally, so that the event loop is not blocked
+        (`keyspace.garbage`).
         """
         return len(value)
 
@@ -184,20 +190,25 @@ class ValueType(ABC):
         return self.structures[self.name].from_pieces(value.encoding(), items)
 
     def frozen_pieces(self, value: Value, maximum: int) -> Callable[[], Iterator[Iterable[Any]]]:
-        """Return a function that yields the pieces of a value as it is now, whatever changes later.
+        """Capture a value for a snapshot, and return a function that yields its pieces later.
 
-        A snapshot in progress calls this just before a write changes a mutable value, so the write waits.
-        It should therefore copy only references, and leave all other work to the function.
+        The pieces must show the value as it is now, even if it changes in between. A running snapshot calls
+        this method just before a write changes the value, and the write has to wait. So an override should
+        make only a shallow copy, and leave the serializing to the returned function.
         """
         return list(value.pieces(maximum)).__iter__
 
     @abstractmethod
     def extended(self, value: Value, items: list[Any]) -> Value:
-        """Return the value with the next whole elements of its pieces added, and with the same encoding.
+        """Add more serialized elements to a partly loaded value, and return the result.
 
-        The result must equal that of `from_pieces` for all items so far. So a large value can be loaded and
-        moved in short steps, and the time of a step must not depend on the earlier ones. A mutable value is
-        changed and returned. An immutable one must stay as it is, because a snapshot may still refer to it.
+        A large value is loaded in short steps: `Structure.from_pieces` gets the first items, and this method
+        gets the following ones, always as whole elements. The result must equal what `from_pieces` would
+        return for all items so far, including the encoding. The time of a call must not grow with the size of
+        `value`.
+
+        A mutable value is changed in place. An immutable value must not be changed, because a snapshot may
+        still refer to it.
         """
 
     def move_batches(self, value: Value, maximum: int) -> tuple[int, Iterable[list[Any]]]:
@@ -226,14 +237,15 @@ class ValueType(ABC):
         return VERSION
 
     def check_payload(self, source: ByteSource, old: Value | None, limits: WriteLimits) -> None:  # noqa: B027
-        """Raise LimitExceeded if a client may not RESTORE a value, before that value is decoded.
+        """Raise LimitExceeded if a RESTORE payload is too large, without decoding the value.
 
-        The source stands where `RdbDecoder.read` begins, and `old` is what the key holds now. Only the leader
-        asks, on a draft. This is for a type whose decoding alone can exhaust the memory. Raises Corrupt.
+        Override this for a type whose decoding alone could exhaust the memory. Only the leader calls it,
+        before it logs the RESTORE. `source` is positioned just after the RDB type number or module id, and
+        `old` is the key's current value, or None. Raises Corrupt if the payload is malformed.
         """
 
     def check_restored(self, value: Value, old: Value | None, limits: WriteLimits) -> None:  # noqa: B027
-        """Do the same for the decoded value. Otherwise RESTORE would be a way around the type's limits."""
+        """Raise LimitExceeded if a value that RESTORE has decoded exceeds the limits of its type."""
 
     def are_equal(self, one: Value, other: Value) -> bool:
         """Return whether two values have the same contents, so that an import need not write one again."""
@@ -242,10 +254,11 @@ class ValueType(ABC):
     # -- change feeds
 
     def record_fields(self, value: Value, limit: int) -> list[bytes]:
-        """Return the whole value for the record of a change feed, as name, value, name, value, and so on.
+        """Return the whole value as a flat list of names and values, for a record in a change feed.
 
-        Return nothing if it has more than `limit` bytes; readers then fetch the key. The result is state, so
-        it must not depend on the value's layout in memory. A huge value must be rejected quickly.
+        Return an empty list if the value has more than `limit` bytes, and do so quickly even for a huge
+        value. Readers of the feed then fetch the key themselves. Every replica stores the result, so it must
+        not depend on how the value is laid out in memory.
         """
         return []
 
@@ -270,9 +283,10 @@ class ValueType(ABC):
         return None
 
     def import_commands(self, key: bytes, value: Value, items_max: int, bytes_max: int) -> Commands | None:
-        """Return commands of about these sizes that build a large value, or None to use one RESTORE.
+        """Return commands that build a large value in steps during an import, or None to use one RESTORE.
 
-        The key does not exist before the first command. A single RESTORE keeps every replica busy until the
-        whole value is loaded, and admission refuses it if that would take too long.
+        A single RESTORE blocks every replica until the whole value is loaded, so the leader rejects it if the
+        value is too large. Each returned command should have at most about `items_max` arguments and
+        `bytes_max` bytes. The commands may assume that the key does not exist yet.
         """
         return None
