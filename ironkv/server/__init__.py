@@ -1,19 +1,21 @@
 """Server: reads requests from sockets, and sends each client the replies in the order of the requests.
 
-Guarantees
-    Every request passes the same checks in the same order. A read only runs on a state that is known to be
-    current. The memory that one client can use is bounded. No code in this package uses `await`.
+Every request passes the same checks in the same order. A read only runs on data that is known to be current.
+The memory that one client can use is bounded. The code uses callbacks, and no request is handled with
+`await`.
 
-Reading order
+Read the files in this order:
+
     connection      a client with a socket: parses requests and writes replies
-    loop            the request loop: looks up the command, asks the gates, and calls the executor
-    states          client states, such as an open transaction, and gates, which check requests
-    executor_table  the executor of each command, and the wrappers around it
+    loop            the request loop: looks up each command, checks the request, and runs it
+    states          client states, such as an open transaction, and *gates*, which check a client's requests
+    executor_table  maps each command to its *executor*, the function that runs its requests
     client          a client's queue of requests, and the order of the replies
     reads           the executor of reads
     writes          the executor of writes
-    admission       the leader's decision whether a write may be logged
-    dry_runs        measures a costly write on a draft before it is logged
+    admission       the leader's check that a write is within the limits of memory and CPU time
+    dry_runs        measures a costly write on a private view of the data before the write is logged
     shortcut        the fast path for GETs, and for pipelines of one write command
-    server          holds all of these parts; `feature` is how `ironkv.features` extends them
+    server          builds and holds all of these components
+    feature         how the code in `ironkv.features` extends them
 """

@@ -1,7 +1,10 @@
-"""Write back-pressure: limits each client's unacknowledged bytes, so that one client cannot delay the others.
+"""Backpressure on writes: stops reading from a client that has too many unacknowledged writes.
 
-A write waits for its log entry, and the entry for all its writes. So the limit per client is high while it is
-the only one that writes, and low while others write, too.
+The leader puts the writes of all clients into shared log entries, and an entry takes longer to commit the
+larger it is. So one client's bulk load would delay the small writes of all other clients. To prevent that, a
+client may have 1 MiB of unacknowledged requests while it is the only writer, but only 32 KiB while other
+clients write too. Above its limit, the server stops reading the client's socket until replies have been sent.
+The setting `limits.max_proposal_bytes` also limits the sum for all clients.
 """
 
 from __future__ import annotations
@@ -12,19 +15,17 @@ from ironkv.replication.group import Group
 from ironkv.server.client import PENDING_MAX, Client
 
 SOLE_WRITER_BYTES: Final = 1 << 20
-"""Unacknowledged bytes at which the server stops reading a client that is the only writer.
-
-Replies resume it.
-"""
+"""Unacknowledged bytes at which the server stops reading from a client that is the only writer."""
 SHARED_WRITER_BYTES: Final = 32 << 10
 """Unacknowledged bytes at which the server stops reading a client while others write."""
 CHUNK_MAX: Final = 128 << 10
-"""Maximum bytes of a chunk that runs as a whole while others write.
+"""Maximum bytes of one client's queued requests that run in one go while other clients write.
 
-A read from the socket may return twice as much. Larger chunks run in slices of `SHARED_WRITER_BYTES`.
+One read from the socket may return twice as much. A larger queue runs in slices of `SHARED_WRITER_BYTES`, so
+that other clients get a turn in between.
 """
 TURN_S: Final = 1.0
-"""Seconds after a change of the writing client during which there are several writers."""
+"""Seconds for which the node assumes several writers, after two different clients have written in a row."""
 
 
 class Backpressure:
@@ -60,7 +61,11 @@ class Backpressure:
             client.pause_reading("weight")
 
     def share_of(self, client: Client) -> int:
-        """Return how many requests of a large queue may run now; 0 for all. The others follow a flush."""
+        """Return how many of a client's many queued requests may run now, or 0 if all of them may.
+
+        If the result is not 0, the client's socket is paused, and the remaining requests run after the next
+        flush of its replies.
+        """
         count = max(1, client.queued * SHARED_WRITER_BYTES // client.queue_bytes)
         if count >= client.queued or not self._has_other_writers():
             return 0
@@ -88,7 +93,7 @@ class Backpressure:
                 client.resume_reading("proposals")
 
     def leave(self, client: Client) -> None:
-        """Forget a client that is gone: the next writer does not compete with it."""
+        """Forget a disconnected client, so that the next client to write counts as the only writer."""
         self.held_back.pop(client, None)
         if client.id == self._writer:
             self._writer = 0

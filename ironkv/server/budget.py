@@ -1,4 +1,9 @@
-"""Budget: limits the time that scripts or slow reads take in one iteration of the event loop."""
+"""Budget: limits the time that scripts or slow reads take in one iteration of the event loop.
+
+A node serves clients and sends Raft heartbeats on one thread. Many slow requests in a row would delay the
+heartbeats and cause an election. So the code that runs these requests reports their time to a `Budget`. Once
+the budget is spent, further slow requests wait until the event loop has served its sockets and timers.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +14,14 @@ from typing import Final
 from ironkv.replication.group import Group
 
 SLICE_NS: Final = 100_000_000
-"""Nanoseconds after which a script must leave the event loop, including the earlier work of its budget."""
+"""Nanoseconds of work per iteration after which a running script is aborted, and restarted in a thread."""
 TURN_NS: Final = 50_000_000
 """Nanoseconds after which no further work begins, until the event loop has served sockets and timers.
 
 So each script has at least half of `SLICE_NS` for itself.
 """
 RENEWED_FROM_NS: Final = 10_000_000
-"""Nanoseconds of work that may be carried over. A timer for each iteration would cost too much."""
+"""Nanoseconds of work from which the budget is refilled. A timer in each iteration would cost too much."""
 
 
 class Budget:
@@ -49,7 +54,7 @@ class Budget:
         self.is_spent = self._spent_ns > TURN_NS or self.is_held
 
     def hold(self) -> None:
-        """Let all further work wait until `release`. A signal handler may call this."""
+        """Treat the budget as spent until `release`. A signal handler may call this."""
         self.is_held = True
         self.is_spent = True
 

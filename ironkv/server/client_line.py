@@ -17,10 +17,11 @@ def is_on_unix_socket(client: Client) -> bool:
 
 
 def line_of(client: Client, now_s: float, asked: int = 0) -> bytes:
-    """Describe a client with Redis's field names, without fields that IronKV does not have.
+    """Return a client's line of CLIENT LIST, with Redis's field names.
 
-    `now_s` is the monotonic time. `asked` is the size in bytes of the current request, which Redis still has
-    in the buffer.
+    Fields that have no counterpart in IronKV are omitted or constant. `now_s` is the monotonic time in
+    seconds. `asked` is the size in bytes of the request that is running. It is added to `qbuf`, because Redis
+    still has that request in its query buffer.
     """
     received, unsent = client.buffer_sizes()
     received += asked

@@ -1,4 +1,9 @@
-"""Clients: all clients of this node, the gates that concern all of them, and the sending of their replies."""
+"""Clients: the registry of a node's clients, and the state and limits that they share.
+
+A *gate* is a check that a request must pass before it runs (`server.states`). `Clients` can put a gate in
+front of all clients, as CLIENT PAUSE does. It also sends the replies of all clients, once for each iteration
+of the event loop.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class ListenerLimit(NamedTuple):
-    """Limits on the unsent bytes of a client that listens, as in Redis's class `pubsub`; 0 for no limit."""
+    """Output limits for subscribers, like `client-output-buffer-limit pubsub` in Redis. 0 means no limit."""
 
     hard: int
     """Unsent bytes at which the connection is closed immediately."""
@@ -29,7 +34,7 @@ class ListenerLimit(NamedTuple):
 
 
 class Clients:
-    """What the clients of a node share."""
+    """Registry of a node's clients, with the state and the events that they share."""
 
     def __init__(self, group: Group, statistics: Statistics, gate_order: Sequence[type[Gate]]) -> None:
         """Create an empty set. A request passes its client's gates in the order of `gate_order`."""
@@ -39,7 +44,7 @@ class Clients:
         self.by_id: dict[int, Client] = {}
         """Clients that CLIENT LIST shows."""
         self.all: dict[Client, None] = {}
-        """These, and the clients that other nodes forward to this one."""
+        """The clients in `by_id`, plus unlisted ones, such as those that other nodes forward to this one."""
         self.gates: tuple[Gate, ...] = ()
         """Gates in front of all clients."""
         self.held: dict[Client, None] = {}
@@ -67,7 +72,7 @@ class Clients:
         self.refused: Event[[Client, Command | None, Args, ReplyError]] = Event()
         """A request was refused before it ran. Its command is None if it is invalid."""
         self.failed: Event[[Client, Command, bytes]] = Event()
-        """A request that has passed the gates gets this encoded error, on which later ones may depend."""
+        """A request that has passed the gates gets this encoded error. Later requests may depend on it."""
         self.flushing: Event[[]] = Event()
         """The replies of this loop turn are about to be sent."""
         self._ranks = {kind: rank for rank, kind in enumerate(gate_order)}
@@ -86,7 +91,7 @@ class Clients:
         self.bytes_max = size
 
     def allow_growth(self, size: int) -> None:
-        """Report `buffers_grown` once the buffers have grown by more than `size` further bytes."""
+        """Fire `buffers_grown` once the clients' buffers have grown by more than `size` further bytes."""
         self.free_bytes = size
 
     def charge_buffer(self, size: int) -> None:
@@ -119,7 +124,7 @@ class Clients:
             client.refresh_gates()
 
     def release(self, gate: Gate) -> None:
-        """Resume the clients that wait at a gate. It decides about their requests again."""
+        """Resume the clients that wait at a gate. The gate then checks their requests again."""
         for client in [client for client in self.held if client.waits_for is gate]:
             del self.held[client]
             client.resume()

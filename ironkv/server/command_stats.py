@@ -1,12 +1,16 @@
-"""Command statistics: call counts and latencies per command, and the slow log.
+"""Command statistics: call counts and latencies per command (INFO commandstats), and the slow log.
 
-Reads and commands of this node are timed one by one. Light writes are not: each gets an equal share of the
-time of its batch. Heavy writes (`Command.heavy`) are timed individually, and their time is subtracted from
-the rest. Entries that a follower applies for clients of other nodes are not counted.
+Reads and commands such as PING are timed one by one. Writes are applied in *batches*, one for each log entry,
+and timing each SET would cost too much. So there are two kinds of writes:
 
-A share does not show that a command was slow, only that something in its batch was. So the slow log names a
-light command only if it was alone, or had nearly all of the arguments, because these cost the time. Otherwise
-one entry lists all that may have been slow.
+    heavy   A write that can be slow, such as SUNIONSTORE (`Command.heavy`). It is timed individually.
+    light   Any other write. The light writes of a batch get equal shares of the batch's remaining time.
+
+When a batch is slow, it is therefore unknown which light write was the cause. The slow log blames a single
+light write only if that write has at least 90 % of all their arguments. Otherwise the slow log gets one entry
+that lists the candidates.
+
+A node only counts the commands of its own clients, and not the entries that it applies as a follower.
 """
 
 from __future__ import annotations
@@ -42,9 +46,9 @@ from ironkv.state.machine.items import Transaction
 from ironkv.system import clock
 
 DOMINANT: Final = 0.9
-"""Share of a batch's arguments above which a command accounts for the time of its batch."""
+"""Fraction of a batch's arguments from which one command is blamed for the time of the whole batch."""
 LIGHT_NS: Final = 20_000
-"""Time that a light command usually stays below. A long batch of them is not slow for that reason alone."""
+"""Nanoseconds allowed for each light command, so that a batch is not reported merely for being long."""
 
 
 class RequestSender(ReplyReceiver):
@@ -116,7 +120,7 @@ class CommandStats:
     def took_together(
         self, client: RequestSender, command: Command, name: bytes, keys: list[bytes], ns: int
     ) -> None:
-        """Record one call for each key. All of them together took `ns` nanoseconds."""
+        """Record one call for each key of a pipeline such as GET a, GET b, which took `ns` in total."""
         usage = command.usage
         calls = len(keys)
         if calls == 1 and ns < 1_024_000:  # as `CommandUsage.took` does, without a call
@@ -170,9 +174,12 @@ class CommandStats:
     def _slow_among(
         self, light: Sequence[tuple[Command, Args]], whole_ns: int
     ) -> Iterator[tuple[Command, Args, int]]:
-        """Yield the slow commands among light ones that took `whole_ns` together, with their nanoseconds.
+        """Yield slow log entries for light commands that were timed together, and took `whole_ns` in total.
 
-        If any of them may have been slow, yield one list of them. If the slow log takes all, yield each.
+        Each entry is (command, arguments, nanoseconds). If one command has nearly all of the arguments, it is
+        blamed for the whole time. Otherwise a slow total gives a single entry that lists the candidates, such
+        as `(one of 2) "SET a" "SET b"`. If the slow log's threshold is 0, each command gets an entry with an
+        equal share of the time.
         """
         if not light or whole_ns < self.slow_ns:
             return
@@ -212,9 +219,9 @@ class CommandStats:
     # -- batches
 
     def _on_batch(self, batch: Batch, ns: int, failed: bool) -> None:
-        """Record that a batch of this node's clients was applied in `ns` nanoseconds.
+        """Update the statistics for a batch of this node's clients, which took `ns` nanoseconds to apply.
 
-        `failed` means that at least one command returned an error.
+        `failed` is true if at least one command of the batch returned an error.
         """
         assert batch.replies is not None
         if self._timed_ns:
@@ -272,9 +279,10 @@ class CommandStats:
 
 
 def _spelled(name: bytes, written: bytes) -> bytes:
-    """Return a canonical name as its client spells names, in upper or lower case.
+    """Return the upper-case command `name` as the client probably typed it, for the slow log.
 
-    `written` is the name of the client's newest write.
+    The log entry does not keep the client's spelling. So the case is guessed from `written`, the name of the
+    client's latest write. For example, `SET` becomes `set` if the client last sent `hset`.
     """
     if written.upper() == name:
         return written
@@ -282,7 +290,7 @@ def _spelled(name: bytes, written: bytes) -> bytes:
 
 
 def _charge(usage: CommandUsage, ns: int, calls: int, together: int) -> None:
-    """Add calls that took `ns` nanoseconds. They ran among `together` calls that were timed as one."""
+    """Add `calls` calls that took `ns` nanoseconds in all. `together` calls were timed as one block."""
     if together > 1:
         usage.share(ns, calls)
     else:
@@ -301,7 +309,7 @@ def _writes(batch: Batch) -> list[Args]:
 
 
 def _commands(batch: Batch) -> Iterator[tuple[Args, ReplyReceiver]]:
-    """Yield the same, each with its receiver."""
+    """Yield each command of a batch and of its transactions, with the receiver of its reply."""
     items = batch.answered()
     for owner, count in zip(batch.owners, batch.counts, strict=True):
         for item in islice(items, count):
@@ -312,13 +320,13 @@ def _commands(batch: Batch) -> Iterator[tuple[Args, ReplyReceiver]]:
 
 
 def _answered(batch: Batch) -> Iterator[tuple[object, Reply]]:
-    """Yield the items of an applied batch that have a reply, each with it."""
+    """Yield (item, reply) for each item of an applied batch that has a reply."""
     assert batch.replies is not None
     return zip(batch.answered(), batch.replies, strict=True)
 
 
 def _waiting(batch: Batch) -> set[int]:
-    """Return the `id` of each request that found nothing and whose client still waits."""
+    """Return the `id` of each blocking request, such as BLPOP, that found nothing and keeps waiting."""
     return {
         id(item)
         for item, reply in _answered(batch)

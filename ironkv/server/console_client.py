@@ -1,4 +1,4 @@
-"""Client of the console: runs one command, as a connection without a socket."""
+"""Runs a command that was typed into the web console, through a connection without a socket."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class ConsoleClient(Connection):
     def __init__(
         self, server: Server, address: str, database: int, done: Callable[[bytes, int], None]
     ) -> None:
-        """Prepare the client. `done` gets the encoded reply, and the database that is selected then."""
+        """Create the client. `done` is called with the encoded reply and the database selected afterwards."""
         super().__init__(server)
         self.address = address
         self.db_index = database
@@ -33,7 +33,7 @@ class ConsoleClient(Connection):
         server.clients.by_id[self.id] = self
 
     def run(self, args: Args) -> None:
-        """Run the command. Only the leader runs writes, so that none is forwarded as another user."""
+        """Run the command. A follower rejects writes, because forwarding would run them as another user."""
         group = self.server.group
         command = TABLE.get(args[0].upper())
         if command is not None and command.route is Route.WRITE and not group.leading:

@@ -39,9 +39,9 @@ class ExecutorTable:
         self._wrapped: set[str] = set()
 
     def route(self, name: str, executor: Executor) -> None:
-        """Replace a command's default executor, and keep the wrappers.
+        """Replace the default executor of the command `name`. The command's wrappers stay in place.
 
-        Raises SecondOwner on a second call.
+        Raises SecondOwner if the executor of this command was already replaced.
         """
         if name in self._routed:
             raise SecondOwner(f"the executor of {name}")
@@ -58,10 +58,11 @@ class ExecutorTable:
         self._wrapped.add(name)
 
     def wrap_queued(self, feature: type, wrapper: Wrapper) -> None:
-        """Add a wrapper to EXEC that only acts if the transaction has a command which the feature wraps.
+        """Add a wrapper to EXEC, for a feature that must also see its wrapped commands inside a transaction.
 
-        This does not make `is_wrapped` true for EXEC, since it is already true for each of those commands. So
-        a follower can still forward all other transactions in one piece (`RequestLoop.preview`).
+        The wrapper must do nothing unless the transaction contains a command that the feature wraps with
+        `wrap`. In return, `is_wrapped("EXEC")` stays false. That matters because a follower only forwards a
+        whole transaction in one message if none of its commands is wrapped (`RequestLoop.preview`).
         """
         self._add_wrapper("EXEC", feature, wrapper)
 

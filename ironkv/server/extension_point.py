@@ -1,9 +1,12 @@
-"""Extension point: a place where one feature supplies something that another component calls.
+"""Extension point: a slot in a component that at most one feature fills with a function or an object.
 
-A component normally gets its collaborators when it is built. That is impossible if the collaborator is built
-later or is optional: `Writes` exists before forwarding, and forwarding may be turned off. In that case the
-component declares an extension point. If features assigned a plain attribute instead, a second one would
-silently replace the first. Where any number of features may take part, use a `replication.events.Event`.
+A component normally gets its collaborators as constructor arguments. That is impossible if the collaborator
+is built later or is optional. For example, the executor of writes is built before the feature that forwards
+writes to the leader, and forwarding may be turned off. So the executor declares an extension point, and the
+feature fills it.
+
+Unlike a plain attribute, an extension point raises an error if a second feature tries to fill it. If any
+number of features may take part, use an `Event` of `ironkv.replication` instead.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ class ExtensionPoint(Generic[T]):
             self.current = default
 
     def provide(self, implementation: T) -> None:
-        """Become the owner. Raises SecondOwner."""
+        """Set the implementation. Raises SecondOwner if one was already provided."""
         if self.is_provided:
             raise SecondOwner(self._name)
         self.is_provided = True

@@ -1,29 +1,34 @@
-"""Feature: the base of everything in `ironkv.features`, and the ways in which it extends the server.
+"""Feature: the base class of server components such as transactions or pub/sub, and how they plug in.
 
-Any number of features may use these:
-    fields of INFO      a method with `@reports`
-    a state or a gate   `Client.enter`, or `Clients.close_gate` for all clients (`server.states`)
-    around an executor  `wrap`, at the feature's position in `node.features.WRAPPERS`
-    whole chunks        `server.loop.filters`, to count or show each request once
-    a client's reply    `Client.observe_next_reply`
-    settings            `server.live_settings.apply_and_watch`
-    periodic work       `group.cron.every`
-    changes of state    `keyspace.observers.add` (`state.keyspace.observers`)
-    events              `group.events`, `Server.blocked`, and those of `server.clients`
+A request first passes the client's *gates*, which are checks such as ACL permissions. It is then run by its
+command's *executor*, a function that features can replace or wrap. Any number of features may do these:
 
-Each of these has one owner, and refuses a second one with SecondOwner:
-    a LOCAL command     a method with `@serves`; `state.commands.local` declares the command
-    an executor         `route`
-    an extension point  `ExtensionPoint.provide`. The server has these, and features may declare their own:
-        Writes.to_leader   takes a request for the leader on another node; forwarding provides it
-        Writes.on_draft    makes the item for a request that runs on a draft; scripts provide it
-        Admission.memory   measures and frees memory; the feature `memory` provides it
-        Reads.check_index_access   applies ACL rules to a search index; the authorizer provides it
-        Reads.may_query, open_cursor, is_cursor_elsewhere   for the commands that query an index
+    add fields to INFO                 a method with `@reports`
+    add a state or a gate              `Client.enter`, or `Clients.close_gate` for all clients
+    wrap an executor                   `Feature.wrap`
+    see each request once, on arrival  `server.loop.filters`
+    see a client's next reply          `Client.observe_next_reply`
+    follow CONFIG SET                  `server.live_settings.apply_and_watch`
+    run periodically                   `group.cron.every`
+    follow changes of keys             `keyspace.observers.add`
+    subscribe to events                `group.events`, `Server.blocked`, and the events of `server.clients`
 
-A feature never assigns an attribute of the server, of the Raft group, of another feature or of their
-components. The owner could not rely on that attribute, and a second feature would silently undo the first
-one's assignment.
+Only one feature may do each of these. A second one gets the exception SecondOwner:
+
+    handle a command that needs no log, such as CLIENT ID   a method with `@serves`
+    replace a command's executor                            `Feature.route`
+    fill an extension point                                 `ExtensionPoint.provide`
+
+Features may declare extension points of their own. Those of the server include:
+
+    Writes.to_leader           sends a follower's request to the leader; filled by forwarding
+    Writes.on_draft            prepares a request that the leader runs before logging it; filled by scripts
+    Admission.memory           measures and frees memory; filled by the feature `memory`
+    Reads.check_index_access   applies ACL rules to a search index; filled by the authorizer
+    Reads.may_query, open_cursor, is_cursor_elsewhere   serve the commands that query a search index
+
+A feature never assigns an attribute of another component. The component could no longer rely on its own
+attribute, and a second feature would silently undo the first one's assignment.
 """
 
 from __future__ import annotations
@@ -60,7 +65,7 @@ def reports(section: str) -> Callable[[F], F]:
 
 
 class Feature:
-    """Component of a node that gets the server and the Raft group. It registers its marked methods."""
+    """Base class of features. Its constructor registers the methods marked with `@serves` or `@reports`."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -79,10 +84,11 @@ class Feature:
             self.server.loop.executor_table.route(command.name, executor)
 
     def wrap(self, wrapper: Wrapper, concerns: Callable[[Command], bool]) -> None:
-        """Put `wrapper` around the executor of all commands for which `concerns` is true.
+        """Put `wrapper` around the executor of all commands for which `concerns` returns true.
 
-        The class of this feature needs a position in `node.features.WRAPPERS`. The wrapper sees each request
-        that a client sends alone or in a pipeline, but not the commands of a transaction or of a script.
+        The class of this feature must be listed in `node.features.WRAPPERS`, which orders the wrappers of
+        different features. The wrapper sees each request that a client sends alone or in a pipeline, but not
+        the commands inside a transaction or a script.
         """
         for command in filter(concerns, self.server.loop.commands):
             self.server.loop.executor_table.wrap(command.name, type(self), wrapper)

@@ -44,10 +44,10 @@ class Listener:
         self._port.close()
 
     def close_clients(self) -> None:
-        """Close all connections after the replies that they already have.
+        """Close all client connections at shutdown. Replies that were passed to a socket are still sent.
 
-        The event loop may still report accepted ones, when the journal is closed. They are closed
-        immediately.
+        The event loop may yet report connections that it had already accepted. Those are closed as soon as
+        they appear, because the node can no longer write to its log by then.
         """
         self._server.clients.connected.subscribe(lambda client: client.close())
         for client in [*self._server.clients.by_id.values()]:

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class LiveSettings:
-    """Callbacks by setting (`section.key`). Most settings need none, because they are read at each use."""
+    """Callbacks that run when a setting changes. Most settings need none, as they are read at each use."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -26,12 +26,12 @@ class LiveSettings:
         self._callbacks.setdefault(apply, set()).update(names)
 
     def apply_and_watch(self, apply: Callable[[], None], *names: str) -> None:
-        """Call `apply` now, and as `on_change` does."""
+        """Call `apply` now, and again whenever one of these settings has changed."""
         apply()
         self.on_change(apply, *names)
 
     def change(self, changes: Mapping[str, object]) -> None:
-        """Change and apply settings. Raises IronKVError, and then changes none."""
+        """Change settings and run their callbacks. Raises IronKVError, and then changes nothing."""
         before = {name: self._settings.value(name) for name in changes}
         self._settings.change(changes)
         try:

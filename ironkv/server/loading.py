@@ -1,8 +1,11 @@
-"""Loading: the gate in front of all clients while the state is being recovered, or is suspect.
+"""Loading: rejects most commands with LOADING while this node's data cannot be used.
 
-The gate also stays closed while the node may not know of a password yet (`CatchUp.may_lack_password`). After
-a power failure, the first node to return would otherwise hand its data to any client until a majority is
-back.
+The check is a *gate*, which every request must pass before it runs. The gate is active in three cases:
+
+- The node is recovering its data from disk.
+- The node suspects that its data differs from that of the other replicas.
+- The node may not have applied the entry that sets a password yet (`CatchUp.may_lack_password`). Otherwise,
+  after a power failure, the first node to restart would show its data to any client until a majority is back.
 """
 
 from __future__ import annotations
@@ -52,10 +55,11 @@ class LoadingGate(Gate):
 
 
 def _is_for_anybody(command: Command) -> bool:
-    """Return whether a command is served before the users are recovered.
+    """Return whether a command is safe to serve while the ACL users are not loaded yet.
 
-    Until then every client is the default user, which may turn out to have a password. So the command must
-    not change the node, watch other clients (MONITOR) or report more than the node's own state.
+    Until they are loaded, every client counts as the default user, although that user may turn out to need a
+    password. So the command must not change the node, watch other clients (MONITOR), or report more than the
+    node's own status.
     """
     if command.route is not LOCAL or "loading" not in command.flags:
         return False

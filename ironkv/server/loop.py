@@ -1,20 +1,20 @@
 """The request loop: every request of every client runs here, and passes the same checks in the same order.
 
-    receive   counts a chunk of requests, shows the chunk to the filters, and queues the requests
+    receive   counts the requests that were read from a socket, and queues them
     run       for each request: looks up the command, asks the client's gates, and calls the executor
 
 A *gate* is a check that only some clients need, such as the permissions of a restricted user
 (`server.states`). An *executor* is the function that runs a request: `Reads.run` for GET, `Writes.run` for
-SET, and `run_local` for a command such as PING, which needs no replicated data. A feature can replace or wrap
-the executor of a command (`server.executor_table`).
+SET, and `run_local` for a *LOCAL* command such as PING, which needs no replicated data. A feature can replace
+or wrap the executor of a command (`server.executor_table`).
 
-Rejecting a request costs CPU time that no budget counts. A long pipeline of rejected requests could delay the
-heartbeats and cause an election. So if the event loop is blocked for too long, `RequestLoop.hold` suspends
-all requests until the Raft timer has run.
+Even rejecting a request costs CPU time, so a long pipeline of invalid requests could delay the heartbeats and
+cause an election. If the event loop is blocked for too long, `RequestLoop.hold` therefore suspends all
+requests until the timer that sends Raft's heartbeats has run.
 
 An exception in a gate or an executor fails only that one request (`RequestLoop._recover`). The exception must
-not escape, because the loop is often called by the driver, which treats any exception as fatal. The node
-would exit, and the client would send the same request to the next leader.
+not escape, because the loop is often called by the code that drives Raft, which treats any exception as
+fatal. The node would exit, and the client would send the same request to the next leader.
 """
 
 from __future__ import annotations
@@ -83,9 +83,9 @@ class RequestLoop:
         self.refuse = ExtensionPoint[Callable[[ReplyError, Client, Command, Args], bool]](
             "RequestLoop.refuse"
         )
-        """`Executor` for a request that a gate has rejected. It gets the error as an extra first argument.
+        """Function that answers a request which a gate has rejected. `features.acl` provides it.
 
-        `features.acl` provides this function.
+        It is called like an `Executor`, but with the gate's error as an extra first argument.
         """
         self.filters: list[Filter] = []
         self.shortcut = Shortcut(clients, writes, backpressure, self.executors, self.filters)
@@ -119,8 +119,9 @@ class RequestLoop:
     def run(self, client: Client, confirmed: int = 0) -> None:
         """Run the client's queued requests in order, until one of them has to wait.
 
-        If `confirmed` is not 0, run at most that many requests. They arrived before a ReadIndex round that
-        has now confirmed the state, so they may read without another round.
+        `confirmed` is the number of requests at the front of the queue that a ReadIndex round has just
+        cleared for reading. If it is not 0, only those requests run. Later requests arrived after the round
+        had begun, so the round says nothing about them.
         """
         count = confirmed
         pending = client.pending
@@ -178,9 +179,10 @@ class RequestLoop:
             self._backpressure.add(client, size)
 
     def hold(self, frame: FrameType | None) -> None:
-        """Suspend all further requests until the Raft timer has run, if `frame` is inside `run`.
+        """Suspend all further requests until the heartbeat timer has run, if requests are causing a delay.
 
-        A signal handler calls this with the interrupted frame when the event loop has been blocked too long.
+        A signal handler calls this when the event loop has been blocked for too long. `frame` is the
+        interrupted stack frame. Nothing happens unless that frame is inside `RequestLoop.run`.
         """
         while frame is not None and frame.f_code is not RequestLoop.run.__code__:
             frame = frame.f_back
@@ -194,16 +196,15 @@ class RequestLoop:
     def preview(
         self, client: Client, args: Args, accepts: Callable[[Command], bool], up_to: Gate | None = None
     ) -> Command | None:
-        """Return the command of a queued request, for an executor that wants to run several at a time.
+        """Look ahead at a queued request, and return its command if the caller may handle it in bulk.
 
-        For example, a follower uses this to forward a pipeline of writes in one message. The result is None
-        whenever `run` would do more than call an unwrapped executor: the request is invalid, a gate does not
-        simply let it pass, or the executor has a wrapper. The caller therefore cannot bypass a gate or
-        wrapper, even one that is added later. The result is also None if `accepts` returns false for the
-        command, and then no gate is asked.
+        For example, a follower uses this to forward a whole pipeline of writes to the leader in one message.
+        Bulk handling must not bypass any check. So the result is None if the request is invalid, if a gate
+        would reject, delay or take over the request, or if a feature has wrapped the command's executor. The
+        result is also None if `accepts` returns false for the command, and then no gate is asked.
 
-        `up_to` is a gate of the client whose work the caller does itself. That gate would take over the
-        request, so neither that gate nor any later one is asked.
+        If `up_to` is given, only the gates before that one are asked. This is for a caller that does the work
+        of that gate itself, such as queueing commands after MULTI.
         """
         try:
             command = find(args)
@@ -281,8 +282,8 @@ class RequestLoop:
     def call(self, client: Client, command: Command, args: Args) -> Reply:
         """Call the handler of a LOCAL command, and return the reply or the error.
 
-        The handler's time counts toward the time limit for reads. When that limit is reached, only a handler
-        that is marked `interruptible` is aborted.
+        The handler's time counts toward the time limit for reads (`server.read_timer`). When that limit is
+        reached, the handler is only aborted if it is marked `interruptible`.
         """
         began = clock.stopwatch_ns()
         try:
@@ -313,10 +314,10 @@ class RequestLoop:
         return reply
 
     def _is_refused(self, client: Client, command: Command) -> bool:
-        """Return whether to reject a LOCAL command in a transaction, because reads have used up their time.
+        """Return whether to reject a LOCAL command inside EXEC, once the time limit for reads is reached.
 
-        Commands such as SELECT, PUBLISH and UNWATCH always run, because the transaction's writes and the
-        proxy rely on them.
+        Commands such as SELECT, PUBLISH and UNWATCH are never rejected. The transaction's writes, or a proxy
+        that tracks the connection's state, assume that these commands have run.
         """
         if command.any_node or command.changes_connection or command.changes_subscriptions:
             return False

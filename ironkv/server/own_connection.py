@@ -1,4 +1,4 @@
-"""Own connection: a connection from a process that this node has started, through a pair of sockets."""
+"""Connection from a helper process that this node has started itself, through a socket pair."""
 
 from __future__ import annotations
 
@@ -11,10 +11,14 @@ from ironkv.server.states import Gate
 
 
 class OwnConnection(Connection):
-    """Connection without a user. No port leads to it, and only its gate limits what it may send.
+    """Connection of a helper process, which is trusted without a login.
 
-    It is not in `Clients.by_id`. So `maxclients`, `timeout`, CLIENT KILL and changes of users, which an
-    operator means for applications, cannot stop it.
+    The connection cannot be reached through any port. Instead of ACL permissions, the `gate` that is passed
+    to the constructor decides which commands it may send.
+
+    The connection is not listed among the node's clients (`Clients.by_id`). So measures that an operator aims
+    at applications cannot disconnect the helper: `maxclients`, `timeout`, CLIENT KILL and changes of ACL
+    users.
     """
 
     __slots__ = ("_gate",)

@@ -1,11 +1,13 @@
-"""Read-ahead: keeps reading from a client that sends a whole pipeline before it reads any reply.
+"""Read-ahead: prevents a deadlock with a client that sends a whole pipeline before it reads any reply.
 
-Back-pressure stops reading a socket until the node has caught up. That is not enough if the node waits for
-the client: for it to read replies, or for the end of its blocking command. Such a client may be stuck in its
-own send call, and both would wait for ever. Redis never stops reading, and queues replies without a limit.
+The node normally stops reading from a client that has too many unread replies, or too many requests queued
+behind a blocking command. But the client may be stuck in its own send call, and will not read until the node
+has accepted the rest of the pipeline. Both would then wait forever. Redis avoids this by never pausing, and
+by buffering replies without a limit.
 
-IronKV queues the requests instead, as unparsed bytes, up to `client-query-buffer-limit`. It reads them in
-portions, and only while the client reads nothing. So a client that reads slowly still feels back-pressure.
+IronKV buffers the requests instead, as unparsed bytes, up to `client-query-buffer-limit`. Whenever the client
+has read nothing for a short time, the node reads one more *portion* of 8 MiB from the socket. So a client
+that is merely slow to read is still throttled.
 """
 
 from __future__ import annotations
@@ -23,9 +25,10 @@ STALL_S: Final = 0.05
 """Seconds in which a client reads nothing, after which the node reads one more portion of its requests."""
 STEP_BYTES: Final = 8 << 20
 PATIENCE_S: Final = 2.0
-"""Seconds that replace `STALL_S` for a client that has shown that it reads, and before a client is closed.
+"""Seconds to wait instead of `STALL_S` if the client has been reading, or is about to be disconnected.
 
-The kernel's buffers hide up to some megabytes of a slow client's progress.
+The wait is long because the kernel's socket buffers hold several megabytes. A slow client can read for a
+while before the node sees any progress.
 """
 JOINED_BYTES: Final = 64 << 10
 """Bytes up to which small chunks are joined, so that they need no more memory than their size."""

@@ -1,13 +1,15 @@
-"""Read timer: limits the time for which reads hold the event loop of a node.
+"""Read timer: aborts reads that block a node's event loop for too long.
 
-A node that is caught in reads serves nobody else, and a leader commits nothing. So every node aborts reads
-after `limits.max_read_work_ms`. Only CPU time counts, so a busy machine refuses no more than an idle one. The
-time is measured at no cost for a read: the signal of the busy heartbeat shows which read is running
-(`node.busy_signal`). Those heartbeats also prevent an election during the read.
+While a slow read such as KEYS runs, the node serves no other client, and a leader commits nothing. So a read
+is aborted after `limits.max_read_work_ms`. Only CPU time counts, so an overloaded machine aborts no more
+reads than an idle one. Fast reads pay nothing for the measurement: a periodic signal interrupts a blocked
+event loop, and charges the time to the read that it finds running (`node.busy_signal`). The signal's handler
+also sends heartbeats, which prevents an election.
 
-The time counts from one turn of the Raft timer to the next, for all clients together. Reads that can wait do
-so as soon as the event loop is late (`Budget.hold`), and each of them then has the whole time for itself. The
-reads of one entry or one transaction cannot wait, and so they share the time.
+The limit applies to the sum of all reads between two runs of the *Raft timer*, the event loop's periodic
+timer for heartbeats. When that timer is overdue, new reads wait for it, so each slow read normally gets the
+full limit. Reads in one transaction, or behind writes of one log entry, cannot wait in between, and so share
+the limit.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from ironkv.replication.group import Group
 from ironkv.state.commands.table import Command
 
 BLAMED_SHARE: Final = 0.01
-"""Share of that time from which a client's calls of one command count as a cause of the delay."""
+"""Fraction of the time limit from which a client's calls of one command count as a cause of the delay."""
 
 
 class ReadInterrupted(BaseException):
@@ -71,16 +73,17 @@ class ReadTimer:
         self.is_up = self._spent_s >= self.limit_s
 
     def refuses(self, client_id: int, command: Command) -> bool:
-        """Return whether a read must not begin once the time `is_up`.
+        """Return whether to reject a read without starting it. Call this only if `is_up` is true.
 
-        A cheap read should not fail for a slow one in the same entry. So at first, only a client's repetition
-        of a command that has used the time is refused.
+        Several clients can share one time limit, and a cheap GET should not fail because of another client's
+        slow KEYS. So a read is only rejected if the same client has already spent at least 1 % of the limit
+        on the same command. Once the reads have taken twice the limit, all of them are rejected.
         """
         spent_s = self._spent_by.get((client_id, command.name), 0.0)
         return spent_s >= BLAMED_SHARE * self.limit_s or self.is_overrun
 
     def restart(self) -> None:
-        """Begin again, because the Raft timer has had its turn."""
+        """Reset the time to 0, because the Raft timer has run."""
         self._spent_s = 0.0
         self._spent_by.clear()
         self.is_up = False

@@ -1,10 +1,18 @@
-"""Reads: answers a request from this node's state, once that is known to be current.
+"""Reads: answers commands such as GET from this node's memory, once the data is known to be current.
 
-    the client is owed no reply   immediately under the leader's lease, else after a ReadIndex round
-    it is owed replies            behind its writes, when their batch is applied (`replication.proposals`)
+How a read runs depends on whether the same client has writes in flight:
 
-A read that meets an expired key may report that only after an entry has logged a later time. A node aborts a
-read that takes too long (`server.read_timer`).
+- If it has none, the read runs immediately while the leader's lease is valid, and otherwise after a ReadIndex
+  round.
+- If it has some, as in the pipeline SET k v, GET k, the read is *deferred*. It joins the *batch* of the
+  client's last write, which is the group of writes that share a log entry, and runs when that batch is
+  applied.
+
+Keys expire by the timestamps of log entries, so that all replicas agree. A read that finds a key past its
+deadline therefore cannot report the key as missing until an entry with a later timestamp is committed. If
+necessary, the leader logs a *tick* for that, which is an entry with nothing but a timestamp.
+
+A read that takes too long is aborted (`server.read_timer`).
 """
 
 from __future__ import annotations
@@ -33,9 +41,10 @@ from ironkv.state.machine.items import Deferred, DraftRead, Transaction
 from ironkv.system import clock
 
 DEFER_BEHIND_MAX: Final = 256
-"""Maximum number of owed replies behind which a read is deferred. Beyond, the read waits.
+"""Number of outstanding replies from which a client's next read waits for them instead of being deferred.
 
-All deferred replies of a batch are computed together, whether or not their client reads.
+All deferred reads of a batch run together, even if their client is not reading its socket. So without this
+limit, their replies could use any amount of memory.
 """
 ENCODED_FROM: Final = 256
 """Number of elements from which a read encodes its reply itself."""
@@ -168,9 +177,10 @@ class Reads:
 
     @runs_reads
     def call_limited(self, client: Client, command: Command, handler: Callable[[], Reply]) -> Reply:
-        """Call the bound handler of a read whose caller counts its calls and handles its exceptions itself.
+        """Call `handler`, which runs a read, under the limits of time and memory for reads.
 
-        Raises CommandError if the read takes too long or too much memory.
+        Unlike `execute`, this records no command statistics, and does not turn exceptions into replies.
+        Raises CommandError if the read exceeds a limit.
         """
         try:
             if self.timer.is_up and self.timer.refuses(client.id, command):
@@ -187,7 +197,7 @@ class Reads:
     # -- waiting for a current state
 
     def is_current_for(self, client: Client) -> bool:
-        """Return whether the state is current for a client that is owed no reply. If not, suspend it."""
+        """Return whether a client without writes in flight may read now. If not, suspend it until it may."""
         if client.is_current or self._group.may_read(client.readonly):
             client.is_current = True
             return True
@@ -195,7 +205,7 @@ class Reads:
         return False
 
     def is_exact_for(self, client: Client) -> bool:
-        """Do the same, but accept no stale state, whatever READONLY and the settings say."""
+        """Like `is_current_for`, but never accept stale data, even if READONLY or a setting allows it."""
         if client.is_confirmed or self._group.has_lease():
             client.is_current = True
             return True
@@ -214,11 +224,11 @@ class Reads:
 
     @property
     def _is_tick_certain(self) -> bool:
-        """Whether a read may join the entry of a tick. On a full disk, that entry could wait for ever."""
+        """Whether this node can log a tick itself: it is the leader, and its disk is not full."""
         return self._group.leading and self._group.persistence.disk.lacking is None
 
     def wait_for_tick(self, client: Client) -> None:
-        """Suspend a client until the time of its current read is logged."""
+        """Suspend a client until an entry with a timestamp at or after the time of its read is committed."""
         count = client.queued - client.later + 1
         # It keeps its time, because a later one could need the next tick, and so on.
         time_ms = self._keyspace.now_ms
@@ -226,9 +236,11 @@ class Reads:
         self._ticks.wait(time_ms, partial(self._continue, client, count, time_ms))
 
     def waits_for_tick(self, client: Client) -> bool:
-        """Call `wait_for_tick` if a read may meet an expiry that this node cannot simply log.
+        """Suspend a client until the current time is logged, if needed. Return whether it was suspended.
 
-        This is for transactions and scripts, which cannot simply begin again when they meet one.
+        A single read that finds an expired key can wait for a tick and then start again. A transaction or
+        script cannot simply start again, so it waits in advance. The wait is not needed if the current time
+        is already logged, or if this node is a leader that can log a tick itself.
         """
         if self._is_tick_certain or self._ticks.is_logged(self._keyspace.now_ms):
             return False
@@ -236,7 +248,11 @@ class Reads:
         return True
 
     def waits_for_budget(self, client: Client) -> bool:
-        """Suspend a client if `budget` is spent. The state must be current for its request."""
+        """Suspend a client if slow reads have spent `budget`, and return whether it was suspended.
+
+        The caller must already have checked that the data is current, because the request later resumes
+        without another check.
+        """
         if self.budget.is_spent:
             client.suspend(self.budget)
             self.budget.waiting.append(lambda: self._continue(client, 1, self._group.leader_time_ms(), True))
@@ -290,7 +306,7 @@ class Reads:
     def defer(
         self, client: Client, args: Args | Transaction, answer: Callable[[], Reply], work_ns: int
     ) -> None:
-        """Add a read to that batch. `may_defer` must have allowed it."""
+        """Add a read to the batch of the client's last write. `may_defer` must have allowed that."""
         self._group.defer(client, Deferred(args, answer, client.db_index, reads=True))
         if work_ns:
             self._admission.charge_read(client, work_ns)
@@ -298,7 +314,7 @@ class Reads:
     def defer_with_tick(
         self, owner: ReplyReceiver, args: Args | Transaction, answer: Callable[[], Reply], index: int
     ) -> None:
-        """Answer a read on the leader that has met an expired key, once an entry has logged the expiry."""
+        """On the leader, answer a read that has found an expired key once the next entry is applied."""
         self._group.proposals.open_batch.ticks = True
         self._group.defer(owner, Deferred(args, answer, index, reads=True), behind_all=True)
 
@@ -321,7 +337,7 @@ class Reads:
         return True
 
     def _submit_for_draft(self, client: Client, command: Command, args: Args, work_ns: int) -> None:
-        """Run a read before its batch is proposed, because the entry must hold the reply for a session."""
+        """Run a read before its batch is logged, so that the entry can store the reply for a retry."""
         answer = partial(self._deferred, client, command, args, client.db_index)
         self._group.submit_item(client, DraftRead(args, answer), Cost(work_ns), client.db_index)
         if work_ns:
@@ -344,9 +360,11 @@ class Reads:
 
 
 def _read_command(args: Args, *, is_first: bool) -> Command | None:
-    """Return the command of a request that may have to wait for a current state, else None.
+    """Return the command of a queued request that fails if no leader can be confirmed, or else None.
 
-    The first request has begun the wait, even if it is a script that a leader would log.
+    That applies to reads and to other commands that need current data. It always applies to the first request
+    in the queue (`is_first`), whatever its command, because that request is the one that was waiting for the
+    confirmation.
     """
     try:
         command = find(args)

@@ -45,7 +45,7 @@ class Server:
         gate_order: Sequence[type[Gate]],
         wrapper_order: Sequence[type],
     ) -> None:
-        """Build the components. The two orders are `ALL_GATES` and `ALL_WRAPPERS` of `node.node`."""
+        """Build the components. `node.node` supplies the orders, as `ALL_GATES` and `ALL_WRAPPERS`."""
         self.group = group
         self.settings = group.settings
         self.statistics = statistics
@@ -57,14 +57,15 @@ class Server:
         self.statistics_reset: Event[[]] = Event()
         """A client has sent CONFIG RESETSTAT."""
         self.blocked: Event[[FrameType]] = Event()
-        """The event loop has been blocked for two heartbeats: (the innermost frame).
+        """Fires with the running stack frame when the event loop has been blocked for two heartbeats.
 
-        Callbacks run in a signal handler (`node.busy_signal`). An exception in one aborts that frame.
+        The callbacks run in a signal handler (`node.busy_signal`). So an exception that a callback raises
+        appears in the interrupted code, and aborts that code.
         """
         self.clients = clients = Clients(group, statistics, gate_order)
         self.command_stats = clients.command_stats
         self.records: list[Callable[[], dict[Any, Any]]] = []
-        """Return what features have kept of old requests. `memory.defragmenter` reallocates these records."""
+        """Getters of the dicts in which features keep data of past requests, for the defragmenter."""
         self.ticks = Ticks(group)
         self.barriers = Barriers(group)
         self.confirmations = Confirmations(group)

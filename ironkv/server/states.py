@@ -1,9 +1,12 @@
-"""Client states, such as an open transaction or a subscription, and the gates among them.
+"""Client states, such as an open transaction or a subscription, and gates, which check a client's requests.
 
-A client has no flags for these states. For example, a client is in a transaction exactly as long as it holds
-the transaction's `State` object. A state that restricts requests is a `Gate`, and the request loop asks each
-of the client's gates about every request. So no code path can forget a check, and a client without gates pays
-nothing for them.
+A client has no boolean flags for its states. For example, a client is in a transaction exactly as long as it
+holds the transaction's `State` object.
+
+A state that restricts requests is a `Gate`. One gate checks the permissions of a restricted user, and another
+queues commands after MULTI. The request loop asks each of the client's gates about every request, and then
+calls the command's *executor*, the function that runs the request. So no code path can forget a check, and a
+client without gates pays nothing for them.
 """
 
 from __future__ import annotations
@@ -88,7 +91,8 @@ class Gate(State):
 
     @abstractmethod
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        """Decide about a valid request, without running it.
+        """Decide whether a request may run, must wait, or is rejected (see `Verdict`). Do not run it.
 
-        The gate may be asked again about the same one.
+        The command and the number of arguments are already known to be valid. The gate may be asked about the
+        same request more than once, for example after the request has had to wait.
         """

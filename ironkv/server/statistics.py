@@ -1,4 +1,4 @@
-"""Statistics: the counters of INFO's section `stats`. Those of single commands are in `command_stats`."""
+"""Statistics: the node-wide counters of INFO stats. Counters per command are in `command_stats`."""
 
 from __future__ import annotations
 
@@ -55,10 +55,11 @@ class Statistics:
         self.errors[code] += 1
 
     def leave_out(self, request_bytes: int, reply_bytes: int) -> None:
-        """Take the request that is running out of the counters, and its reply, which is counted next.
+        """Exclude the running request and its reply from the counters of commands and network bytes.
 
-        Requests are counted by the chunk, before their commands are known. Looking at each would cost all
-        clients time.
+        Requests are counted in bulk on arrival, before their commands are known, because looking at each one
+        would slow all clients down. So a request that should not count is subtracted afterwards. The reply's
+        bytes are subtracted in advance, and will be added when the reply is sent.
         """
         if self.commands_processed > 0 and self.bytes_in >= request_bytes:  # not after CONFIG RESETSTAT
             self.commands_processed -= 1

@@ -1,19 +1,20 @@
-"""Writes: the executor of write commands, such as SET.
+"""Writes: the executor of write commands, which is the function that runs a request such as SET.
 
-On the leader, `Writes.run` asks admission whether the write may be logged (`server.admission`), and submits
-the write to the Raft group. The reply follows later, when the entry has been committed and applied. On a
-follower, the write is forwarded to the leader or rejected (`Writes.to_leader`).
+On the leader, `Writes.run` checks that the write is within the limits of memory and CPU time
+(`server.admission`), and submits the write to the Raft group. The reply follows later, when the entry has
+been committed and applied. On a follower, the write is forwarded to the leader or rejected.
+
+Some requests, such as scripts, are not logged as they were sent. The leader first runs them on a *draft*, a
+private copy-on-write view of the data, and logs their *effects*, which are the resulting writes.
 
 A *no-op* is a write that would change nothing, such as SET NX on a lock that another client holds, or RPOP on
 an empty list. The leader answers a no-op from memory without a log entry, just as Redis does not log it. The
 reply is linearizable for the same reason as that of a read: while the leader's lease holds, the state
 contains every acknowledged write.
 
-Sessions also treat a no-op like a read (`state.machine.receipts`). If a logged write follows in the same
-request group, the receipt of that write stores the no-op's reply as well. Otherwise the session does not
-record the no-op, and after a failover the proxy or follower may send it again. That is safe, because a
-request is only retried if the client has not received the reply. The retry may change something, but it does
-so only once, and the client sees the reply of the retry.
+Because a no-op may leave no trace in the log, a proxy or follower may send it again after a failover
+(`state.machine.receipts`). That is safe, because a request is only retried if the client has not received the
+reply. The retry may change something, but it does so only once, and the client sees the reply of the retry.
 """
 
 from __future__ import annotations
@@ -76,9 +77,9 @@ class UserChanges:
     flight, and ann sends ACL SETUSER ann on. Without the wait, her request would pass the check, follow the
     deletion in the log, and create her again.
 
-    A change also waits until the state is known to be current. This confirms the logins that happened before
-    the change, so that those connections stay logged in even if the change revokes their password
-    (`features.acl.stale_logins`).
+    A change also waits until a lease or a ReadIndex round shows that this node's data is current. That check
+    validates all earlier logins against the users before the change. So those connections stay logged in even
+    if the change revokes their password, as in Redis (`features.acl.stale_logins`).
     """
 
     def __init__(self, reads: Reads) -> None:
@@ -87,9 +88,9 @@ class UserChanges:
         self._waiting: list[Client] = []
 
     def holds(self, client: Client) -> bool:
-        """Return whether the client's change must wait, and if so, suspend the client.
+        """Return whether the client's change of a user must wait, and if so, suspend the client.
 
-        When the client resumes, the request passes the gates again, so the permissions are checked again.
+        When the client resumes, its request starts over, so its permissions are checked again.
         """
         self._in_flight = [each for each in self._in_flight if each.pending]
         if not self._in_flight:
@@ -135,10 +136,12 @@ class Writes:
         """Makes the reply of `submit_everywhere` also wait for other Raft groups. Shards provide it."""
 
     def run(self, client: Client, command: Command, args: Args, instead: Executor | None = None) -> bool:
-        """Run a WRITE command. This is an `Executor`.
+        """Submit a write to the log, or answer it if it is rejected or a no-op. This is an `Executor`.
 
-        If `instead` is given, it is called once the request is admitted, and returns True if it has taken
-        over the request. BLPOP uses this to block the client.
+        Return False if the request must wait, in which case the request loop calls this again later.
+
+        If `instead` is given, it is called once the write has passed the limits. If it returns True, it has
+        taken over the request, and nothing is submitted. BLPOP uses this to block the client.
         """
         if not self._group.leading:
             return self.to_leader.current(client, command, args)
@@ -194,8 +197,9 @@ class Writes:
     ) -> None:
         """Submit a request that the leader must run on a draft before anything is logged.
 
-        This applies to scripts, published messages and changes of search indexes, for which the log gets the
-        effects. With `may_not_fit`, it applies to a write that may not fit into the free memory.
+        Scripts, PUBLISH and changes of search indexes run on a draft so that their effects can be logged.
+        With `may_not_fit`, the request is an ordinary write that may be too large for the free memory, and
+        the draft is used to measure it.
         """
         cost = FREE  # a script or a message is charged when it runs
         if not (command.runs_on_leader or command.publishes):
