@@ -1,11 +1,12 @@
-"""Certificates in use: reloads them when their files change, and knows when they expire.
+"""TLS certificates in use: reloads them when their files change, and knows when they expire.
 
-A process gives `Certificates` a function that builds its TLS contexts, and calls `watch` once its ports are
-open. Invalid files change nothing: the old contexts stay in use.
+A process gives `Certificates` a function that builds its `ssl.SSLContext` objects, and calls `watch` once its
+ports are open. From then on, renewed files are used for new connections without a restart. If the new files
+are invalid, the old contexts stay in use.
 
-The files are polled, because notifications miss the swap of a symbolic link by which Kubernetes renews a
-Secret. A thread does the polling and the loading. The files may be on a network file system, and the event
-loop must keep serving clients while that hangs.
+The files are polled every second, because file system notifications miss the swap of a symbolic link by which
+Kubernetes renews a Secret. A separate thread polls and loads the files. They may be on a network file system,
+and the event loop must keep serving clients if that file system hangs.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ log = logging.getLogger(__name__)
 
 CHECK_S: Final = 1.0
 RETRY_CHECKS: Final = 10
-"""Checks after which refused files are tried again: a certificate may not have been valid yet."""
+"""Number of checks after which rejected files are tried again. A certificate may have become valid."""
 HANGING_S: Final = 5.0
 """Seconds after which a check that has not returned is reported as an error."""
 
@@ -74,13 +75,17 @@ class Certificates:
         names: Sequence[str] = (),
         options: Mapping[str, str] | None = None,
     ) -> None:
-        """Note the state of the files. Create this object before the first contexts, to miss no change.
+        """Record the current state of the files, without loading them.
 
-        `prepare` builds all contexts from the files, or raises TlsError. Any thread may call it. It returns a
-        function that puts these contexts to use, which runs in the event loop.
+        Create this object before building the first TLS contexts, so that a change in between is not missed.
 
-        `names` are the id and the host of a node whose peers verify its certificates. For `options`, see
-        `ContextSource`.
+        - `files` returns the paths that are currently configured.
+        - `prepare` builds new contexts from the files, or raises TlsError, and must be safe to call from any
+          thread. It returns a function that switches to the new contexts, which is called in the event loop.
+        - `names` are a node's id and host name. If given, new certificates are checked as the node's peers
+          would check them, and must be issued for one of these names.
+        - `options` maps names of settings to the command-line options that error messages should show
+          instead.
         """
         self._files = files
         self._prepare = prepare
@@ -143,9 +148,12 @@ class Certificates:
         self._reload_requested.set()
 
     def check(self, run_in_loop: Callable[[Action], None]) -> None:
-        """Load changed files, once they have stayed the same since the last check: a writer may be midway.
+        """Poll the files once, and load them if they have changed or a reload was requested.
 
-        This may block. It passes each change of what is in use to `run_in_loop`.
+        Changed files are only loaded once two polls in a row have found them the same, because another
+        program may still be writing them. This method can block on the file system, so it does not switch to
+        the new certificates itself. It passes a function that does so, or that records the error, to
+        `run_in_loop`.
         """
         is_requested = self._reload_requested.is_set()
         if is_requested:
@@ -162,9 +170,9 @@ class Certificates:
                 run_in_loop(partial(self._refuse, self._seen, str(error)))
 
     def reload(self) -> None:
-        """Use the present files for new connections, as CONFIG SET does. This may block.
+        """Load the files now and use them for new connections. CONFIG SET calls this. It may block.
 
-        Raises TlsError; the old files then stay in use.
+        Raises TlsError if the files are invalid, and the old certificates then stay in use.
         """
         self._use(self._load(self._files()))
 
@@ -231,7 +239,7 @@ def _version(path: str) -> object:
 
 
 def _own_certificates(files: Files) -> list[tuple[str, str, str]]:
-    """Return the key in `Certificates.validity`, the setting and the path of each certificate that is set."""
+    """Return (key in `Certificates.validity`, name of the setting, path) for each configured certificate."""
     both = [
         ("certificate", "tls.cert_file", files.certificate),
         ("client_certificate", "tls.client_cert_file", files.client_certificate),

@@ -1,4 +1,4 @@
-"""Control groups: the memory that a container or a service manager allows this process."""
+"""Memory limits of this process from cgroups and `ulimit`, and the defaults that are derived from them."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ from pathlib import Path
 from typing import Final
 
 DATA_SHARE: Final = 0.5
-"""Share of a node's memory that the data and the empty process may take together (decision 69).
+"""Fraction of a node's memory for the data plus the empty process (decision 69 in docs/decisions).
 
-The rest is for operations whose memory follows from the size of the data, whatever the request. For example,
-one SADD can make a full hash table double, and the new table can be as large as the whole set was.
+The rest is kept free for operations whose memory depends on the size of the data, however small the request
+is. For example, one SADD can make a full hash table double, and the new table can be as large as the whole
+set was.
 """
 PROCESS_BYTES: Final = 64 << 20
 """Memory that is set aside for a node without keys. It needs about 50 MB, depending on the Python version."""
@@ -67,10 +68,11 @@ def machine_bytes() -> int:
 
 
 def safe_maxmemory(memory: int) -> int:
-    """Return the highest `limits.maxmemory` in bytes that leaves half of a node's `memory` bytes free.
+    """Return the highest safe `maxmemory` in bytes for a node that has `memory` bytes in total.
 
-    For example, that is 448 MB of 1,024 MB. Below 146 MB, little or nothing would be left after subtracting
-    the process, and 0 would mean no limit. The data then gets a sixteenth of the memory.
+    Half of the memory is kept free for peaks such as rehashing, and 64 MB are set aside for the process
+    itself. So 1,024 MB give 448 MB. For a tiny node, that formula would give 0 or less, and 0 means no limit.
+    The result is therefore at least a sixteenth of `memory`.
     """
     half = int(memory * DATA_SHARE)
     return max(half - PROCESS_BYTES, half // 8)
@@ -82,14 +84,14 @@ def default_maxmemory() -> int:
 
 
 def default_maxmemory_clients() -> int:
-    """Return the bytes that the machine and the container leave to the buffers of all clients."""
+    """Return the default limit in bytes for all client buffers, given the machine's and cgroup's memory."""
     of_machine = machine_bytes() * CLIENTS_SHARE_OF_MACHINE
     limit = memory_limit()
     return int(min(of_machine, limit * CLIENTS_SHARE) if limit else of_machine)
 
 
 def clients_share_of_process() -> int | None:
-    """Return the bytes that `ulimit -d` and `ulimit -v` leave to those buffers, or None without a limit."""
+    """Return the bytes that client buffers may use under `ulimit -d` and `-v`, or None without a limit."""
     data, space = (resource.getrlimit(each)[0] for each in (resource.RLIMIT_DATA, resource.RLIMIT_AS))
     limits = [] if data == resource.RLIM_INFINITY else [data]
     if space != resource.RLIM_INFINITY:
@@ -98,7 +100,7 @@ def clients_share_of_process() -> int | None:
 
 
 def _mapped_bytes() -> int:
-    """Return the address space that cannot hold data, 0 if it is unknown. LMDB's maps take a terabyte."""
+    """Return the bytes of address space in mappings such as LMDB's terabyte, or 0 if that is unknown."""
     try:
         pages = Path("/proc/self/statm").read_text().split()
     except OSError:

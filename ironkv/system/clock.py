@@ -1,10 +1,12 @@
-"""Clocks: the one clock of a node, and the cluster clock, which a wrong clock of one machine cannot shift.
+"""Clocks: the only source of time in a process, and the cluster clock by which keys expire.
 
-Code in a node or a proxy reads time only through this module, as in `clock.boot_s()`. So a test that injects
-another `Clock` controls all time. Call the functions through the module each time: a reference that was
-stored earlier would still read the earlier clock.
+Code in a node or a proxy reads the time only through this module, as in `clock.boot_s()`. So a test can
+control all time by injecting another `Clock`. Always call the functions through the module, and do not import
+or store them: a stored reference would keep reading the old clock.
 
-`ClusterClock` gives a leader the time for expiry.
+The leader stamps each log entry with the *cluster time*, and all replicas expire keys by these timestamps.
+`ClusterClock` derives that time from the system clocks of a majority of the voters, which report them to each
+other. So one machine with a wrong clock cannot make keys expire early.
 """
 
 from __future__ import annotations
@@ -23,11 +25,11 @@ STOPPABLE: Final = ("kvm-clock", "hyperv", "xen")
 """Prefixes of Linux clock sources that stop while a hypervisor pauses the machine."""
 
 STEP_MIN_MS: Final = 500.0
-"""The cluster clock steps forward once it is more than this behind most of its machines."""
+"""The cluster clock jumps forward once it is more than this many ms behind a majority of the voters."""
 FRESH_MS: Final = 1_000.0
 """Age up to which a peer's report of its clock can move the cluster clock."""
 FAR_AHEAD_MS: Final = 10_000.0
-"""Lead over most machines above which the cluster's time counts as wrong (`ClusterClock.is_far_ahead`)."""
+"""Lead in ms over a majority of the voters' clocks above which the cluster time counts as wrong."""
 SLOW_RATE: Final = 0.9
 """Rate of a cluster clock that is ahead of most of its machines."""
 AHEAD_MIN_MS: Final = 500.0
@@ -78,8 +80,8 @@ class Clock(NamedTuple):
     boot_s: Callable[[], float]
     """Monotonic time in seconds, for timeouts and leases.
 
-    It never jumps, and continues while the machine is suspended. Otherwise a suspended leader would wake up
-    with a lease that it mistakes for valid.
+    This clock never jumps, and keeps counting while the machine is suspended. Otherwise a suspended leader
+    would wake up and mistake its expired lease for a valid one.
     """
     wall_s: Callable[[], float]
     """Seconds since the epoch. An operator or NTP may set this time forward or back."""
@@ -155,21 +157,22 @@ def wall_ms() -> float:
 
 
 class ClusterClock:
-    """The clock for a leader's entries. It follows the majority of the voters' clocks, and never goes back.
+    """Clock for the timestamps of log entries. It follows the majority of the voters, and never goes back.
 
-    One machine's system clock may be wrong, or may be changed while the node runs. So a leader does not use
-    its own clock alone. At its election, it takes the latest time that a majority of all voters has reached,
-    but never less than the time of an earlier leader. After that, the monotonic clock advances it. So one
-    clock of three that is a year ahead expires nothing, and a time to live never rises at a failover.
+    One machine's system clock may be wrong, or may be changed while the node runs. So a new leader starts
+    from the latest time that the system clocks of a majority of all voters have reached, or from the previous
+    leader's time if that is later. From there, the leader's monotonic clock advances the time. As a result,
+    one clock of three that is a year ahead expires no keys, and a TTL never grows at a failover.
 
-    If most machines are set forward, the cluster time immediately jumps forward too. Every key that is
-    written before the jump loses that much of its TTL, so a later jump would only hit more keys.
+    If the clocks of a majority are set forward, the cluster time jumps forward immediately. Every existing
+    key loses that much of its TTL, and delaying the jump would only affect more keys.
 
-    If most machines were ahead and have been corrected, the cluster time is ahead of them. Setting it back
-    would revive expired keys, and stopping it would keep locks from expiring. So it runs at `SLOW_RATE` until
-    the machines have caught up.
+    If the clocks of a majority are set back, the cluster time cannot follow: going back would revive expired
+    keys, and standing still would keep locks from expiring. So it runs 10 % slower (`SLOW_RATE`) until the
+    machines have caught up.
 
-    All times are in ms. `now` is the time of the monotonic clock, and `wall` that of the system clock.
+    All times are in ms. In the methods, `now` is the reading of this machine's monotonic clock, `wall` is the
+    reading of its system clock, and `others` are the ids of the other voters.
     """
 
     def __init__(self, now: float, wall: float) -> None:
@@ -177,13 +180,13 @@ class ClusterClock:
         self.offset_ms = wall - now
         """The cluster time is `rate` times the monotonic clock, plus this."""
         self.ahead_ms = 0.0
-        """Time that the leader's clock has yet to lose by running slowly; 0 at its normal rate."""
+        """Lead in ms that the leader's clock is working off by running slowly; 0 at its normal rate."""
         self.skew_ms = 0.0
         """Time by which the leader's clock was ahead of most voters at the last comparison, else 0."""
         self._reports: dict[str, tuple[float, float]] = {}
         """Each peer's last report: (its system clock minus monotonic clock, monotonic time of arrival)."""
         self._floor = -inf
-        """The last leader's clock minus the monotonic clock, if that leader has not slowed down since."""
+        """Minimum of `offset_ms` at the next election: the last leader's time minus the monotonic clock."""
         self._newest_ms = -inf
         """Highest time of a leader that `_floor` accounts for."""
         self._leads = False
@@ -198,7 +201,7 @@ class ClusterClock:
         self._reports[peer] = wall - now, now
 
     def heard_leader(self, cluster_ms: float, now: float) -> None:
-        """Record a leader's cluster time, which is the minimum from now on."""
+        """Record a time that a leader has sent. If this node becomes leader, it starts no earlier."""
         if self._leads:
             behind_ms = cluster_ms - (self.rate * now + self.offset_ms)
             if behind_ms > 0:
@@ -221,9 +224,11 @@ class ClusterClock:
         self.last_shown = max(self.last_shown, (term, cluster_ms))
 
     def anchor(self, now: float, wall: float, others: Collection[str]) -> float:
-        """Set the cluster time at an election. `others` are the other voters.
+        """Set the cluster time when this node is elected. `others` are the ids of the other voters.
 
-        Return by how many ms this machine's own clock is ahead of it.
+        The time becomes the latest one that a majority of the voters' clocks has reached, but no less than
+        the previous leader's time. Return by how many ms this machine's system clock is ahead of the new
+        cluster time.
         """
         # After a slow election, too few reports may be fresh. The earliest clock expires nothing wrongly.
         earliest = min(self._offsets(now, wall, others, missing=inf))
@@ -233,7 +238,7 @@ class ClusterClock:
         return wall - now - self.offset_ms
 
     def step_down(self, now: float) -> None:
-        """Stop leading. The time that the clock shows now is the minimum for a later one."""
+        """Stop leading. If this node is elected again, its clock will not start below the current time."""
         self._set_rate(1.0, now)
         self._leads = False
         self._floor = self.offset_ms
@@ -266,22 +271,25 @@ class ClusterClock:
 
     @property
     def is_far_ahead(self) -> bool:
-        """Whether this node leads, and its time is so far ahead that clients' deadlines have no meaning."""
+        """Whether this node leads, and the cluster time is over 10 s ahead of most voters' clocks."""
         return self.skew_ms > FAR_AHEAD_MS
 
     def _reached(self, now: float, wall: float, others: Collection[str]) -> float:
-        """Return the highest offset that fresh reports of a majority of all voters have reached, or -inf.
+        """Return the latest time that the clocks of a majority have reached, minus the monotonic time `now`.
 
-        A silent voter counts as behind. Otherwise one wrong clock could decide while another node is down.
+        A voter without a recent report counts as infinitely far behind. Otherwise, while one of three nodes
+        is down, a single wrong clock could move the time forward. So the result is -inf if fewer than a
+        majority have reported.
         """
         offsets = self._offsets(now, wall, others, missing=-inf, since=now - FRESH_MS)
         return offsets[(len(offsets) - 1) // 2]
 
     def _lead_ms(self, now: float, wall: float, others: Collection[str]) -> float:
-        """Return by how much the cluster time is ahead of a majority of all voters, or 0.
+        """Return by how many ms the cluster time is ahead of the clocks of a majority of the voters, or 0.
 
-        A silent voter counts as ahead. Silence is measured from the newest report, because heartbeats may be
-        rarer than `FRESH_MS`, and the lead must not vanish between them.
+        A voter without a recent report counts as not being behind, so it never causes a slowdown. A report is
+        recent if it is at most `FRESH_MS` older than the newest report. Measuring from `now` instead would
+        make the result drop to 0 between heartbeats, if these are more than `FRESH_MS` apart.
         """
         newest = max([self._reports[peer][1] for peer in others if peer in self._reports], default=now)
         offsets = self._offsets(now, wall, others, missing=inf, since=newest - FRESH_MS)
@@ -290,9 +298,10 @@ class ClusterClock:
     def _offsets(
         self, now: float, wall: float, others: Collection[str], *, missing: float, since: float = -inf
     ) -> list[float]:
-        """Return each voter's system clock minus the monotonic clock, in ascending order.
+        """Return each voter's system time minus this node's monotonic time, in ms and in ascending order.
 
-        `missing` stands for a voter from which no report has arrived since the monotonic time `since`.
+        The list includes this node. If a voter has not reported its clock since the monotonic time `since`,
+        the list has the value `missing` in its place.
         """
         offsets = [wall - now]
         for peer in others:
@@ -310,10 +319,12 @@ class ClusterClock:
         return int(self.rate * now + self.offset_ms)
 
     def follower_ms(self, now: float, wall: float) -> float:
-        """Return the time that a follower shows: its own, unless that is far from the last leader's.
+        """Return the time in ms that a follower reports to clients, for example in the reply to TIME.
 
-        Clients compute deadlines from TIME, so one wrong clock must not reach them. But a clock that is right
-        is the better source, because the estimate of the leader's jitters with the delay of each message.
+        Normally this is the follower's own system time, `wall`. The follower also has an estimate of the
+        leader's time, but that estimate jitters with the network delay. The estimate is returned only if the
+        two differ by more than `STEP_MIN_MS`. The local clock is then probably wrong, and clients would
+        compute wrong deadlines from it.
         """
         has_heard_leader = self.last_shown[0] > 0
         leader_ms = now + self.offset_ms

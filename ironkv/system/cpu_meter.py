@@ -1,8 +1,8 @@
-"""CPU meter: the share of one core that this process uses, now and over the last minutes.
+"""CPU meter: the percentage of one core that this process uses, now and over the last five minutes.
 
-A node and a proxy each serve their clients on one core, so this share tells how close they are to their
-highest throughput. All threads count, as in `top`. The share can exceed 100 % a little, because the threads
-that write to the disk run beside the event loop.
+A node or a proxy serves all its clients on one core, so this percentage shows how close it is to its maximum
+throughput. All threads count, as in `top`. The value can slightly exceed 100 %, because the threads that
+write to the disk run in parallel with the event loop.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Failure log: keeps the reason of each failed lookup, connection and handshake.
+"""Failure log: remembers why DNS lookups, connections and TLS handshakes have failed.
 
 Nodes and proxies retry a connection several times a second, and a proxy may do so for thousands of clients. A
-line for each attempt would flood the log. But without any line, an operator sees only that there is no
-leader, and not that a certificate has expired. So the last reason for each target is kept for the health
-checks, and is logged at a limited rate:
+log line for each attempt would flood the log. But without any line, an operator sees only that there is no
+leader, and not that a certificate has expired. So this module keeps the last failure for each *target*, such
+as a peer or a host name. The health checks report these failures, and they are logged at a limited rate:
 
     cannot connect to node2 at node2.example:6380: its certificate is invalid: certificate has expired
 """
@@ -69,7 +69,7 @@ class ConnectionFailure(NamedTuple):
 
 
 class FailureLog:
-    """Last failure of each target, such as a peer or a host name. Strangers must not choose the targets."""
+    """Last failure of each target. Memory grows with the targets, so never take them from untrusted input."""
 
     def __init__(self, now: Callable[[], float] = lambda: clock.boot_s()) -> None:
         self._now = now

@@ -1,4 +1,4 @@
-"""Hang-ups: how a node or a proxy learns that a client has closed its connection."""
+"""Socket helpers for the end of a connection: detecting a close by the peer, and closing without loss."""
 
 from __future__ import annotations
 
@@ -28,12 +28,13 @@ _FEW_BYTES: Final = 4 << 10
 
 @singledispatch
 def has_hung_up(transport: asyncio.BaseTransport) -> bool:
-    """Return whether the end of the stream, or a reset, has arrived. Unread bytes may precede it.
+    """Return whether the peer has closed or reset the connection, even if unread bytes precede the close.
 
-    The event loop reports the bytes of a socket first, and the end of the stream in a later turn. A process
-    that was stopped for a while would therefore run the blocking commands of clients that have left long ago.
+    The event loop delivers a socket's data first, and reports the close only in a later iteration. So a node
+    that was paused for a while would run the BLPOP of a client that left long ago, and the popped element
+    would be lost. This function asks the kernel directly, which costs one system call.
 
-    This costs one system call. A transport without a socket, as in the simulation, registers its own answer.
+    A transport without a socket, as in simulation tests, registers its own implementation.
     """
     sock = transport.get_extra_info("socket")
     if sock is None or sock.fileno() < 0:  # the event loop has already closed it
@@ -44,34 +45,37 @@ def has_hung_up(transport: asyncio.BaseTransport) -> bool:
 
 
 def has_peer_left(error: Exception | None) -> bool:
-    """Return whether the peer has closed a connection that this side has not closed. Its requests must run.
+    """Return whether `error`, the argument of `connection_lost`, means that the peer closed the connection.
 
-    A client may send a pipeline and call `close()` without reading. Its kernel answers the first reply with a
-    reset, and with TLS the connection is closed immediately. Redis has run the whole pipeline by then, but
-    here the later requests may still wait for the commit of earlier ones.
+    Call this only if this side has not closed the connection itself. If the result is True, the caller should
+    still run the requests that it has received. A client may send a pipeline and close its socket without
+    reading. Redis runs that whole pipeline before it notices the close, whereas here the later requests may
+    still be waiting for earlier writes to commit.
 
-    `error` is that of `connection_lost`. If a TLS client disconnects without close_notify, as any process
-    does when it exits, uvloop reports no error, and calls no `eof_received` before.
+    None also counts as a close by the peer. That is what uvloop reports, without calling `eof_received`, if a
+    TLS client exits without sending close_notify.
     """
     return error is None or isinstance(error, ConnectionError)
 
 
 def read_end_last(transport: asyncio.BaseTransport) -> None:
-    """Keep a paused TLS connection from reading the close before the bytes in front of it are delivered.
+    """Keep a paused TLS connection from losing the last bytes that the peer sent before it closed.
 
-    `pause_reading` only stops the decryption. The event loop would go on reading up to 256 kB, and discard
-    them when it finds the end of the stream. With these limits, the socket is not read while any byte waits.
+    On a TLS transport, `pause_reading` only stops the decryption. The event loop still reads up to 256 kB
+    from the socket, and discards them if it then finds that the peer has closed. This function lowers the
+    limits of the read buffer, so that the socket is not read while any bytes are waiting to be decrypted. It
+    does nothing without TLS.
     """
     if transport.get_extra_info("sslcontext") is not None:
         transport.set_read_buffer_limits(high=1, low=0)  # type: ignore[attr-defined]
 
 
 def end_output(transport: asyncio.Transport) -> bool:
-    """Close only the sending side, and read on. Return False if that is impossible, as it is with TLS.
+    """Half-close the connection: stop sending, but keep reading. Return False if that fails, as with TLS.
 
-    A client that does not expect the close may be sending further requests. After a full close, the kernel
-    would answer these with a reset, which discards the replies that are still on their way. The caller must
-    drop the input until the client closes, too.
+    A client that does not expect the close may still be sending requests. After a full close, the kernel
+    would answer these with a TCP reset, which also discards the replies that the client has not received yet.
+    After the half-close, the caller must discard all input until the client closes too.
     """
     if not transport.can_write_eof() or transport.is_closing():
         return False
@@ -112,10 +116,10 @@ def in_send_buffer(transport: asyncio.BaseTransport) -> int:
 
 
 def is_window_closed(transport: asyncio.BaseTransport) -> bool:
-    """Return whether the peer's TCP receive window has no room for a full segment.
+    """Return whether the peer's TCP receive window is too small for a full segment.
 
-    The bytes then arrive faster than the other process reads them, so the network is not the bottleneck. The
-    result is also True if the system does not report the window, as on macOS.
+    If so, the bottleneck is the peer's process, which reads too slowly, and not the network. The result is
+    also True if the system does not report the window, as on macOS.
     """
     sock = transport.get_extra_info("socket")
     if sock is None or sock.fileno() < 0 or not hasattr(socket, "TCP_INFO"):
@@ -129,19 +133,23 @@ def is_window_closed(transport: asyncio.BaseTransport) -> bool:
 
 @singledispatch
 def is_delivering(transport: asyncio.WriteTransport) -> bool:
-    """Return whether the process must keep running so that its output reaches the peer.
+    """Return whether output is still on its way to the peer, so that exiting now could lose it.
 
-    The kernel's send buffer counts, too. It holds megabytes, which a reset would discard (`end_output`).
-    A transport without a real socket registers its own answer.
+    This counts both the transport's write buffer and the kernel's send buffer. The kernel can hold megabytes,
+    and discards them if the connection is reset. Up to 4 KiB in the kernel are ignored, because a peer that
+    has vanished never acknowledges the last bytes.
+
+    A transport without a socket, as in simulation tests, registers its own implementation.
     """
     return transport.get_write_buffer_size() > 0 or in_send_buffer(transport) > _FEW_BYTES
 
 
 class ClosedTransport(asyncio.Transport):
-    """Transport that ignores everything, as a closed socket does.
+    """Transport that silently ignores all calls.
 
-    A lost connection takes it in place of its own transport. That one may refuse writes, or may refer back to
-    the connection in a cycle that would never be freed.
+    After a connection is lost, its protocol object replaces the real transport with this one. The real
+    transport might raise on a late write, or refer back to the protocol object in a reference cycle that
+    would never be freed.
     """
 
     def write(self, data: object) -> None:

@@ -1,7 +1,7 @@
-"""Keepalive: finds TCP connections that have died without a reset, as they do when a firewall forgets them.
+"""Keepalive: detects TCP connections that have died silently, for example because a firewall dropped them.
 
-The peer's kernel acknowledges data and keepalive probes even while the peer's process is busy. So only these
-acknowledgements can tell a dead connection from a peer that needs long for its reply. A PING could not.
+A PING cannot tell a dead connection from a peer that is merely busy. But the peer's kernel acknowledges data
+and keepalive probes even while the peer's process is busy. So this module relies on TCP's acknowledgements.
 """
 
 from __future__ import annotations
@@ -21,18 +21,20 @@ _TCP_INFO: Final = struct.Struct("2xBB52xI")
 
 
 def keep_alive(sock: socket.socket, interval_s: int) -> None:
-    """Probe a silent peer after `interval_s` seconds, and drop it after three failed probes in the same time.
+    """Enable TCP keepalive as Redis's `tcp-keepalive` does (anet.c).
 
-    Redis does the same in anet.c.
+    Probing starts after `interval_s` idle seconds. The kernel then sends three probes within another
+    `interval_s` seconds, and drops the connection if none is answered.
     """
     _set_keepalive(sock, interval_s, max(interval_s // 3, 1), 3)
 
 
 def send_probes(transport: asyncio.BaseTransport, idle_s: range, interval_s: int, count: int) -> None:
-    """Probe a silent peer every `interval_s` seconds, and drop it after `count` failed probes in a row.
+    """Enable TCP keepalive: probe every `interval_s` seconds, and drop the peer after `count` failures.
 
-    Each connection begins to probe after another of the times in `idle_s`. One PUBLISH makes thousands of
-    connections idle at the same moment, and the kernel would drop most of their probes if all left together.
+    Probing starts after an idle time that is picked from the range `idle_s`, and differs between connections.
+    After one PUBLISH, thousands of connections fall idle at the same moment. If all of them were probed
+    together, the kernel would drop most of the probes.
     """
     sock = transport.get_extra_info("socket")
     if sock is not None:
@@ -52,13 +54,15 @@ def _set_keepalive(sock: socket.socket, idle_s: int, interval_s: int, count: int
 
 @singledispatch
 def unacknowledged_s(transport: asyncio.BaseTransport) -> float:
-    """Return the seconds since the peer's last acknowledgement if the kernel is retransmitting in vain.
+    """Return for how many seconds the peer has acknowledged nothing, if the kernel is retransmitting to it.
 
-    The result is 0 for a healthy connection, and on systems other than Linux. The kernel sends no keepalive
-    probes while data is unacknowledged, and would retransmit for a quarter of an hour. TCP_USER_TIMEOUT
-    shortens that, but also closes the connection if the peer is alive and merely does not read.
+    The result is 0 for a healthy connection, and on systems other than Linux. This costs one system call.
 
-    This costs one system call. A transport without a socket, as in the simulation, registers its own answer.
+    Keepalive does not cover this case: the kernel sends no probes while data is unacknowledged, and keeps
+    retransmitting for about 15 minutes. TCP_USER_TIMEOUT would shorten that, but would also close the
+    connection of a live peer that merely does not read.
+
+    A transport without a socket, as in simulation tests, registers its own implementation.
     """
     sock = transport.get_extra_info("socket")
     if sock is None or not sys.platform.startswith("linux"):

@@ -22,7 +22,7 @@ NO_SUCH_ADDRESS: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTON
 
 @contextlib.contextmanager
 def naming_port(setting: str, host: str, port: int) -> Iterator[None]:
-    """If a port cannot be opened, raise OSError with its address, setting and present owner."""
+    """Rewrite an OSError in the block to name the address, the setting, and any process that has the port."""
     try:
         yield
     except OSError as error:
@@ -37,9 +37,10 @@ def _address(host: str, port: int) -> str:
 
 
 def listen_unix(path: str, mode: int, setting: str = "server.unixsocket") -> socket.socket:
-    """Listen on a Unix socket, in place of one that a killed process has left. Raises OSError.
+    """Return a socket that listens on the Unix socket `path`. Raises OSError, which names `setting`.
 
-    With `mode` 0, the umask decides the permissions.
+    A stale socket file that a crashed process has left behind is replaced. `mode` sets the file's
+    permissions. If it is 0, the umask decides.
     """
     sock = socket.socket(socket.AF_UNIX)
     try:

@@ -31,10 +31,13 @@ class JsonLines(logging.Formatter):
 
 
 def begin(level: str, format_: str, file: str = "") -> LogOutput:
-    """Configure logging with the values of log.level, log.format and log.file, and return the output.
+    """Set up logging from the settings `log.level`, `log.format` and `log.file`, and return the handler.
 
-    Without a file, the log goes to standard error. With a file, the reason why a node exits goes to both.
-    The file is opened for the first line. Call `open` on the result to find out whether that will work.
+    If `file` is empty, the log goes to standard error. Otherwise it goes to the file, and critical messages,
+    such as the reason why a node exits, go to standard error as well.
+
+    The file is only opened when the first line is logged. To detect a bad path early, call `open` on the
+    result.
     """
     output = LogOutput(file)
     handlers: list[logging.Handler] = [output]

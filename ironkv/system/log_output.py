@@ -1,11 +1,11 @@
 """Log output: writes log lines to a file or to standard error, and never raises.
 
-A log can fail for reasons that have nothing to do with the data. For example, its disk fills up, the reader
-of its pipe exits, or logrotate creates the new file with the wrong owner. Such a mistake often happens on all
-machines at once, so it must not fail the code that logs. The line is dropped and counted instead, and
-`log_status` reports the failure to the metrics and the doctor.
+Logging can fail for reasons that have nothing to do with the data. For example, the log's disk fills up, the
+reader of its pipe exits, or logrotate creates the new file with the wrong owner. That often happens on all
+machines at once, so it must not crash a node. The line is dropped and counted instead, and `log_status`
+reports the failure to the metrics and to `ironkv doctor`.
 
-A write can still block, as it does in Redis, for example on a pipe that nobody reads.
+As in Redis, a write can still block, for example on a pipe that nobody reads.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class LogOutput(logging.Handler):
         super().__init__()
         self._path = os.path.abspath(path) if path else ""
         self._descriptor: int | None = None
-        """Descriptor of the file. It stays open, so that a process without free descriptors can say so."""
+        """Descriptor of the file. It stays open, so that running out of descriptors can still be logged."""
         self._lost = 0
         self._unreported = 0
         """Number of lost lines that the log itself does not mention yet."""
@@ -135,10 +135,11 @@ class _LossyFile(io.FileIO):
 
 
 def protect_standard_error() -> None:
-    """Make `print(..., file=sys.stderr)` drop its text instead of raising, if standard error fails.
+    """Replace `sys.stderr` with a stream that drops its text, instead of raising, if a write fails.
 
-    Otherwise a line of progress would abort `ironkv backup` when the disk of its log is full. Python would
-    also exit with status 120, because it cannot flush the stream.
+    Otherwise, if standard error is redirected to a full disk, printing a progress line would abort a tool
+    such as `ironkv backup`. Python would also exit with status 120, because it cannot flush the stream at
+    exit.
     """
     original = sys.__stderr__
     if sys.stderr is None:  # the caller has closed it

@@ -1,13 +1,15 @@
-"""Open files: divides the process's file descriptors, so that clients cannot take those of Raft and the disk.
+"""Open files: reserves file descriptors, so that a flood of clients cannot starve Raft and the disk.
 
-The kernel always hands out the lowest free descriptor. So a port that closes every accepted connection with a
-descriptor among the highest N leaves N for others, in whatever state its own connections are:
+The kernel always hands out the lowest free descriptor, so high numbers only appear when few descriptors are
+left. Each listening port therefore has a ceiling, and immediately closes a new connection whose descriptor is
+at or above it. The descriptors above the ceiling are the *reserve* for more important uses:
 
-    lowest    clients, connections with other shards, the node's permanent files, and everything below
-              while descriptors are free
-              HTTP: probes and metrics
-              connections that other nodes have dialled
-    highest   files that the node opens itself, and connections that it dials
+    port                        leaves free   for
+    client port                         192   the HTTP port, and everything below
+    HTTP (probes and metrics)           144   the peer port, and everything below
+    peer port                            32   the node's own files and outgoing connections
+
+With a low `ulimit -n`, all reserves shrink in proportion.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from typing import Final
 PEER_PORT_LEAVES: Final = 32
 HTTP_PORT_LEAVES: Final = PEER_PORT_LEAVES + 112
 CLIENT_PORT_LEAVES: Final = HTTP_PORT_LEAVES + 48
-"""Descriptors at the top that the connections of each port must not use."""
+"""Number of the highest descriptors that each port's connections must leave free."""
 PERMANENT_FILES: Final = 64
 """Descriptors of the journal, the ports, the event loops and the links to peers. Three nodes need 47 each."""
 OWN_FILES: Final = CLIENT_PORT_LEAVES + PERMANENT_FILES
@@ -51,13 +53,13 @@ def clients_within(limit: int) -> int:
 
 
 def descriptor_ceiling(leaves: int) -> int:
-    """Return the lowest descriptor that a port must not use if it must leave `leaves` for others."""
+    """Return the lowest descriptor number that a port must reject, to leave `leaves` descriptors free."""
     soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return 1 << 31 if soft == resource.RLIM_INFINITY else _without(leaves, soft)
 
 
 def _without(reserved: int, limit: int) -> int:
-    """Return `limit` without a reserve. Reserves shrink in proportion, to half of the limit at most."""
+    """Return `limit` minus a reserve. With a low limit, reserves shrink so that they take at most half."""
     return limit - min(reserved, reserved * limit // (2 * OWN_FILES))
 
 
@@ -71,9 +73,11 @@ def unreserved() -> int:
 
 
 def strangers_allowed(usual: int) -> int:
-    """Return how many idle or unidentified connections a port may keep, `usual` if descriptors are plenty.
+    """Return how many idle or unauthenticated connections the HTTP port or the peer port may keep open.
 
-    Otherwise they could fill the port's share, and keep out the next probe or peer.
+    The result is `usual` while descriptors are plentiful. Once the ports have to draw on the reserves, the
+    result may be lower, but is at least 1. Otherwise such connections could use up a reserve, and lock out
+    the next health probe or peer.
     """
     if unreserved() > 0:
         return usual

@@ -1,9 +1,10 @@
-"""Pacing: shares the event loop between clients and background work, such as a snapshot.
+"""Pacing: shares the event loop between clients and background work, such as writing a snapshot.
 
-Background work runs in slices, with a pause after each. The *load* is the share of the recent pauses in which
-the event loop has used the CPU. With a low load, the work gets half of the time. With a high one, it gets a
-twentieth, so it still finishes. The number of requests would not tell the load, because their costs differ a
-thousandfold.
+Background work runs in slices of about 1 ms, with a pause after each in which clients are served. The length
+of the pause depends on the *load*, which is the fraction of the recent pauses in which the event loop was
+using the CPU. Under a low load, the background work gets half of the time. Under a high load it gets a
+twentieth, so that it still finishes. The load is measured as CPU time rather than in requests, because one
+request can cost a thousand times more than another.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from ironkv.system import clock
 
 SLICE_MS: Final = 1.0
 SLICE_MAX_MS: Final = 10.0
-"""Maximum ms of a slice that makes up for a long turn of the event loop."""
+"""Maximum ms of a slice. A slice grows if clients have made the previous pause longer than planned."""
 PAUSE_MS: Final = 1.0
 LIGHT_LOAD: Final = 0.4
 """Load up to which the pause is `PAUSE_MS`."""

@@ -24,9 +24,9 @@ def command_line(pid: int) -> str:
 
 
 def port_holder(port: int) -> str:
-    """Describe the process that listens on a local port: `pid 4711 (redis-server *:6379)`.
+    """Describe the process that listens on a local TCP port, as in `pid 4711 (redis-server *:6379)`.
 
-    If it cannot be identified, return the likely reason.
+    If no such process is visible, return a text that says it probably belongs to another user or container.
     """
     pids = sorted(set(_listening_pids(port)))
     if pids:

@@ -19,9 +19,10 @@ def progress(percent: float, left_s: float) -> str:
 
 
 def progress_of(info: Mapping[str, str]) -> str:
-    """Return the progress from INFO fields; empty if the node is not loading.
+    """Return a node's loading progress as text, given its INFO fields. It is empty if the node has loaded.
 
-    A node that fetches its state from the others reports no percentage.
+    An example is `loading, 62 %, 8 s left`. The text is only `loading` if INFO has no percentage, as while
+    the node fetches its data from other nodes.
     """
     if info.get("loading") != "1":
         return ""

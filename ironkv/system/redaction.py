@@ -14,18 +14,19 @@ _SECRET: Final = re.compile(
     re.VERBOSE | re.DOTALL | re.IGNORECASE,
 )
 _CREDENTIALS: Final = re.compile(r"(?<=:/)(?!/?\[USER)\S+(?=@)|(?<=AGE-SECRET-KEY-)\w+")
-"""The login in a URL, which has only one slash once it was taken for a path, and a private key of age."""
+"""Matches an age private key, or the login in a URL, even if `Path` has collapsed its `//` to `/`."""
 
 
 def without_secrets(text: str) -> str:
-    """Return a text up to the first place where a secret may follow, and `***` for the rest.
+    """Return `text` with everything after a word such as `password` or `token` replaced by `***`.
 
-    Wrong quoting puts a flag and its value where a file name or another value is expected. Such errors end up
-    in the logs of containers and scheduled jobs, which many people can read.
+    Use this before an error message quotes a bad argument. With wrong shell quoting, `--password hunter2` can
+    end up as one argument where a file name is expected. The error would then copy the password into a log
+    that many people can read.
     """
     return _SECRET.sub(r"\1***", text)
 
 
 def without_credentials(message: str) -> str:
-    """Return a whole message with `***` in place of the secrets that their form gives away."""
+    """Return `message` with `***` in place of logins in URLs and of age private keys. The rest is kept."""
     return _CREDENTIALS.sub("***", message)

@@ -1,18 +1,18 @@
-"""Resolver: looks up host names and connects to them, also while DNS is slow or down.
+"""Resolver: looks up host names and connects to them, even while DNS is slow or down.
 
 If the first of two name servers is silent, each lookup takes 5 s. If both are, each lookup fails after 20 s.
-Neither may stop a cluster whose machines still reach each other. So a lookup does not count against the
-timeout of a connection, and the resolver remembers the last addresses of each name:
+Neither case should stop a cluster whose machines can still reach each other. So a lookup does not count
+against the timeout of a connection, and the resolver remembers the last addresses of each name:
 
     found = await resolver.resolve("node2.example", accepts_stale=True)  # waits only the first time
     link = await resolver.connect(found, 6380, make_link, timeout_s=5.0)
 
-Each use of a name also starts a lookup in the background, at most once in `REFRESH_S`. So a caller that keeps
-retrying finds a node at its new address about a second after DNS has that address.
+Each use of a name also starts a lookup in the background, at most once a second. So when a node moves, a
+caller that keeps retrying finds it about a second after DNS has the new address.
 
-A remembered address may belong to another server by now. A caller may therefore accept a *stale* address only
-if it checks who answers there, for example by the id of the cluster. RFC 8767 describes the same idea for
-name servers.
+An address is *stale* if no lookup has confirmed it in the last few seconds. It may belong to another server
+by now. So a caller may only accept stale addresses if it verifies who answers, for example by the id of the
+cluster. RFC 8767 describes the same idea for name servers.
 """
 
 from __future__ import annotations
@@ -36,7 +36,8 @@ REFRESH_S: Final = 1.0
 FRESH_S: Final = 3.0
 """Seconds after a successful lookup from which its addresses count as stale.
 
-This exceeds `REFRESH_S` plus the pause of each caller, so that a retry gets a fresh address while DNS works.
+This is longer than `REFRESH_S` plus the time that callers wait between retries. So while DNS works, a retry
+always finds fresh addresses.
 """
 LOOKUP_MAX_S: Final = 120.0
 """Seconds after which a lookup counts as failed. The C library normally gives up much earlier."""
@@ -104,11 +105,14 @@ class Resolver:
         context: ssl.SSLContext | None = None,
         server_name: str = "",
     ) -> P:
-        """Connect to the first address that accepts, and return the protocol. Raises OSError.
+        """Try each address of `found` until one accepts, and return that connection's protocol object.
 
-        `make_protocol` gets the IP address of each attempt. `timeout_s` includes the TLS handshake, which
-        asks for `server_name`, or else for the host. The attempt times out early if the name moves to other
-        addresses, because the address of a deleted machine usually drops packets instead of refusing them.
+        `make_protocol` is called with the IP address of each attempt. With a TLS `context`, the handshake
+        sends `server_name` as SNI, or else the host name. `timeout_s` covers all attempts, including the
+        handshake. Raises OSError, which includes TimeoutError.
+
+        The call also times out early if DNS now lists only other addresses for the host. A deleted machine
+        usually drops packets instead of refusing them, so waiting would be in vain.
         """
         name = self._names.get(found.host)
         server_name = server_name or found.host
@@ -177,10 +181,11 @@ class _HostName:
             del self._attempts[deadline]
 
     def refresh(self) -> None:
-        """Start a lookup, unless one is running or has only just finished.
+        """Start a lookup in the background, unless one is running or has finished within `REFRESH_S`.
 
-        Each lookup has a thread of its own. The event loop's pool runs only two lookups at a time, so a few
-        slow names would delay all others, and a process cannot exit while that pool waits for DNS.
+        Each lookup gets a thread of its own instead of using the event loop's thread pool. That pool runs
+        only two lookups at a time, so a few slow names would delay all others. Also, a process cannot exit
+        while the pool waits for DNS.
         """
         if self._is_active:
             return

@@ -13,10 +13,13 @@ _interrupting: Final = threading.Lock()
 
 
 def interrupt_thread(thread: int, must_end: Callable[[FrameType], bool], error: type[BaseException]) -> None:
-    """Raise `error` in another thread if `must_end` returns True for the frame that this thread is running.
+    """Abort the work of another thread by raising `error` in it, if `must_end` returns True.
 
-    Only the main thread gets signals. The other thread may move on before the exception arrives, so it must
-    call `take_interruption` when it leaves the code that may be aborted.
+    `thread` is the thread's identifier, and `must_end` gets the stack frame that the thread is running. A
+    signal cannot do this job, because only the main thread handles signals.
+
+    The exception arrives asynchronously, possibly after the thread has left that frame. So the thread must
+    call `take_interruption` at the end of the code that may be aborted.
     """
     with _interrupting:
         frame = sys._current_frames().get(thread)
@@ -25,7 +28,7 @@ def interrupt_thread(thread: int, must_end: Callable[[FrameType], bool], error: 
 
 
 def take_interruption() -> None:
-    """Raise the exception of an `interrupt_thread` that is on its way. None arrives after this call."""
+    """Raise now any exception that `interrupt_thread` has sent to this thread. None arrives later."""
     if _interrupting.locked():
         with _interrupting:
             pass

@@ -1,7 +1,9 @@
-"""TLS for the client port, the peer port and the HTTP port.
+"""TLS contexts, and the listening ports for clients, for other nodes and for HTTP.
 
-The module creates contexts from files, and ports that accept new certificates while they listen. A private
-key that all users can read causes a warning, not an error, because container secrets often have such
+This module creates `ssl.SSLContext` objects from PEM files, and checks whether other nodes would accept a
+certificate. `Port` listens with or without TLS, and can switch to new certificates without closing.
+
+A private key that all users can read causes only a warning, because container secrets often have such
 permissions.
 """
 
@@ -114,10 +116,11 @@ def server_context(files: Files) -> ssl.SSLContext:
 
 
 def client_context(files: Files) -> ssl.SSLContext:
-    """Create the context for connections to other nodes, which must have a certificate, too. Raises TlsError.
+    """Create the context for outgoing connections to other nodes, with mutual TLS. Raises TlsError.
 
-    The caller checks the names in the certificate (`is_for`). The hosts of nodes may be addresses that no
-    certificate contains.
+    The context verifies the other node's certificate against the CA, but does not check the host name. Nodes
+    may be configured by IP addresses that no certificate contains. So the caller must check the certificate's
+    names with `is_for`, which can also accept the node's id.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -152,9 +155,9 @@ def _no_password() -> str:
 
 
 def names(certificate: Any) -> set[str]:
-    """Return the subjects of a verified certificate (`getpeercert`).
+    """Return a certificate's subject alternative names and its common name, in lower case.
 
-    These are its names and addresses, and the common name.
+    `certificate` is the dict that `getpeercert` returns.
     """
     found = {value.lower() for _, value in certificate.get("subjectAltName", ())}
     for part in certificate.get("subject", ()):
@@ -179,16 +182,16 @@ class Rejection(NamedTuple):
     text: str
     """The file, the cause and the remedy."""
     is_certain: bool
-    """False if the certificate may still work, because the other nodes trust other authorities than this one,
-    or know it by another name."""
+    """False if the certificate may still work: the other nodes may trust another CA, or use another name."""
 
 
 def peer_rejection(files: Files, *wanted: str) -> Rejection | None:
-    """Return why a node with the same authorities would reject these files, or None if it would not.
+    """Return why other nodes would reject this node's certificates, or None if they would accept them.
 
-    `wanted` are the names under which the other nodes know this one. A node both accepts connections and
-    makes them, so this function runs a handshake of the node with itself, in memory. That covers all that
-    OpenSSL checks. Raises TlsError.
+    The node runs a TLS handshake with itself in memory, as both client and server, so that OpenSSL does all
+    its usual checks. This assumes that the other nodes trust the same CAs. The certificates must also be
+    issued for one of the names in `wanted`, by which the other nodes know this one. Raises TlsError if the
+    files cannot be loaded.
     """
     there = ssl.MemoryBIO()
     back = ssl.MemoryBIO()
@@ -238,11 +241,12 @@ def _explain(error: ssl.SSLError, files: Files, *, as_client: bool) -> Rejection
 
 
 def interrupted_sessions() -> list[object]:
-    """Return the TLS sessions that the caller, a signal handler, has interrupted while they read or write.
+    """Return the `ssl` objects that were reading or writing when the calling signal handler was invoked.
 
-    The handler must not write to their transports. uvloop is compiled, so no handler runs within a plain
-    transport. But it calls Python's `ssl` module in the middle of its own changes, and a second write from
-    there would send the first one's data twice, and then abort the connection.
+    A signal handler that sends data, such as heartbeats, must skip these connections. uvloop calls Python's
+    `ssl` module in the middle of updating its own buffers. A nested write at that point would send the
+    earlier data twice, and then abort the connection. Connections without TLS are safe, because they are
+    handled entirely in compiled code, which Python's signal handlers never interrupt.
     """
     sessions = []
     frame = inspect.currentframe()
@@ -254,23 +258,23 @@ def interrupted_sessions() -> list[object]:
 
 
 class PortLimits(NamedTuple):
-    """Limits on the connections of a port that its protocol objects do not know yet."""
+    """Limits on the connections that a port has accepted, but has not yet passed to a protocol object."""
 
     leaves: int
     """File descriptors that the port leaves for more important uses (`open_files`)."""
     handshakes: Callable[[], int]
     """Returns the maximum number of simultaneous TLS handshakes."""
     on_rejection: Callable[[], bytes] = bytes
-    """Handles a connection that finds no descriptor, and returns what it is sent on a port without TLS."""
+    """Called when a connection is rejected for lack of descriptors. Returns bytes to send, without TLS."""
 
 
 class _Acceptor:
-    """Acceptor of new connections, which performs the TLS handshake if there is a context.
+    """Accepts connections on one listening socket, and performs their TLS handshakes if TLS is on.
 
-    A connection uses a file descriptor as soon as it is accepted, but its protocol object learns of it later,
-    with TLS only after the handshake. So this class limits the connections in between. If there are too many
-    handshakes, it aborts the oldest one. That peer has almost certainly gone silent, because a handshake
-    normally takes milliseconds.
+    A connection uses a file descriptor as soon as it is accepted, but limits such as `maxclients` only see it
+    after the handshake. So this class limits the handshakes in progress itself. If there are too many, it
+    aborts the oldest one. That peer has almost certainly gone silent, because a handshake normally takes
+    milliseconds.
     """
 
     def __init__(
@@ -411,7 +415,7 @@ def listen_tcp(found: tuple[Any, ...]) -> socket.socket:
 
 
 class Port:
-    """A listening port with a replaceable context. Existing connections keep theirs."""
+    """Listening port whose TLS context can be replaced. Existing connections keep their old context."""
 
     def __init__(
         self,

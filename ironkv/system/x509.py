@@ -1,6 +1,7 @@
-"""Validity and names of the certificates in a PEM file (RFC 5280, section 4.1).
+"""Reads the validity period, the issuer and the subject of the certificates in a PEM file.
 
-`ssl` shows these fields only for the peer of a connection. Nothing here verifies a certificate.
+Python's `ssl` module only exposes these fields for the peer of a connection, so this module parses them
+itself (RFC 5280, section 4.1). It does not verify certificates.
 """
 
 from __future__ import annotations
