@@ -14,9 +14,9 @@ EXACT_INTEGERS: Final = 2.0**62
 _as_json: Final = Encoder().encode
 """Writes the shortest digits of doubles, several times as fast as `repr`. Infinity and NaN become `null`."""
 _as_json_into: Final = Encoder().encode_into
-"""Writes a list of doubles into a given buffer.
+"""Writes a list of doubles as JSON into a given buffer.
 
-`_as_json` is unsafe for long lists: msgspec crashes the process if its own buffer cannot grow.
+`_as_json` is unsafe for long lists, because msgspec crashes the process if its own buffer cannot grow.
 """
 _EXPONENT, _NULL = b"en"
 _has_exponent_in_redis: Final = re.compile(rb"\.(?:(?<=\d{5}\.)\d{7}|(?<!\d0\.)(?<=0\.)000\d{4})").search
@@ -50,15 +50,16 @@ def format_floats(values: Sequence[float]) -> list[bytes]:
 
 
 def _is_usual(text: bytes | bytearray) -> bool:
-    """Return whether Redis writes these numbers of JSON in the same way, apart from a final `.0`."""
+    """Return whether Redis would format the numbers in this JSON text the same way, apart from a `.0`."""
     return not (_EXPONENT in text or _NULL in text or _has_exponent_in_redis(text))
 
 
 def _shortest(value: float) -> bytes:
-    """Format a positive double with Python's digits and the point of Redis's fpconv (emit_digits).
+    """Format a positive double, choosing between plain and exponent notation as Redis does.
 
-    Redis's Grisu2 misses the shortest digits for one in two hundred random doubles. Both texts read back the
-    same.
+    The notation follows `emit_digits` in Redis's fpconv. The digits come from Python's `repr`, which always
+    finds the shortest ones. Redis's algorithm, Grisu2, gives other digits for about one in 200 random
+    doubles, but both texts parse to the same double.
     """
     mantissa, _, power = repr(value).partition("e")
     whole, _, part = mantissa.partition(".")

@@ -10,10 +10,11 @@ _HEX: Final = b"0123456789abcdefABCDEF"
 
 
 def split_words(line: bytes) -> list[bytes] | None:
-    """Split a line into words. Return None for an open quote, or if text follows a closing quote directly.
+    r"""Split an inline command into its arguments, or return None if the quoting is invalid.
 
-    Within "…" the escapes are \\n \\r \\t \\b \\a \\xHH, and \\ before any other byte. Within '…' it is only
-    \\'.
+    The quoting is invalid if a quote is not closed, or if text directly follows a closing quote. Double
+    quotes support the escapes \n, \r, \t, \b, \a and \xHH, and a backslash before any other byte stands for
+    that byte. Single quotes support only \'.
     """
     words: list[bytes] = []
     at = 0
@@ -37,9 +38,9 @@ def split_words(line: bytes) -> list[bytes] | None:
 
 
 def _quoted(line: bytes, at: int, word: bytearray) -> int | None:
-    """Read a quoted part from its opening quote at `at`.
+    """Append to `word` the contents of the quoted string that begins at `line[at]`.
 
-    Return the index after its closing quote, or None.
+    Return the index after the closing quote, or None if the quoting is invalid.
     """
     quote = line[at]
     at = at + 1

@@ -1,6 +1,9 @@
-"""Positions: the identity of a published message, which a node adds for `ironkv proxy` (IRONKV FEED).
+"""Positions: identify pub/sub messages, so that `ironkv proxy` can recognize one that it has already seen.
 
-A position is (origin, number, part). Every node delivers the messages of one origin in ascending order.
+A node adds a position to each message that it sends to a proxy (IRONKV FEED). A position is a tuple (origin,
+number, part). The origin says where the message comes from: the Raft log, keyspace notifications, or the
+clients of one node process. Every node delivers the messages of one origin in ascending order of (number,
+part).
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ from typing import Final, TypeAlias
 Position: TypeAlias = tuple[int, int, int]
 
 LOG: Final = 1
-"""Origin of messages in the log. The number is the index of the entry, and the part counts within it."""
+"""Origin of messages in the Raft log. `number` is the entry's index, and `part` counts within the entry."""
 EVENTS: Final = 2
 """Origin of keyspace notifications, with numbers as for `LOG`. A node may have them disabled."""
 FIRST_PROCESS: Final = 3

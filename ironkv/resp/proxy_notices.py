@@ -1,6 +1,7 @@
-"""Notices: the push messages that a node sends to a proxy between the replies on a connection.
+"""Notices: RESP3 push messages that a node sends to `ironkv proxy` between ordinary replies.
 
-The proxy needs these facts to decide whether it may send a request again. No client sees a notice.
+The notices tell the proxy whether it is safe to send a request again. The proxy does not pass them on to the
+application.
 """
 
 from __future__ import annotations
@@ -10,10 +11,10 @@ from typing import Final
 BLOCKED_NOTICE: Final = b">1\r\n$7\r\nblocked\r\n"
 """The blocking command on this connection has begun to wait."""
 FINAL_NOTICE: Final = b">1\r\n$5\r\nfinal\r\n"
-"""The next reply is the result of a command, even if it reads like a refusal.
+"""The next reply is the result of a command that has run, even if it looks like a rejection.
 
-A script may return any error. Without the notice, the proxy would take `CLUSTERDOWN` for the node's own
-words, hide it from the application, and run the script again.
+A script may return any error, such as `CLUSTERDOWN`. Without the notice, the proxy would assume that the node
+had rejected the request, and would run the script a second time.
 """
 RETRY_CODES: Final = (
     "CLUSTERDOWN", "EXECABORT", "LOADING", "MOVED", "NOTLEADER", "READONLY", "REDIRECT", "TRYAGAIN",

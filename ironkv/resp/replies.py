@@ -117,9 +117,10 @@ class Attributed:
 
 
 class ByProtocol:
-    """A reply whose contents differ between the protocols, as some replies of Redis's modules do.
+    """A reply whose contents differ between RESP2 and RESP3, as some replies of Redis's modules do.
 
-    Handlers do not know the protocol of their client. Either value may be an error.
+    A command's handler does not know which protocol the client uses. So it returns both values, and the
+    encoder picks one. Either value may be an error.
     """
 
     __slots__ = ("resp2", "resp3")
@@ -136,7 +137,7 @@ class ByProtocol:
 
 
 class PreEncoded:
-    """A reply together with its encoding, for a caller that must decide when that work is done."""
+    """A reply that is encoded on creation, so that the time for encoding counts as part of the command."""
 
     __slots__ = ("pieces", "proto", "size", "value")
 
@@ -210,9 +211,10 @@ LONG: Final = 256
 
 
 def append_repeated(out: list[bytes], items: Sequence[Reply]) -> bool:
-    """Append many values of one type, integers or short strings. Return False if they are neither.
+    """Encode a list of integers, or a list of short strings, in bulk, and append the bytes to `out`.
 
-    The encoding is the same in RESP2 and RESP3. This takes a third of the time of appending them one by one.
+    Return False, and append nothing, if the list has any other contents. No array header is written. The
+    encoding is the same in RESP2 and RESP3. This takes a third of the time of encoding the values one by one.
     """
     if len(items) > _PIECE:
         return _append_in_pieces(out, items)
@@ -245,9 +247,10 @@ def _append_in_pieces(out: list[bytes], items: Sequence[Reply]) -> bool:
 
 
 def _append_entries(out: list[bytes], items: Sequence[Reply]) -> bool:
-    """Append values of the form [string, [string, ...]], such as stream entries. Return False for others.
+    """Encode in bulk a list whose items have the form [string, [string, ...]], such as stream entries.
 
-    All strings must be short. This takes a third of the time of appending them one by one.
+    Return False, and append nothing, if an item has another form or a string is long. This takes a third of
+    the time of encoding the items one by one.
     """
     if {*map(type, items)} != _ONLY_LISTS:
         return False
@@ -412,7 +415,7 @@ ENCODERS: Final[dict[type, Callable[[list[bytes], Any, int], None]]] = {
 COLLECTIONS: Final = frozenset((list, dict, Members, Pairs, Keyed, PreEncoded))
 """Types of replies that may be large without being one string."""
 COMPOSITES: Final = COLLECTIONS | {tuple, ByProtocol, Verbatim, BigNumber}
-"""The same, and the types that may contain such a reply or a long text. Their size counts as output."""
+"""`COLLECTIONS`, plus the types that may wrap one or hold a long text. These count toward output limits."""
 
 
 def append(out: list[bytes], reply: Reply, proto: int) -> None:

@@ -18,11 +18,13 @@ _split_before_types = re.compile(rb"\r\n(?=[-+:$*_,#!=(%~>|])").split
 
 
 def _skip(data: bytes, at: int, left: int) -> tuple[int, int]:
-    """Skip `left` items from the index `at` on. Return the new index, and the number of items still to skip.
+    """Advance over `left` RESP values in `data`, starting at the index `at`.
 
-    A single counter is enough for any nesting, because an aggregate simply adds its items to those that are
-    left. If items remain, the first line of the next one is missing from `data`. The returned index lies
-    beyond `data` if `data` ends within a string. Raises ValueError if a length is not a number.
+    Return the new index, and the number of values that are still to be skipped. One counter is enough for any
+    nesting, because the header of an array or map simply adds its elements to the count.
+
+    If `data` ends too early, the count is above 0, or the index is beyond the end of `data` by the missing
+    bytes of a string. Raises ValueError if a length is not a number.
     """
     while left:
         line_end = data.find(b"\n", at)
@@ -43,9 +45,9 @@ def _skip(data: bytes, at: int, left: int) -> tuple[int, int]:
 
 
 def items_of(array: bytes) -> list[bytes]:
-    """Return the encoded items of an encoded array; none for a null array.
+    """Split an encoded RESP array into its elements, which stay encoded. A null array gives an empty list.
 
-    Raises ValueError if the array is cut short, unless the cut lies within its very last string.
+    Raises ValueError if the array is truncated. A truncation inside the very last string is not detected.
     """
     header_end = array.index(b"\r\n")
     start = header_end + 2
@@ -60,10 +62,12 @@ def items_of(array: bytes) -> list[bytes]:
 
 
 def split_counted(data: bytes, count: int) -> list[bytes]:
-    """Return the encoded replies in `data`, which must consist of exactly `count` whole ones.
+    """Split `data`, which must hold exactly `count` complete RESP replies, into these encoded replies.
 
-    Knowing the number saves reading the headers. Each of the two quick cuts divides the data between all
-    replies, and perhaps also within some. So a cut that gives `count` parts has divided no reply.
+    Knowing the count usually saves parsing. The function first tries to split at each line break, and then at
+    each line break before a RESP type byte. Either method cuts at every boundary between replies, and
+    possibly also inside a reply. So if a method gives exactly `count` pieces, those are the replies.
+    Otherwise the data is parsed.
     """
     if count == 1:
         return [data]
@@ -97,7 +101,7 @@ class ReplySplitter:
         """Bytes that are still missing from the current string."""
 
     def split(self, data: bytes) -> list[bytes]:
-        """Take the next chunk, and return the replies that it completes. Raises ValueError unless RESP."""
+        """Add a chunk, and return the replies that are now complete. Raises ValueError for bad RESP."""
         if self._line:
             data = self._line + data
             self._line = b""
