@@ -1,7 +1,8 @@
-"""Arguments of BF.RESERVE and BF.INSERT.
+"""Parses the arguments of BF.RESERVE and BF.INSERT.
 
-Both parsers are as lenient as those of RedisBloom. A source of a migration passes on each request as its
-client has sent it, so whatever the source accepts must have the same meaning here.
+Both parsers are deliberately as lenient as RedisBloom's. During a migration, IronKV replays the commands of a
+Redis server exactly as its clients sent them. So every request that Redis accepts must have the same meaning
+here.
 """
 
 from __future__ import annotations

@@ -60,7 +60,8 @@ def bf_exists(db: Database, args: Args, now_ms: int) -> Reply:
 def bf_mexists(db: Database, args: Args, now_ms: int) -> Reply:
     """Return for each item whether a filter may contain it: BF.MEXISTS key item [item ...].
 
-    As in Redis, a value of another type contains no item, and is no error.
+    If the key holds another data type, the answer is false for every item. As in Redis, there is no WRONGTYPE
+    error.
     """
     value = db.find(args[1], True)
     return [type(value) is BloomFilter and item in value for item in args[2:]]
@@ -109,7 +110,8 @@ def bf_debug(db: Database, args: Args, now_ms: int) -> Reply:
 def bf_scandump(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the next iterator and a chunk for BF.LOADCHUNK: BF.SCANDUMP key iterator.
 
-    The iterator 0 asks for the header. Any other iterator is the number of a byte, counted from 1.
+    Iterator 0 returns the filter's header. Any other iterator n returns the filter's bits from byte offset n
+    - 1 on. After the last chunk, the returned iterator is 0.
     """
     bloom = _existing_filter(db, args[1])
     iterator = parsed(integer, args[2], "Second argument must be numeric")

@@ -1,7 +1,8 @@
-"""Writes of Bloom filters: BF.RESERVE, BF.ADD, BF.MADD, BF.INSERT and BF.LOADCHUNK.
+"""Write commands for Bloom filters: BF.RESERVE, BF.ADD, BF.MADD, BF.INSERT and BF.LOADCHUNK.
 
-A request of a few bytes can allocate hundreds of megabytes. So each write first computes the layout that it
-would produce. The leader asks for the same layout (`allocation_of`), and checks memory before the dry run.
+A request of a few bytes can allocate hundreds of megabytes. So each write first computes the filter's
+resulting *layout*, which gives the sizes of its sub-filters without allocating them. The leader uses the same
+calculation (`allocation_of`) to check that there is enough memory before it runs the write.
 """
 
 from __future__ import annotations
@@ -62,8 +63,9 @@ def _reserved(db: Database, args: Args) -> Cost:
 def bf_add(db: Database, args: Args, now_ms: int) -> Reply:
     """Add an item, and return whether it is new: BF.ADD key item.
 
-    The error of a full filter is returned, and not raised. Redis sends such a request to its replicas
-    although it has failed, and a raised error would stop a migration.
+    If a non-scaling filter is full, the error is returned as the reply instead of being raised. Redis
+    replicates such a failed BF.ADD anyway, so it can arrive during a migration from Redis, where a raised
+    error would stop the migration.
     """
     return _insert(db, args[1], parse_add(args))[0]
 
@@ -146,8 +148,8 @@ def _parse_header(header: bytes) -> Layout:
 def bf_loadchunk(db: Database, args: Args, now_ms: int) -> Reply:
     """Store a chunk from BF.SCANDUMP: BF.LOADCHUNK key iterator data.
 
-    The header has the iterator 1, and creates the filter. Any other iterator is the number of the byte behind
-    its chunk, counted from 1.
+    The first call has iterator 1, and creates the filter from the header in `data`. In each later call,
+    `data` is a part of the filter's bits, and `iterator - 1` is the byte offset at which that part ends.
     """
     _, key, _, chunk = args
     iterator = _parse_iterator(args)

@@ -1,11 +1,12 @@
-"""Scalable Bloom filters, with the same bits as those of RedisBloom.
+"""Scalable Bloom filters that are bit for bit compatible with those of RedisBloom.
 
-A read changes nothing here, so it may be interrupted anywhere. A write on a draft changes only its fork.
+Reads modify nothing, so they can be aborted at any point. When the leader tries out a write before logging
+it, the write changes only a copy-on-write *fork* of the filter.
 
 Reading order
-    layout         the layers of a filter: their sizes, their limits, and the header that describes them
-    paged_bits     the bits, in pages that a draft and a snapshot share with the original
-    bloom_filter   the value of a key
-    rdb            filters in DUMP payloads and RDB files
-    bloom_type     the entry in the table of value types
+    layout         the sizes and limits of a filter's sub-filters, and the header that describes them
+    paged_bits     the bit array, in immutable pages that forks and snapshots share with the original
+    bloom_filter   the object that a key holds
+    rdb            the encoding of filters in DUMP payloads and RDB files
+    bloom_type     registers Bloom filters as a data type
 """

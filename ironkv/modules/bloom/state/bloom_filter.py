@@ -1,4 +1,8 @@
-"""BloomFilter: the value of a key, which is a layout and its bits."""
+"""The Bloom filter that a key holds: hashing items, and testing and setting their bits.
+
+A filter consists of a bit array and a `Layout`. The layout divides the array into *layers*, which Redis calls
+sub-filters. When the last layer is full, a scaling filter adds another one.
+"""
 
 from __future__ import annotations
 
@@ -31,9 +35,10 @@ def _hash_pair(item: bytes) -> tuple[int, int]:
 
 
 def _positions(layer: Layer, first: int, step: int) -> Iterator[int]:
-    """Yield the bits of an item in a layer, given the item's two hashes.
+    """Yield the bit positions of an item in one layer, given the item's two hashes `first` and `step`.
 
-    Kirsch and Mitzenmacher, "Less Hashing, Same Performance", https://doi.org/10.1002/rsa.20208
+    The i-th position is `first + i * step`, modulo the layer's size. See Kirsch and Mitzenmacher, "Less
+    Hashing, Same Performance", https://doi.org/10.1002/rsa.20208
     """
     start = 8 * layer.start
     bits = 8 * layer.size
@@ -42,10 +47,11 @@ def _positions(layer: Layer, first: int, step: int) -> Iterator[int]:
 
 
 class BloomFilter:
-    """Set of items that may also seem to contain others. Implements `Structure`.
+    """A scalable Bloom filter: a set of items whose membership test can give false positives.
 
-    Its pieces are the header of the layout, and then the pages. While a large filter is loaded or moved, some
-    pages are still missing, and no command sees the filter.
+    It implements `Structure`, the interface through which snapshots and shard moves copy a value in pieces.
+    The header is copied first, followed by the pages of the bit array. So a large filter is incomplete while
+    it is being loaded, but commands cannot see it until the last page has arrived.
     """
 
     __slots__ = ("bits", "layout")
@@ -73,9 +79,11 @@ class BloomFilter:
         return any(self.bits.has_all(_positions(each, first, step)) for each in reversed(self.layout.layers))
 
     def add(self, item: bytes) -> bool | None:
-        """Add an item. Return whether it is new, or None if it is new but the filter is full for good.
+        """Add an item, and return True if it is new, or False if the filter already seems to contain it.
 
-        Raises CommandError if another layer would exceed a limit. `layout_after` finds that beforehand.
+        Returns None, and adds nothing, if the item is new but the filter is full and non-scaling. Raises
+        CommandError if a new layer would exceed the size limits. Call `layout_after` first to detect that
+        before any item is added.
         """
         first, step = _hash_pair(item)
         if self._has(first, step):
@@ -123,10 +131,11 @@ class BloomFilter:
 
 
 def layout_after(layout: Layout, items: Sequence[bytes], present: BloomFilter | None) -> Layout:
-    """Return a layout with all layers that adding the items may need. Raises CommandError at a limit.
+    """Return the layout that a filter may need after adding `items`, including any new layers.
 
-    `present` is the filter that has `layout`, or None if it does not exist yet. Its own items need no space.
-    Otherwise a client that repeats an item at a full filter would be charged for a new layer each time.
+    `present` is the existing filter with this layout, or None if the filter is yet to be created. Items that
+    it already contains are not counted. Otherwise, repeating a known item on a full filter would require
+    memory for a new layer each time. Raises CommandError if the filter would exceed the size limits.
     """
     if not layout.scales or len(items) <= layout.layers[-1].room:
         return layout

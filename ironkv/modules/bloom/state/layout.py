@@ -1,11 +1,11 @@
-"""Layout: everything about a Bloom filter except its bits.
+"""The layout of a Bloom filter: its sizes and parameters, which is everything except the bits.
 
-A filter is a chain of *layers*, which Redis calls sub-filters. Each layer is a classic Bloom filter. When the
-last layer holds as many items as its capacity, a larger one with half the error rate follows. The first layer
-has half the requested rate, so that the sum 1/2 + 1/4 + ... stays below that rate.
+A scalable filter is a chain of *layers*, which Redis calls sub-filters. Each layer is a classic Bloom filter.
+When the last layer has reached its capacity, a new layer with half its error rate is added. The first layer
+gets half the requested error rate, so the total, 1/2 + 1/4 + ..., stays below the requested rate.
 
-A layout is immutable and small. So a command can compute the layout that it would produce, and refuse it
-before any bit is allocated.
+A layout is small and immutable. So a command can compute the layout that it would produce, and be rejected
+before it allocates any memory for bits.
 
 Almeida et al., "Scalable Bloom Filters", https://doi.org/10.1016/j.ipl.2006.10.007
 """
@@ -53,10 +53,10 @@ In an old filter, the last field is the logarithm of the number of bits.
 
 @lru_cache(256)
 def _bits_per_item(error_rate: float) -> float:
-    """Return the optimal number of bits for each item.
+    """Return the optimal number of bits per item for a given false positive rate.
 
-    The last bit of `math.log` depends on the C library and the CPU, and the result is stored. So
-    replicas could differ. The logarithm of `decimal` is correctly rounded on every machine.
+    The result is stored in the filter, so it must be identical on all replicas. `math.log` can differ in the
+    last bit between C libraries and CPUs, so this uses the correctly rounded logarithm of `decimal`.
     """
     return -float(Context(prec=40).ln(Decimal.from_float(error_rate))) / _LN2_SQUARED
 

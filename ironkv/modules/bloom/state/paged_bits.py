@@ -1,10 +1,11 @@
-"""Paged bits: a long array of bits, of which a draft and a snapshot copy only what changes.
+"""A large bit array with cheap copy-on-write copies, for Bloom filters.
 
-The obvious form would be one `bytearray`. But each BF.ADD gets a dry run on a draft, and a snapshot in
-progress must not see later writes. Both would have to copy the whole array, which may have 100 MB.
+A plain `bytearray` would have to be copied often: the leader tries out each BF.ADD on a private copy of the
+filter before it logs the command, and a snapshot in progress must not see later writes. Each of those copies
+could be 100 MB.
 
-So the array is a list of immutable pages, and setting a bit replaces its page. A snapshot copies the list,
-and a fork keeps only the pages that it has replaced.
+So the array is a list of immutable 2 kB pages, and setting a bit replaces one page. A snapshot copies only
+the list. A private copy, called a *fork*, stores only the pages that it has replaced.
 """
 
 from __future__ import annotations
@@ -114,8 +115,8 @@ class PagedBits:
     def grow_to(self, size: int) -> None:
         """Append zeros until the array has `size` bytes.
 
-        Each page is a new object. With one shared page of zeros, `maxmemory` would not notice an empty filter
-        of 100 MB, and the data might no longer fit after a restart.
+        Each page is allocated separately, on purpose. If all empty pages shared one object, an empty filter
+        of 100 MB would not count against `maxmemory`, and the data might not fit in memory after a restart.
         """
         while self.size < size:
             self.append(bytes(min(size - self.size, PAGE_BYTES - self.size % PAGE_BYTES)))

@@ -1,9 +1,11 @@
-"""Bloom filters in RDB, as the data of a Redis module (`state.rdb.formats.modules`).
+"""Encodes and decodes Bloom filters in RedisBloom's format, for RDB files and DUMP payloads.
 
     filter = items, number of layers, flags, expansion, layer ...
     layer  = capacity, error rate, hashes, bits per item, number of bits, 0, the bits, items
 
-The two rates are doubles, the bits are one string, and all else is an unsigned integer.
+A layer is what Redis calls a sub-filter. The error rate and the bits per item are doubles, the bits are one
+string, and all other fields are unsigned integers. `state.rdb.formats.modules` describes how RDB frames the
+data of a Redis module.
 """
 
 from __future__ import annotations
@@ -51,9 +53,10 @@ def _double(number: float) -> bytes:
 
 
 def decode(source: ByteSource) -> BloomFilter:
-    """Read the data of a filter. Raises Corrupt.
+    """Read a Bloom filter from an RDB file or a DUMP payload. Raises Corrupt.
 
-    No declared size allocates anything: the bits take only as much memory as the data really has.
+    Memory is allocated only for bytes that are really present, so a forged size field cannot cause a large
+    allocation.
     """
     items, count, flags, expansion = (_at(source, modules.UNSIGNED).length() for _ in range(4))
     bits = PagedBits()
