@@ -7,7 +7,7 @@ from ironkv.node.module_part import ModulePart
 
 
 class JsonPart(ModulePart):
-    """Keeps a node from starting if it would store other documents than its peers."""
+    """Refuses to start a node whose JSON library would format documents differently from the other nodes."""
 
     def start(self) -> None:
         check_library()

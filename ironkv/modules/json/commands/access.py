@@ -1,4 +1,9 @@
-"""What the JSON commands share: finding a document and its matches, and storing the changed document."""
+"""Helpers that all JSON commands share: finding a document, evaluating a path, and storing the result.
+
+A *node* is the JSON text of one value in a document, and the *root* is the text of the whole document. A
+*location* is the sequence of names and indexes that leads to a value, such as `("users", 0)`. A *legacy* path
+is one without `$`, such as `.users[0]`, and gets a single reply instead of one for each match.
+"""
 
 from __future__ import annotations
 
@@ -19,19 +24,20 @@ from ironkv.state.commands.table import ONE_KEY, Args, Check, F, Route, command
 from ironkv.state.keyspace.keyspace import Database
 
 CHECKED_BYTES_MAX: Final = 128 << 10
-"""Bytes of paths and values up to which a write is parsed before it is logged.
+"""Maximum total bytes of paths and values for which a write's syntax is checked in advance.
 
-A check runs before the dry run, so nothing else would bound its time. The handler finds the same mistakes.
+That early check runs without a time limit, so it skips longer input. The command's handler still finds the
+same mistakes.
 """
 
 NO_KEY: Final = "ERR could not perform this operation on a key that doesn't exist"
 NO_PATH: Final = "ERR Path does not exist"
 
 ValueChange: TypeAlias = Callable[[Node], tuple[Node | None, Reply]]
-"""Returns the new value of a match, or None if it stays, and the reply for that match.
+"""Function that changes one match. It returns the new value, or None for no change, and the reply.
 
-The identity of the two values must not decide that. It differs on a replica that has loaded a snapshot, and
-the event of a change is state, because change feeds record it.
+The caller must not use `new is old` to detect a change. Object identity can differ on a replica that has
+loaded a snapshot, and all replicas must agree on whether a key has changed, because change feeds record it.
 """
 
 
@@ -54,9 +60,10 @@ def json_read(name: str, arity: int) -> Callable[[F], F]:
 def json_write(
     name: str, arity: int, check: Check, flags: str = "", *, keys: tuple[int, int, int] = ONE_KEY
 ) -> Callable[[F], F]:
-    """Declare a write command.
+    """Return a decorator that registers a JSON write command. `check` validates the arguments in advance.
 
-    No JSON write has the trait `deletes`, because removing a part of a document stores a new one.
+    No JSON write is marked with `+deletes`, the flag for commands that only free memory. Even removing a part
+    of a document stores a new document.
     """
     flags = f"write @write @json +counts_changes {flags}"
     return command(name, arity, Route.WRITE, flags, keys=keys, check=check)
@@ -95,7 +102,7 @@ def find_document(db: Database, key: bytes) -> JsonDocument | None:
 
 
 def existing_document(db: Database, key: bytes) -> JsonDocument:
-    """Do the same, but raise CommandError if the key is missing."""
+    """Return the document at a key. Raises CommandError if the key is missing or has another type."""
     document = find_document(db, key)
     if document is None:
         raise CommandError(NO_KEY)
@@ -116,7 +123,7 @@ def reply_for_each(nodes: list[Node], kind: int, answer: Callable[[Node], Reply]
 
 
 class DocumentEditor(DocumentReader):
-    """A document while one write searches it, and builds its next root."""
+    """Evaluates paths on a document for one write, and builds the document's new text."""
 
     __slots__ = ("_db", "_key")
 
@@ -127,7 +134,7 @@ class DocumentEditor(DocumentReader):
         super().__init__(document, Effort.limited(document.size) if is_limited else Effort())
 
     def check_growth(self, locations: Sequence[Location], values: Sequence[bytes]) -> None:
-        """Raise CommandError if these values at each location would make the root too large or too deep."""
+        """Raise CommandError if adding `values` at every location would exceed the size or depth limit."""
         if len(self.root) + len(locations) * sum(map(len, values)) > DOCUMENT_BYTES_MAX:
             raise CommandError(f"ERR a JSON document may have at most {DOCUMENT_BYTES_MAX >> 20} MB")
         if enclosing := max(map(len, locations), default=0):
@@ -153,9 +160,10 @@ class DocumentEditor(DocumentReader):
 
 
 def store(db: Database, key: bytes, root: Node | None, event: bytes) -> None:
-    """Store a document and keep the key's deadline, or delete the key if there is no root.
+    """Store a document's new text under a key, and publish the keyspace event `event`.
 
-    Raises LimitExceeded, and then changes nothing.
+    The key keeps its TTL. If `root` is None, the key is deleted instead. Raises LimitExceeded, before
+    anything is changed, if the document is too large.
     """
     if root is None:
         db.remove(key)
@@ -176,10 +184,15 @@ def change_matches(
     elements: Sequence[bytes] = (),
     suffix: bytes = b"",
 ) -> tuple[list[Reply], dict[int, Location]]:
-    """Change each match that is of one of these kinds. Raises CommandError, and then changes nothing.
+    """Apply `change` to each value that a path matches, and store the resulting document.
 
-    `elements` or `suffix` is what the change adds to each match. Return the reply for each match, which is
-    null for one of another kind, and the locations of the others by their positions among the replies.
+    `kinds` has the first bytes of the JSON types to change, such as `b"["` for arrays. Matches of other types
+    are skipped. If the change adds array `elements` or a string `suffix`, pass those too, so that the size
+    and depth limits are checked first.
+
+    Returns two things: a list with one reply for each match, which is None for a skipped match; and a dict
+    that maps the list index of each match that was not skipped to its location. Raises CommandError, and the
+    document then stays unchanged.
     """
     editor = DocumentEditor(db, key, existing_document(db, key))
     matches = path.find(editor)
@@ -209,7 +222,10 @@ def change_matches(
 
 
 def all_or_last(path: JsonPath, changed: tuple[list[Reply], dict[int, Location]], problem: str) -> Reply:
-    """Return the reply for the result of `change_matches`. A legacy path without a change fails."""
+    """Turn the result of `change_matches` into a reply: all replies, or for a legacy path the last one.
+
+    If a legacy path has no match of the right type, this raises CommandError with the text `problem`.
+    """
     replies, suitable = changed
     if not path.is_legacy:
         return replies

@@ -47,7 +47,7 @@ from ironkv.state.keyspace.keyspace import Database
 NO_ARRAY: Final = "not an array"
 ARRAYS: Final = b"["
 DECODING_FACTOR: Final = 8
-"""Multiple of a text that decoding it may take. Python has four bytes for each letter beside an emoji."""
+"""Bytes of memory that decoding may need per byte of JSON. With one emoji, a str uses 4 bytes a letter."""
 _encode_sorted: Final = msgspec.json.Encoder(order="sorted").encode
 
 
@@ -57,10 +57,11 @@ def _nearest_index(index: int, count: int) -> int:
 
 
 def _all_or_outermost(path: JsonPath, changed: tuple[list[Reply], dict[int, Location]]) -> Reply:
-    """Do what `all_or_last` does, for a command that moves elements.
+    """Build the reply of JSON.ARRINSERT, ARRPOP or ARRTRIM from the results for all matching arrays.
 
-    Redis then changes inner arrays before outer ones, and otherwise goes by ascending names and by descending
-    indexes. A legacy path reports the last array in that order.
+    A path with `$` gets all results. A legacy path, which has no `$`, gets only the result for the array that
+    Redis would change last. For these commands, Redis changes inner arrays before outer ones, and visits
+    siblings by ascending name or by descending index.
     """
     replies, suitable = changed
 
@@ -184,9 +185,10 @@ def json_arrlen(db: Database, args: Args, now_ms: int) -> Reply:
 
 @json_read("JSON.ARRINDEX", -4)
 def json_arrindex(db: Database, args: Args, now_ms: int) -> Reply:
-    """Return the first index of a value, or -1: JSON.ARRINDEX key path value [start [stop]].
+    """Return the first index of a value in an array, or -1: JSON.ARRINDEX key path value [start [stop]].
 
-    The range excludes `stop`, and 0 stands for the end. Unlike in a filter, 1 and 1.0 differ here.
+    `stop` is exclusive, and a `stop` of 0 means the end of the array. The numbers 1 and 1.0 count as
+    different values here, although they are equal in a JSONPath filter.
     """
     check_maximum(args, 6)
     path = compile_path(args[2])

@@ -1,4 +1,4 @@
-"""Size hints for the JSON reads, and the memory that the writes need to decode a text."""
+"""Predicts the size of the replies of JSON reads, and the memory that JSON writes need for parsing."""
 
 from __future__ import annotations
 

@@ -61,10 +61,11 @@ def _parse_number(args: Args) -> int | float:
 
 
 def _calculate(db: Database, args: Args, operation: Callable[[Any, Any], int | float], event: bytes) -> Reply:
-    """Replace each number at a path by the result of an operation.
+    """Implement JSON.NUMINCRBY and its relatives: replace each matching number n by `operation(n, operand)`.
 
-    As in Redis, two signed 64-bit integers give such an integer, which wraps around. Other operands are
-    floats. RESP2 gets the results as JSON text, and RESP3 as an array, also for a legacy path.
+    As in Redis, if both numbers are signed 64-bit integers, so is the result, and it wraps around on
+    overflow. Otherwise the calculation uses floats. A RESP2 client gets the results as JSON text. A RESP3
+    client always gets an array, even for a legacy path (one without `$`).
     """
     operand = _parse_number(args)
     path = compile_path(args[2])
@@ -90,7 +91,7 @@ def _calculate(db: Database, args: Args, operation: Callable[[Any, Any], int | f
 
 
 def _power(base: int | float, exponent: int | float) -> int | float:
-    """Return a power, with the same bits on every machine. Those of the C library's `pow` may differ."""
+    """Return `base ** exponent`, the same on every machine. The C library's `pow` may round differently."""
     if isinstance(base, int) and isinstance(exponent, int):
         return pow(base, exponent % (1 << 32), _WRAP)  # Redis cuts the exponent to 32 bits without a sign
     if exponent == 0:

@@ -42,9 +42,14 @@ class _Targets(NamedTuple):
 
 
 def _find_targets(editor: DocumentEditor, path: JsonPath, condition: bytes = b"") -> _Targets:
-    """Return the matches of a path, or else the member that it can add. `condition` is NX, XX or empty.
+    """Return the places in a document at which JSON.SET, JSON.MSET or JSON.MERGE must store its value.
 
-    Only a definite path that ends with a name can add something. Raises CommandError for other paths.
+    These are normally the path's matches. If there are none, a path such as `$.user.name` can instead add the
+    member `name` to the existing object `$.user`. `condition` is NX, XX or empty, and restricts the result as
+    in JSON.SET.
+
+    Raises CommandError if a value would have to be added, but the path ends in an array index or could match
+    several places, as with a wildcard or a filter.
     """
     locations = [location for location, _ in path.find(editor)]
     if condition == b"XX" or (locations and condition != b"NX"):
@@ -121,9 +126,10 @@ def _check_mset(args: Args) -> None:
 
 @json_write("JSON.MSET", -4, _check_mset, "denyoom", keys=(1, -1, 3))
 def json_mset(db: Database, args: Args, now_ms: int) -> Reply:
-    """Set values in several documents, or none: JSON.MSET key path value [key path value ...].
+    """Set values in several documents atomically: JSON.MSET key path value [key path value ...].
 
-    As in Redis, each path is evaluated on the document as it was before the command.
+    If a key appears more than once, each path is evaluated on the document as it was before the command, as
+    in Redis.
     """
     changed: dict[bytes, JsonDocument] = {}
     changed_keys = []
@@ -150,9 +156,10 @@ def json_mset(db: Database, args: Args, now_ms: int) -> Reply:
 
 @json_write("JSON.MERGE", 4, lambda args: check_texts(args[2:3], args[3:]), "denyoom")
 def json_merge(db: Database, args: Args, now_ms: int) -> Reply:
-    """Apply a merge patch to the values at a path: JSON.MERGE key path value.
+    """Apply a JSON merge patch (RFC 7396) to the values at a path: JSON.MERGE key path value.
 
-    As in Redis, a patch that creates a key or a member is stored as it is, including its nulls.
+    A null in the patch normally deletes a member. But if the key or the path does not exist yet, the patch is
+    stored unchanged, including its nulls, as in Redis.
     """
     path = compile_path(args[2])
     document = find_document(db, args[1])
@@ -185,9 +192,9 @@ def json_merge(db: Database, args: Args, now_ms: int) -> Reply:
 @json_write("JSON.FORGET", -2, optional_path, "+never_grows +repeated_by_undo")
 @json_write("JSON.DEL", -2, optional_path, "+never_grows +repeated_by_undo")
 def json_del(db: Database, args: Args, now_ms: int) -> Reply:
-    """Delete the values at a path, and return their number: JSON.DEL key [path].
+    """Delete the values at a path, and return how many were deleted: JSON.DEL key [path].
 
-    As in Redis, deleting the last member of the root deletes the key.
+    As in Redis, the key itself is deleted if this leaves the document as an empty object or array.
     """
     path = optional_path(args)
     document = find_document(db, args[1])

@@ -1,20 +1,21 @@
-"""JSON documents, and the paths that select values in them (DESIGN.md).
+"""JSON documents, and the JSONPath expressions that select values in them.
 
-A document is immutable, canonical JSON text, and a write makes a new document. So a command costs the same
-on every replica, and after a restart (DESIGN.md). Nothing here changes an object
-that others can see, except for one assignment in `JsonDocument.text`. So a read or dry run may be aborted
-anywhere, and a script's thread may read a document while the event loop does.
+A document is stored as immutable JSON text in a normalized form, and each write creates a new text. There is
+no cached parse tree, so a command costs the same on every replica, and after a restart (DESIGN.md).
+
+Nothing here modifies a shared object, except for one assignment in `JsonDocument.text`. So a command can be
+aborted at any point, and a script's thread can read a document at the same time as the event loop.
 
 Reading order
-    text          canonical text: what clients may send, and how it is stored
-    effort        the meter that aborts a path which needs too much work or memory
-    nodes         the values within a document, and changes of arrays and objects
-    document      the value of a key
-    selectors     what the parts of a path select
-    paths         a compiled path, and its matches
+    text          validates the JSON that clients send, and converts it to the stored form
+    effort        aborts a path that needs too much CPU time or memory
+    nodes         reads and replaces the members of arrays and objects
+    document      the object that a key holds
+    selectors     the segments of a path, such as `.name` or `[1:3]`
+    paths         a compiled path, and how it finds its matches
     path_parser   the grammar of paths
-    editing       changes at the matches of a path
-    cbor          documents in the RDB files of Redis 8.8 and later
-    json_type     the entry in the table of value types
-    size_limit    the limit on a document; `large_documents` collects those above it in an import
+    editing       builds a new document in which a path's matches are changed
+    cbor          reads documents from the RDB files of Redis 8.8 and later
+    json_type     registers JSON as a data type
+    size_limit    the maximum size of a document; `large_documents` reports oversized ones in an import
 """

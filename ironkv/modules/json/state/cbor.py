@@ -1,9 +1,9 @@
-"""Reader for documents in CBOR (RFC 8949), which is how Redis 8.8 and later store them in RDB.
+"""Reads JSON documents in CBOR (RFC 8949), the format in which Redis 8.8 and later store them in RDB.
 
-Redis writes only a small part of CBOR: the values of JSON with definite lengths, and arrays of numbers as the
-little-endian typed arrays of RFC 8746. This reads that part and refuses the rest. A general library would
-also run its decoders for other tags on a client's RESTORE, on every replica, with results that depend on its
-version.
+Redis uses only a small subset of CBOR: JSON values with definite lengths, and the little-endian typed arrays
+of RFC 8746 for arrays of numbers. This reader accepts that subset, and rejects everything else. A general
+CBOR library would also decode other tags. A client could trigger those decoders on every replica with
+RESTORE, and replicas with different versions of the library could get different results.
 """
 
 from __future__ import annotations
@@ -106,11 +106,14 @@ def _read_typed_array(source: ByteSource, tag: int) -> list[Decoded]:
 
 
 def _shortest(number: float, tag: int) -> float | None:
-    """Return the shortest decimal that stands for a narrow float, as JSON.GET of Redis shows it.
+    """Return the shortest decimal number that rounds to the same 16-bit or 32-bit float as `number`.
 
-    Otherwise the 0.3 that a client has stored would arrive as 0.30000001192092896. The estimate of RESTORE
-    allows for only a few tries. So they begin at the digits that the type always preserves: if a shorter
-    decimal stands for the number, rounding to these digits gives that decimal.
+    This is what Redis's JSON.GET shows. Without it, a stored 0.3 would become 0.30000001192092896. `tag` is
+    the CBOR tag of the float type. Infinity and NaN give None.
+
+    The function tries more and more digits. To keep RESTORE fast, it starts at the number of digits that the
+    type always preserves, such as 6 for a 32-bit float. That misses no shorter result, because rounding to 6
+    digits gives 0.300000, which equals 0.3.
     """
     if not math.isfinite(number):
         return None

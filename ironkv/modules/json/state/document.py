@@ -9,7 +9,10 @@ from typing import ClassVar, Final, Self
 from msgspec import Struct
 
 CHUNK_BYTES: Final = 32 << 10
-"""Bytes of text in each item of a document's pieces. Snapshots and digests depend on this number."""
+"""Size of the chunks into which a document's text is split for snapshots and for comparing replicas.
+
+Changing this number would change the stored snapshots and the digests.
+"""
 PIECE_CHUNKS: Final = 8
 """Maximum chunks in a piece, so that a pass over a large document copies little at a time."""
 _DOCUMENT_BYTES: Final = 32

@@ -1,6 +1,10 @@
-"""Editing: builds the root that a document has after changes at the matches of a path.
+"""Builds the new text of a JSON document after changes at the places that a path has matched.
 
-The old document stays as it is. So a write that fails at its tenth match has changed nothing.
+The old document is never modified. So a write that fails at its tenth match has changed nothing.
+
+A *node* is the JSON text of one value, and the *root* is the node of the whole document. A *location* is the
+sequence of names and indexes that leads to a value, such as `("users", 0)`. A *container* is an array or an
+object.
 """
 
 from __future__ import annotations
@@ -40,12 +44,16 @@ def edited(
     *,
     outer_first: bool = False,
 ) -> Node | None:
-    """Return the root after calling `change` for each location, or None if the root itself is removed.
+    """Return a new document in which the value at each location is replaced by the result of `change`.
 
-    Each container is opened once, however many locations lie within it. Inner values are changed before the
-    containers around them, because a change of an array may move its elements. With `outer_first` the order
-    is the reverse. `change` gets None for a missing member of an existing object. Any other location that
-    does not exist is skipped. Raises TooMuchEffort.
+    `change` gets the location's index in `locations`, and the current value. It returns the new value, or
+    None to remove the value. If the root itself is removed, the result is None. For a missing member of an
+    existing object, `change` gets None as the current value, and may add the member. Any other location that
+    does not exist is skipped.
+
+    Inner values are changed before their containers, because changing an array may shift its elements.
+    `outer_first` reverses that order. Each container is parsed only once, however many locations are inside
+    it. Raises TooMuchEffort if `effort` reaches its limit.
     """
     trunk = _Branch()
     for position, location in enumerate(locations):
@@ -67,9 +75,10 @@ def _visit(
     member: Member,
     node: Node | None,
 ) -> Node | None:
-    """Return a node after the changes of its branch.
+    """Return `node` after applying all changes at and below it. This is the recursive part of `edited`.
 
-    An inner function of `edited` would refer to itself, and that cycle would hold the written value.
+    It is not a nested function, because a recursive closure forms a reference cycle, which would keep the
+    written value in memory until the next garbage collection.
     """
     branch = siblings[member]
     visit_below = partial(_visit, change, effort, outer_first, branch.below)

@@ -1,11 +1,14 @@
-"""Effort: counts the work and the memory of a path, and aborts one that needs too much.
+"""Budget for the CPU time and memory of JSONPath evaluation, which is aborted if it exceeds the budget.
 
-The length of a path says little about its cost. `$..*..*..*` selects each value of a deep document thousands
-of times, and each further `[0,0]` doubles the matches. Only running the path shows what it needs.
+A short path can be very expensive. `$..*..*..*` selects each value of a deep document thousands of times, and
+each additional `[0,0]` doubles the number of matches. The cost only shows when the path runs.
 
-A read runs its path with a limit, and so does a write on the leader's draft, before the write is logged.
-Applying a write has no limit, so the numbers here are no part of the replicated rules. The counts depend only
-on the path and on the text of the document, so all nodes leave the same documents out of an index.
+Reads have a budget. So do writes while the leader tries them out, before it logs them. A committed write is
+applied without a budget, so the limits here can change without making replicas diverge. Work is estimated
+from the path and the document, and is not measured with a clock. So if a search index skips a document as too
+expensive, every node skips the same document.
+
+To *open* an array or object means to scan its text in order to find its members.
 """
 
 from __future__ import annotations
@@ -19,13 +22,13 @@ WORK_FLOOR_NS: Final = 500_000_000
 WORK_PER_BYTE_NS: Final = 2_000
 """Work that paths may always take, and what each byte of their documents adds to that."""
 CALL_NS_MAX: Final = 250_000_000
-"""Maximum work of one call into C, during which the node can neither abort a read nor send a heartbeat."""
+"""Maximum estimated time of one call into C, during which no read can be aborted and no heartbeat is sent."""
 HELD_FLOOR: Final = 32 << 20
 HELD_PER_BYTE: Final = 4
-"""Bytes that the matches and the reply may always take, and what each byte of the documents adds to that."""
+"""The matches and the reply may use `HELD_FLOOR` bytes, plus `HELD_PER_BYTE` per byte of the documents."""
 OPENED_FLOOR: Final = 32 << 20
 OPENED_PER_BYTE: Final = 8
-"""Bytes that one path may always open, and the multiple of its document that it may open if that is more."""
+"""One path may open `OPENED_FLOOR` bytes, or `OPENED_PER_BYTE` times the document's size if that is more."""
 
 SCAN_BYTE_NS: Final = 4
 MEMBER_NS: Final = 150
@@ -96,14 +99,15 @@ class Effort:
             raise TooMuchEffort("memory", f"its matches and its reply may take {self.held_max >> 20} MB")
 
     def begin_path(self) -> None:
-        """Begin to count the opened bytes again, for the search of a path or for the change at its end."""
+        """Reset the count of opened bytes, before a path is evaluated or before its matches are changed."""
         self.opened_bytes = 0
 
     def open(self, size: int) -> None:
-        """Count the bytes of a container before it is opened or decoded. Raises TooMuchEffort.
+        """Charge `size` bytes for an array or object that is about to be opened. Raises TooMuchEffort.
 
-        Opening a container reads all its contents, and a change also copies them. So a hundred levels around
-        one long string take a hundred times the work and the memory that the size of the document suggests.
+        Opening an array or object scans everything inside it, and changing it copies everything inside it. So
+        a 1 MB string that is nested 100 levels deep costs 100 MB of work and memory, although the document
+        has only 1 MB.
         """
         self.opened_bytes += size
         if self.opened_bytes > self.opened_max:

@@ -1,4 +1,4 @@
-"""Definition of JSON documents, which Redis has in the module ReJSON."""
+"""Registers JSON documents as a data type, with their RDB encodings. Redis calls the type `ReJSON-RL`."""
 
 from __future__ import annotations
 
@@ -48,9 +48,10 @@ def _read_string(source: ByteSource) -> bytes:
 
 
 def encoded_size(kind: int, source: ByteSource) -> int:
-    """Return the bytes of a document's text or CBOR without decoding it; 0 for a value of another type.
+    """Return the size in bytes of a JSON document in an RDB file or DUMP payload, without decoding it.
 
-    `kind` is the value's type number in RDB, and the source stands behind that number. Raises Corrupt.
+    `kind` is the RDB type byte of the value, and `source` must be positioned right after that byte. Returns 0
+    if the value is not a JSON document. Raises Corrupt.
     """
     if kind != MODULE_2 or ModuleId.from_number(source.length()) not in (AS_TEXT, AS_CBOR):
         return 0

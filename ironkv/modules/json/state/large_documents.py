@@ -1,6 +1,7 @@
-"""JSON documents that an import or a migration has met, and that are above the cluster's limit.
+"""Reports the JSON documents in an import or migration that exceed `limits.max_json_document_bytes`.
 
-They are collected, so that the operator learns in one attempt how high the setting must be.
+All oversized documents are collected, instead of failing at the first one. So a single attempt tells the
+operator how high the limit must be.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ def is_too_large(reply: object) -> bool:
 
 
 class LargeDocuments:
-    """The number of such documents, and the names of the largest ones."""
+    """Counts oversized documents, and remembers the keys of the largest. `str` gives the error message."""
 
     def __init__(self) -> None:
         self.count = 0

@@ -1,8 +1,9 @@
-"""Nodes: the values within a document, and the operations on the members of arrays and objects.
+"""Reads and replaces the members of JSON arrays and objects, working directly on their text.
 
-A node is canonical text. A *container*, which is an array or an object, is *opened* to reach its members: one
-pass over its text finds where each member begins and ends, and decodes none of them. A change replaces some
-members, and *closes* the container into a new text.
+A *node* is the JSON text of one value in a document. A *container* is an array or an object. To *open* a
+container means to scan its text once to find where each member begins and ends, without decoding the members.
+A change replaces some of the members, and then *closes* the container, which joins the members into a new
+text.
 """
 
 from __future__ import annotations
@@ -53,16 +54,19 @@ def count_members(container: Node) -> int:
 
 
 def absolute_index(index: int, count: int) -> int:
-    """Return the position that an index in a path means. As in Redis, one before the start means 0."""
+    """Convert an array index that may be negative to a position. As in Redis, -5 of 3 elements gives 0."""
     return index if index >= 0 else max(0, count + index)
 
 
 def with_members(node: Node, members: Collection[Member], change: MemberChange, effort: Effort) -> Node:
-    """Return a container in which `change` has replaced these members. Raises TooMuchEffort.
+    """Return a copy of an array or object in which each of `members` is replaced by the result of `change`.
 
-    All indexes refer to the array as it was before. The members of an object are changed in the given order,
-    and a missing one is added at the end if `change` returns a value for it. Other members that the node
-    cannot have are ignored.
+    `members` has names for an object, or indexes for an array. `change` gets the name or index and the
+    current value, and returns the new value, or None to remove the member.
+
+    Indexes refer to the array before any removal, and indexes beyond its end are ignored. Names are processed
+    in the given order. For a name that the object does not have, `change` gets None, and a value that it
+    returns is appended. Names for an array, and indexes for an object, are ignored. Raises TooMuchEffort.
     """
     kind = kind_of(node)
     if kind not in CONTAINERS:
@@ -106,10 +110,10 @@ def _with_names(members: dict[str, Raw], names: list[str], change: MemberChange)
 
 
 def _reordered(names: list[str], added_or_removed: list[str]) -> list[str]:
-    """Return an object's names after each of some others was removed if present, and added otherwise.
+    """Return the order of an object's member names after some members were added or removed.
 
-    As in Redis, the last member takes the position of a removed one. So removing `a` from `a b c` gives
-    `c b`.
+    Each name in `added_or_removed` is removed if it is in `names`, and is appended otherwise. As in Redis,
+    the last member moves into the position of a removed one, so removing `a` from `a b c` gives `c b`.
     """
     positions = {name: position for position, name in enumerate(names)}
     for name in added_or_removed:

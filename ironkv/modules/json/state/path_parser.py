@@ -1,4 +1,4 @@
-"""Parser of paths, in the dialect of RedisJSON 8.4 (https://redis.io/docs/latest/develop/data-types/json/path/).
+"""Parser for JSON paths, in the dialect of RedisJSON 8.4.
 
     path         "$" selectors
     selectors    [name | "*"] { "." (name | "*") | ".." (name | "*" | bracket) | ["."] bracket }
@@ -8,10 +8,13 @@
     condition    "(" alternatives ")" | operand [relation operand]
     operand      ("@" | "$") selectors | number | string | "true" | "false" | "null"
 
-Spaces may stand between any two tokens. A *legacy* path, such as `.a`, `a[0]` or `.`, is one that does not
-begin with `$.` or `$[`, and is not `$`. It means the same as with `$` or `$.` in front of it.
+Spaces are allowed between any two tokens. A path that is not `$`, and does not begin with `$.` or `$[`, is a
+*legacy* path. For example, the legacy paths `.a`, `a[0]` and `.` select the same as `$.a`, `$.a[0]` and `$`.
 
-What this parser accepts decides the results of logged writes. So a change needs a feature level.
+Every replica parses the paths of logged writes, so all replicas must accept the same grammar. A change of the
+grammar therefore needs a new feature level, which takes effect only once all nodes are upgraded.
+
+https://redis.io/docs/latest/develop/data-types/json/path/
 """
 
 from __future__ import annotations

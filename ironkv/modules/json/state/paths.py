@@ -31,10 +31,10 @@ PathMatch: TypeAlias = tuple[Location, Node]
 
 
 class DocumentReader:
-    """A document while one request searches it. All methods raise TooMuchEffort.
+    """Navigates one document's text for one request, and caches the arrays and objects that it has scanned.
 
-    The reader keeps what it has opened. Otherwise an index of fifty fields would pass fifty times over the
-    text of each document.
+    Without the cache, a search index with fifty fields would scan each document fifty times. The methods
+    raise TooMuchEffort if the request exceeds its budget for CPU time or memory.
     """
 
     __slots__ = ("_decoded", "_opened", "effort", "root")
@@ -48,7 +48,11 @@ class DocumentReader:
         """The value that was decoded last."""
 
     def descend(self, steps: Sequence[Member]) -> tuple[Location, Node] | None:
-        """Begin a path. Return the value behind these names and indexes with its location, or None."""
+        """Follow names and indexes from the root, and return the location and text of that value, or None.
+
+        For example, `steps` is `("users", -1)` for `$.users[-1]`. The location has the same steps, with
+        negative indexes resolved.
+        """
         self.effort.begin_path()
         location: Location = ()
         text: Node | Raw = self.root
@@ -99,9 +103,10 @@ class JsonPath(Struct, frozen=True):
         return not (self.steps or self.selectors)
 
     def find(self, reader: DocumentReader) -> list[PathMatch]:
-        """Return the matches in a document, in the order of Redis. A value may match several times.
+        """Return the location and the JSON text of each match in a document, in the same order as Redis.
 
-        Raises CommandError for a regular expression that is too large, and TooMuchEffort.
+        One value can match several times, as with `$[0,0]`. Raises CommandError if a regular expression in a
+        filter is too large, and TooMuchEffort if the path needs too much CPU time or memory.
         """
         effort = reader.effort
         start = reader.descend(self.steps)
@@ -127,9 +132,11 @@ class JsonPath(Struct, frozen=True):
         return matches
 
     def values(self, root: Decoded, effort: Effort | None = None) -> list[Decoded]:
-        """Return the matches in a decoded document. This is faster than `find` for many paths on a small one.
+        """Return the matching values in a document that is already decoded to Python objects.
 
-        Raises CommandError as `find` does. The default `effort` is `Effort.limited(0)`.
+        This is faster than `find` if many paths are evaluated on one small document. `effort` is the budget
+        for CPU time and memory, and defaults to the budget of an empty document. Raises the same errors as
+        `find`.
         """
         value = root
         for step in self.steps:

@@ -1,9 +1,9 @@
-"""Selectors: the parts of a path, such as `.name`, `[1:3]`, `..` and `[?(@.price < 5)]`.
+"""Evaluates the segments of a JSONPath, such as `.name`, `[1:3]`, `..` and `[?(@.price < 5)]`.
 
-They work on decoded values.
-
-The rules are those of RedisJSON 8.4, which differ from RFC 9535 in details: an index before the start of an
-array means its first element, and a comparison holds if it holds for any pair of the values on its two sides.
+Each segment is a *selector*, and works on JSON that is decoded to Python objects. The rules are those of
+RedisJSON 8.4, which differ from RFC 9535 in some details. A negative index that points before the start of an
+array selects the first element. And if the two sides of a comparison match several values, the comparison is
+true if it is true for any pair of them.
 """
 
 from __future__ import annotations
@@ -124,9 +124,10 @@ class PathRun:
         return kind is type(other) and kind not in _CONTAINER_TYPES
 
     def matches_pattern(self, text: Decoded, pattern: Decoded) -> bool:
-        """Return whether a string contains a match. As in Redis, an invalid expression matches nothing.
+        """Implement the filter operator `=~`: return whether the regex `pattern` occurs in `text`.
 
-        This uses RE2, whose time is linear. With Python's `re`, `(a+)+$` would hold every replica for ever.
+        As in Redis, an invalid expression matches nothing. This uses RE2, which runs in linear time. With
+        Python's `re`, a pattern such as `(a+)+$` could block every replica indefinitely.
         """
         if type(text) is not str or type(pattern) is not str:
             return False
@@ -187,10 +188,10 @@ def _has_unicode_class(pattern: str) -> bool:
 
 
 def _compile(pattern: str, memory_bytes: int) -> Any:
-    """Return a compiled regular expression, or None if it is invalid.
+    """Compile a regular expression with RE2, and return None if its syntax is invalid.
 
-    Raises CommandError for a valid expression that is beyond a limit of RE2, because Redis would find its
-    matches. Raises ImportError.
+    A valid expression that exceeds a limit of RE2 raises CommandError instead. Returning None would silently
+    match nothing, although Redis finds matches. Raises ImportError if RE2 cannot be loaded.
     """
     try:
         import re2

@@ -1,11 +1,12 @@
-"""The limit on the size of a document: `limits.max_json_document_bytes`.
+"""Enforces `limits.max_json_document_bytes`, the maximum size of a JSON document.
 
-Decoding takes up to 50 times the memory of a text, in one call that nothing can interrupt. So the text of a
-request is checked before it is decoded, and the resulting document once more, because its canonical form may
-be longer: `1e15` becomes 18 bytes.
+Decoding JSON can take 50 times the size of the text in memory, in one call that cannot be interrupted. So the
+text in a request is checked before it is decoded. The resulting document is checked again, because the stored
+form can be longer: `1e15` becomes `1000000000000000.0`.
 
-Only the leader checks, on a draft (`state.types.write_limits`). So a key may hold a larger document, from an
-older version or from a time with a higher setting. That document may change, but it may not grow.
+Only the leader checks the limit, before it logs a write (`state.types.write_limits`). So a key can hold a
+larger document that was written by an older version, or under a higher limit. Clients may still change such a
+document, but may not make it larger.
 """
 
 from __future__ import annotations
@@ -26,9 +27,11 @@ Clients write blanks and escapes. Without this margin, they could not even store
 
 
 def check_growth(present: Value | None, size: int, limits: WriteLimits, *, is_sent: bool = False) -> None:
-    """Raise LimitExceeded if a client may not store so many bytes of JSON at a key that holds `present`.
+    """Raise LimitExceeded if a client may not store `size` bytes of JSON in a key whose value is `present`.
 
-    With `is_sent`, the size is that of text in the request, which is not decoded yet.
+    `is_sent` means that `size` is the length of the text in the request, before normalization. If the key
+    already holds an oversized document, that text may be up to twice the document's size, to allow for
+    whitespace and escapes.
     """
     if size <= limits.json_document_bytes:
         return

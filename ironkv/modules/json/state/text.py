@@ -1,10 +1,12 @@
-"""Canonical JSON text: no blanks, no repeated names, the fewest escapes, and the shortest numbers.
+"""Validates JSON from clients, and converts it to the *canonical* text that IronKV stores.
 
-This is the text that JSON.GET of Redis returns. It is also what a key stores, so it enters the digests that
-replicas compare. msgspec reads and writes it, and `check_library` verifies that the installed version agrees.
+Canonical text has no whitespace, no duplicate member names, as few escapes as possible, and the shortest form
+of each number. It is the same text that Redis's JSON.GET returns. Replicas compare checksums of the stored
+text, so all nodes must produce identical bytes. The library msgspec does the encoding, and `check_library`
+verifies at startup that the installed version produces the expected bytes.
 
-Error texts here become the replies of applied writes, which sessions keep as state. So they never contain a
-message of msgspec, which may change with its version.
+Error messages never quote msgspec, whose wording may change between versions. The replies of writes are
+stored in the replicated state, so they too must be identical on all nodes.
 """
 
 from __future__ import annotations
@@ -65,10 +67,11 @@ _find_offset: Final = re.compile(r"\(byte (\d+)\)").search
 
 
 def decode(text: bytes) -> Decoded:
-    """Return the value of canonical text. Text from a client must pass `canonical` first.
+    """Decode canonical JSON text to Python objects. Text from a client must go through `canonical` first.
 
-    msgspec takes 25 microseconds for a number such as `1e308`, a hundred times as long as for others. So
-    Python reads the floats of a text that has such an exponent. Both round correctly, and so they agree.
+    msgspec needs 25 microseconds for a number with a large exponent, such as `1e308`, which is a hundred
+    times as long as usual. So if the text has such a number, Python's `float` parses the floats instead. Both
+    round correctly, so the result is the same.
     """
     if _has_large_exponent(text):
         return _decode_with_python_floats(text)
@@ -106,10 +109,13 @@ def depth_of(text: bytes) -> int:
 
 
 def check_depth(text: bytes, enclosing: int = 0) -> None:
-    """Raise CommandError if a value is too deep for a place within `enclosing` arrays and objects.
+    """Raise CommandError if a JSON value would be nested more than `DEPTH_MAX` levels deep.
 
-    This must precede any decoding. msgspec raises RecursionError at a depth that depends on the caller's
-    stack, and a node that meets this error while it applies an entry must stop.
+    `enclosing` is the number of arrays and objects around the place where the value will be stored.
+
+    Call this before decoding. Otherwise msgspec may raise RecursionError, at a depth that depends on the
+    caller's stack and so differs between nodes. A node that gets that error while it applies a log entry must
+    exit.
     """
     allowed = DEPTH_MAX - enclosing
     if len(text.translate(None, _NO_OPENING)) > allowed and depth_of(text) > allowed:
@@ -117,9 +123,10 @@ def check_depth(text: bytes, enclosing: int = 0) -> None:
 
 
 def check_syntax(text: bytes) -> None:
-    """Raise CommandError with the position of a mistake in a client's text, without creating its values.
+    """Raise CommandError, with the line and column, if a client's JSON text has a syntax error.
 
-    This does not notice invalid UTF-8, or a number that is out of range. `canonical` does.
+    This is a cheap check that builds no Python objects. It does not detect invalid UTF-8 or numbers that are
+    out of range, which `canonical` rejects later.
     """
     check_depth(text)
     try:
@@ -146,7 +153,7 @@ def canonical(text: bytes) -> bytes:
 
 
 def trimmed(encoded: bytes) -> bytes:
-    """Return a copy of an encoder's result, for storing. The result itself holds up to 50 % more memory."""
+    """Return a tight copy of msgspec's output for storing. The output's buffer is up to 50 % too large."""
     return bytes(memoryview(encoded))
 
 
@@ -173,9 +180,9 @@ _SAMPLE_AS_STORED: Final = (
 
 
 def check_library() -> None:
-    """Raise FatalError if the installed msgspec writes different text than the tested versions.
+    """Raise FatalError if the installed msgspec formats JSON differently from the tested versions.
 
-    A node with such a version would store other documents than its peers, so it must not start.
+    The node must not start in that case, because it would store different bytes than the other replicas.
     """
     written = canonical(_SAMPLE)
     if written == _SAMPLE_AS_STORED:
