@@ -9,12 +9,10 @@ import pytest
 from tests.guides.sections import sections_of
 
 WITHOUT_COMMANDS = {
-    "With shards",
     "Replace a node",
     "Copy a cluster",
     "Keep a standby in another region",
     "Read from a standby",
-    "Standbys of shards",
     "Users from a file",
     "Renew certificates and rotate secrets",
     "A connection fails",

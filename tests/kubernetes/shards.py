@@ -1,4 +1,4 @@
-"""The steps of "With shards" in docs/guides/kubernetes.md, while a client of Redis Cluster writes."""
+"""The steps of "On Kubernetes" in docs/guides/shards.md, while a client of Redis Cluster writes."""
 
 from __future__ import annotations
 

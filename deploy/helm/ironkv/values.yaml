@@ -20,7 +20,7 @@ shrinkTo: 0
 founders: 3
 
 # Number of shards, each with `replicas` nodes. More than one needs onFollowerWrite=redirect. If you raise
-# it, a job moves slots to the new shards. Before you lower it, run `ironkv shards remove` (docs/guides/kubernetes.md).
+# it, a job moves slots to the new shards. Before you lower it, run `ironkv shards remove` (docs/guides/shards.md).
 shards: 1
 
 # Name of the cluster. A data directory belongs to one cluster.
@@ -161,7 +161,7 @@ archive:
 restore:
   # Start a new cluster with the data of a backup. Give the name of a file in the volume `claim`, or the URL of an archive,
   # for which the credentials under `archive` are used. A restore needs founders=1, replicas=1 and a clusterName that
-  # differs from the backup's. A sharded cluster must keep the clusterName instead (docs/guides/kubernetes.md).
+  # differs from the backup's. A sharded cluster must keep the clusterName instead (docs/guides/shards.md).
   from: ""
   # Default: <fullname>-backup, the volume of the backups above.
   claim: ""

@@ -170,7 +170,7 @@ def _how_to_recover(up: Sequence[NodeStatus]) -> str:
     """Return what to do without a majority. No node can be added then, so only a new cluster helps."""
     best = _most_current(up)
     if "shard_name" in best.info:
-        return "see docs/guides/repair.md#with-shards"
+        return "see docs/guides/shards.md#repair-a-shard"
     if len(up) > 1:  # INFO lacks the term of the last entry, and the longest log may not be the newest
         return (
             "make a new cluster with `ironkv recover` from the node that has the newest log: "

@@ -34,7 +34,7 @@ SHOWN_MAX: Final = 40
 NO_SHARDS: Final = "this cluster has no shards: to shard it, add a second cluster with `ironkv shards add`"
 UNJOINED: Final = (
     "this cluster serves no keys until it is a shard. If it is new, run `ironkv shards add`. If it has lost "
-    "its disks, restore it (docs/guides/repair.md#with-shards)"
+    "its disks, restore it (docs/guides/shards.md#repair-a-shard)"
 )
 GO_ON: Final = (
     "The moves continue in the background. Watch them with `ironkv shards status`, or abort them with "
@@ -42,11 +42,11 @@ GO_ON: Final = (
 )
 LOST: Final = (
     "{name} has lost its state: its nodes no longer know that they form a shard. Stop the nodes, and "
-    "restore the shard (docs/guides/repair.md#with-shards)"
+    "restore the shard (docs/guides/shards.md#repair-a-shard)"
 )
 MAY_BE_LOST: Final = (
     "{name} is empty, although cluster.sharded is set. If it has lost its disks, restore it instead "
-    "(docs/guides/repair.md#with-shards). As a new first shard, it would report the lost keys as missing."
+    "(docs/guides/shards.md#repair-a-shard). As a new first shard, it would report the lost keys as missing."
 )
 NO_SETTING: Final = (
     "Set cluster.sharded = true for the next start of {nodes}. Without this setting, {name} would serve "
