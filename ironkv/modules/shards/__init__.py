@@ -1,7 +1,10 @@
-"""Shards: several Raft groups that divide the hash slots among them, and move slots while they serve.
+"""Sharding: several Raft groups divide the 16,384 hash slots among them, and can move slots while online.
 
-Read DESIGN.md, then `state`, `commands`, `machine` and `node`. `client` has the steps that tools share.
-The core knows a shard only as a `SlotOwnership`.
+Each Raft group is a *shard*. The *first shard* is the one with which the cluster began. Its log holds the
+*slot map*, which says which shard owns each slot.
+
+Start with DESIGN.md, then read `state`, `commands`, `machine` and `node`. `client` has helpers for the
+command-line tools. The rest of IronKV sees sharding only through the interface `SlotOwnership`.
 """
 
 from ironkv.modules.module import Module

@@ -1,6 +1,7 @@
-"""Shards from outside: their leaders, and the steps that make a cluster a shard and back.
+"""Client-side helpers for tools that manage shards: finding leaders, and enabling or disabling sharding.
 
-Each step may be repeated, also after it was interrupted.
+The *first shard* is the one with which the cluster began, and keeps the slot map. Every operation here is
+safe to repeat, even after it was interrupted.
 """
 
 from __future__ import annotations
@@ -62,9 +63,10 @@ def found(first: ClusterClient) -> ShardingStatus:
 
 
 def join(first: ClusterClient, new: ClusterClient) -> ShardingStatus:
-    """Make an empty cluster a further shard, without slots. Return the status once the map has its nodes.
+    """Add the empty cluster `new` as a shard without slots, enabling sharding on `first` if necessary.
 
-    Raises Unreachable, ErrorReply.
+    Waits until the new shard sends heartbeats and has the current slot map, and returns the first shard's
+    status. Raises Unreachable or ErrorReply.
     """
     deadline = time.monotonic() + first.patience_s
 
@@ -94,9 +96,10 @@ def join(first: ClusterClient, new: ClusterClient) -> ShardingStatus:
 
 
 def disable(first: ClusterClient) -> None:
-    """Make the only shard a cluster without shards, unless that has happened. Raises Unreachable, ErrorReply.
+    """Turn the only remaining shard into an unsharded cluster, unless it already is one.
 
-    Then wait a few seconds at most until each node that answers has applied the change.
+    Then wait up to `SPREAD_S` seconds for all reachable nodes to apply the change. Raises Unreachable or
+    ErrorReply.
     """
     before = current_status(first)
     first.call("SHARDS", "DISABLE", info(first.call("INFO", "raft"))["raft_cluster_id"])
@@ -141,9 +144,11 @@ def wait_until_known(newest: ShardingStatus, access: Access) -> None:
 
 
 def wait_for_proxies_to_join(status: ShardingStatus, name: str, access: Access) -> None:
-    """Wait until the proxies of the first shard poll a new one, and their clients have subscribed there.
+    """Wait a few seconds at most until all proxies have discovered the new shard `name`.
 
-    A proxy closes a subscriber that is not at a shard yet when the shard gets its first slot.
+    Call this before moving slots to that shard. A proxy must subscribe at every shard on behalf of its
+    pub/sub clients, and it disconnects a client whose subscriptions are not in place when a shard gets its
+    first slot.
     """
     new = status.named(name)
     proxies = _proxies_at(status.shards[0], access)
@@ -156,7 +161,10 @@ def wait_for_proxies_to_join(status: ShardingStatus, name: str, access: Access) 
 
 
 def wait_for_proxies_to_leave(removed: ShardInfo, access: Access) -> None:
-    """Wait until no proxy polls a removed shard. Until then, only that shard knows the outcome of a write."""
+    """Wait up to `PROXIES_S` seconds until no proxy uses a removed shard, so that it can be shut down.
+
+    A proxy may still need to ask that shard whether an interrupted write has happened.
+    """
     deadline = time.monotonic() + PROXIES_S
     while time.monotonic() < deadline and _proxies_at(removed, access):
         time.sleep(PAUSE_S)

@@ -1,7 +1,10 @@
-"""SHARDS: the writes that turn a cluster into a shard and back, and that change the map.
+"""The subcommands of SHARDS that enable or disable sharding, and that change the slot map.
 
-`ironkv shards` sends them. Each of these writes is the last item of its entry. So all other writes of an
-entry see the same map, and `modules.shards.machine.slot_fence` needs to check the entry only once.
+The tool `ironkv shards` sends these commands. The slot map says which shard owns each hash slot, and only the
+*first shard*, with which the cluster began, may change it. A *token* is the random identity of a shard.
+
+Each of these writes is the last in its log entry. So all other writes of an entry see the same map, and
+`modules.shards.machine.slot_fence` needs to check their slots only once per entry.
 """
 
 from __future__ import annotations
@@ -115,11 +118,11 @@ def _first_shard(keyspace: Keyspace) -> Sharding:
 
 
 def record_map(keyspace: Keyspace, newer: ShardMap) -> None:
-    """Record a map if it is newer than the present one. Every change of the map passes through here.
+    """Replace this shard's slot map with `newer`, unless that is not newer. All map changes go through here.
 
-    The map is ignored if it takes a slot that this shard has not frozen, or gives one that this shard has not
-    imported. That happens only after a log was set back, and the sweep would then delete what may be the only
-    copy of some keys.
+    The map is also ignored if it takes away a slot that this shard has not stopped serving, or assigns a slot
+    whose keys this shard has not imported. That only happens after some shard's disks were rolled back.
+    Accepting the map could then delete the only copy of some keys.
     """
     before = SHARDING.of(keyspace)
     assert before is not None
@@ -189,10 +192,12 @@ def shards_remove(db: Database, args: Args, now_ms: int) -> Reply:
 
 @_write("REJOIN", 5)
 def shards_rejoin(db: Database, args: Args, now_ms: int) -> Reply:
-    """Begin a new history of a shard: SHARDS REJOIN name token id.
+    """Register that a shard is being restored from a backup: SHARDS REJOIN name token id.
 
-    Return the encoded map and histories, which the tool writes into the shard's new data directories. A
-    second call with the same id changes nothing, so the tool can safely retry.
+    `id` is a random number that identifies this restore. Afterwards, the cluster rejects the shard's old
+    nodes. The reply has the encoded slot map and the records of all restored shards, which `ironkv restore`
+    writes into the new data directories. Repeating the call with the same id changes nothing, so it is safe
+    to retry.
     """
     keyspace = db.keyspace
     sharding = _first_shard(keyspace)
@@ -211,7 +216,7 @@ def shards_rejoin(db: Database, args: Args, now_ms: int) -> Reply:
 
 @_write("MOVE", -4)
 def shards_move(db: Database, args: Args, now_ms: int) -> Reply:
-    """Plan moves and return their ids: SHARDS MOVE name slots [name slots ...]. An error plans none."""
+    """Plan slot moves, all or none, and return their ids: SHARDS MOVE name slots [name slots ...]."""
     sharding = _first_shard(db.keyspace)
     if len(args) % 2:
         raise CommandSyntaxError
@@ -234,10 +239,10 @@ def shards_cancel(db: Database, args: Args, now_ms: int) -> Reply:
 
 @_write("DISABLE", 3)
 def shards_disable(db: Database, args: Args, now_ms: int) -> Reply:
-    """Make the only shard a cluster without shards: SHARDS DISABLE cluster-id.
+    """Turn the only remaining shard into an unsharded cluster: SHARDS DISABLE cluster-id.
 
-    A second call changes nothing, so the tool can safely retry. The leader has checked the id, which the
-    state does not know.
+    Repeating the call changes nothing, so it is safe to retry. `cluster-id` is not checked here, because the
+    Raft cluster id is not part of the keyspace. The leader checks it before it logs the command.
     """
     keyspace = db.keyspace
     if FORMER_SHARDING.of(keyspace) is not None:

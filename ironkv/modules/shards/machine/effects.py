@@ -1,10 +1,16 @@
-"""Steps of sharding: what the leader of a shard logs on its own initiative, as ["SHARD", encoded step].
+"""The internal log entries of sharding, and the code that applies them.
 
-A leader may log a step twice, or after the step has become obsolete, for example when the move was cancelled
-meanwhile. So each step names the state that it expects, and changes nothing in any other state.
+Besides the writes of clients, a shard's leader logs *steps* of its own, as `["SHARD", encoded step]`. Most
+steps belong to a *move*, which transfers hash slots from a source shard to a target shard. The source sends
+the keys in batches called *parts*, *freezes* the slots (stops serving them), and sends the last changes. The
+*first shard*, which keeps the slot map, then makes the target the owner. If the copy fails, or the source
+gets a new leader, the copy starts over as a new *attempt*.
 
-A step is always the only item of its entry, which `slot_fence` relies on. The numeric tags and the order of
-the fields are part of the log's format (docs/internals/data-format.md).
+A leader may log a step twice, or too late, for example after the move was cancelled. So each step names the
+state that it expects, and does nothing in any other state.
+
+A step is always alone in its log entry, which `slot_fence` relies on. The numeric tags and the order of the
+fields are part of the log format (docs/internals/data-format.md).
 """
 
 from __future__ import annotations
@@ -45,9 +51,11 @@ class Learn(Struct, tag=0, array_like=True):
 
 
 class SharedUpdate(Struct, tag=1, array_like=True):
-    """Record users, functions and encoding limits of the first shard, as of `index` in that shard's log.
+    """Store a copy of the first shard's ACL users, function libraries and encoding limits.
 
-    `image` may hold only some of them (see `shared_state`). This step is also the message that carries it.
+    `index` is the index in the first shard's log at which the copy was taken. `image` is the encoded copy,
+    and may leave out what this shard already has (`shared_state`). The same struct is also the message in
+    which the first shard sends the copy.
     """
 
     index: int
@@ -62,10 +70,10 @@ class SetMembers(Struct, tag=2, array_like=True):
 
 
 class Part(Struct, tag=3, array_like=True):
-    """At the target of a move: store some of its keys.
+    """At the target of a move: store one batch of the moving keys.
 
-    Part 0 is the *opening* of an attempt. It has no keys, and counts as applied only once the slots are
-    empty.
+    Parts are numbered within each attempt. Part 0, the *opening*, has no keys. The import advances past part
+    0 only when the slots are empty at the target, so that no keys of an earlier attempt remain.
     """
 
     move: int
@@ -85,9 +93,10 @@ class PartWithPiece(Part, tag=9):
 
 
 class PartWithScripts(Part, tag=11):
-    """A part that adds cached scripts of the source, and no keys.
+    """A part that copies the source's cached Lua scripts to the target, and has no keys.
 
-    Many clients load a script only once, and behind a proxy they do not know that a shard is new.
+    Many clients load a script only once, and then use EVALSHA. Behind a proxy they cannot see that their keys
+    have moved to another shard, so they would get NOSCRIPT there.
     """
 
     scripts: tuple[tuple[bytes, bool], ...] = ()
@@ -97,7 +106,8 @@ class PartWithScripts(Part, tag=11):
 class Freeze(Struct, tag=4, array_like=True):
     """At the source of a move: stop serving the slots, so that their keys no longer change.
 
-    The step does nothing while one of the slots has a change feed. The rule would stay behind.
+    The step does nothing if one of the slots has a change feed, because a feed's definition would not move to
+    the target along with the keys.
     """
 
     move: int
@@ -116,10 +126,11 @@ class RestartMove(Struct, tag=10, array_like=True):
 
 
 class Sweep(Struct, tag=6, array_like=True):
-    """Delete up to `maximum` leftover keys.
+    """Delete up to `maximum` keys that are left over in slots which this shard does not own.
 
-    The step names no slots. It deletes from those that are foreign when it is applied, so a late sweep cannot
-    delete keys that the next move has brought.
+    The step deliberately names no slots. It deletes from the slots that are neither owned nor being imported
+    at the moment when it is applied. So a delayed sweep cannot delete keys that a later move has brought
+    back.
     """
 
     maximum: int
@@ -224,11 +235,11 @@ def _import(db: Database, sharding: Sharding, part: Part) -> None:
 
 
 def _store(db: Database, part: Part) -> bool:
-    """Store the keys of a part. Return False if the part is invalid.
+    """Store the keys of a part at the target. Return False if the part is malformed.
 
-    A part comes from another shard. If an invalid one could stop this node, it would stop every replica, and
-    again after each restart. All replicas find the same fault in it, so they can safely agree to discard the
-    attempt instead.
+    The data comes from another shard, so it cannot be trusted. If a malformed part raised an exception here,
+    every replica would exit, and would exit again when it replays the entry after a restart. All replicas
+    detect the same problem, so they can safely discard the attempt instead.
     """
     if isinstance(part, PartWithScripts):
         for text, is_loaded in part.scripts:
@@ -251,9 +262,9 @@ def _store(db: Database, part: Part) -> bool:
 
 
 def attempt_after(attempt: Attempt) -> Attempt:
-    """Return the attempt that a target opens in order to discard `attempt`.
+    """Return the next higher attempt, which the target starts by itself to discard the keys of `attempt`.
 
-    The source's own next attempt has at least this number, so the target will not take it for an old one.
+    The source's own next attempt has at least this number, so the target will still accept it.
     """
     return attempt[0], attempt[1] + 1
 

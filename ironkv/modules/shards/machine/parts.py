@@ -1,12 +1,13 @@
-"""Parts: the keys of moving slots on their way from the source to the target.
+"""Copies the keys of moving hash slots from the source shard to the target shard, in batches called *parts*.
 
-The source first copies every key, and then each key that was written in the meantime. A copy is the key's
-whole value, encoded as in a snapshot. Replaying the commands instead would need the source's clock and its
-random choices, such as the member that SPOP has removed. Expirations are not sent, because the target has the
-deadlines and expires the keys by itself.
+The source first copies every key (the *first pass*), and then copies again each key that was written in the
+meantime. It sends whole values, encoded as in a snapshot. It does not forward commands, because those could
+have another result at the target: they depend on the clock, and on random choices such as the member that
+SPOP removes. Expirations are not sent either, because the target receives the expiry times and expires the
+keys itself.
 
-A large value is spread over many parts (see `pieces`). If a client writes to it during that time, the copy is
-abandoned, and later begins again from the start.
+A large value is cut into *pieces*, which are spread over many parts (`pieces`). If a client writes to the
+value during that time, its copy is abandoned, and later restarts from the beginning.
 """
 
 from __future__ import annotations
@@ -88,15 +89,15 @@ class Copies(NamedTuple):
 
 
 class Backlog:
-    """The keys of the moving slots whose current value the target does not have yet.
+    """Tracks which keys of the moving slots the source must still send, and produces the next part.
 
-    The first pass goes through the slots in order. It *opens* a slot by listing its keys, and then takes them
-    from that list. From then on, each write to the slot puts its key into `changed`, which covers new and
-    deleted keys as well. Writes to a slot that is not open yet need no record, since the first pass will see
-    their result.
+    The first pass goes through the slots in order. When it reaches a slot, it lists the slot's keys, and the
+    slot counts as *open*. From then on, every key that is written, created or deleted in that slot is added
+    to `changed`. Writes to slots that are not open yet need no tracking, because the first pass will read
+    their results.
 
-    The backlog holds only names. A value is read when its key is taken, so a key that is written a thousand
-    times between two parts is copied once.
+    Only the names of keys are stored, and a value is read when it is sent. So a key that is written a
+    thousand times between two parts is copied only once.
     """
 
     def __init__(self, db: Database, slots: Ranges) -> None:
@@ -150,10 +151,11 @@ class Backlog:
             self._large = None  # its further pieces would not fit the earlier ones
 
     def take(self) -> Copies:
-        """Remove the keys for the next part from the backlog, and return their current values.
+        """Return the current values of the next keys to send, and remove those keys from the backlog.
 
-        Call this only between two entries, when `note_writes` has seen every applied write. After an
-        exception, keys may have been removed without being sent, so the backlog must not be used again.
+        Call this only between two log entries, after `note_writes` has been told of all applied writes. If
+        this raises an exception, discard the backlog, because keys may have been removed from it without
+        being sent.
         """
         if self._large is not None:
             return Copies([], self._next_piece(), OLDEST)
@@ -219,9 +221,10 @@ class Backlog:
 
 
 def _fitting(values: dict[bytes, Value], keys: Iterable[bytes]) -> int:
-    """Return how many of these keys to encode together: at least one.
+    """Return how many of the first `keys` to encode together, which is at least 1.
 
-    Only encoding shows the size of a mutable structure, so it comes alone, as a large value does.
+    Keys are added until their values reach `PART_BYTES`. A large value is always encoded alone. So is a
+    mutable collection, because its encoded size is not known in advance.
     """
     count = size = 0
     for key in keys:

@@ -1,15 +1,16 @@
-"""Shared state: the users, functions and encoding limits, which all shards copy from the first one.
+"""Encodes the state that all shards have in common: ACL users, function libraries and encoding limits.
 
-It travels, and is logged, as an *image*:
+Encoding limits are settings such as `hash-max-listpack-entries`. This *shared state* is changed only on the
+first shard of the cluster, and the other shards copy it. It is sent and logged as an *image*:
 
     image = msgpack([[user, …], [library, …], [[encoding limit, value], …]])
 
-Any further table that is `for_all_shards` travels whole. If such tables are not empty, the image has a fourth
-item: a map with their fields, as in a snapshot.
+Other replicated tables can be shared too, by setting `for_all_shards`. If any of these *further tables* has
+contents, the image gets a fourth item: a map with all their fields, as in a snapshot.
 
-An image may leave out what its receiver already has: nil stands for the unchanged users, and a bare name for
-an unchanged library. Otherwise every change of a password would send and log all libraries again, and their
-total size would be limited by the size of one entry.
+An image may omit what the receiver already has: nil means that the users are unchanged, and a library's name
+alone means that the library is unchanged. Otherwise each password change would send and log all libraries
+again, and all libraries together would have to fit in one log entry.
 """
 
 from __future__ import annotations
@@ -113,10 +114,11 @@ class SharedState:
             yield user.image
 
     def after(self, image: bytes) -> SharedState:
-        """Return the state that results from applying an image to this one.
+        """Return the state that results from updating this state with a received image.
 
-        A library that the image only names is kept if it is present here. If it is not, it stays absent until
-        a later image brings it. Raises ValueError, TypeError or UnpackError if the image is invalid.
+        If the image only names a library, the existing library of that name is kept. If there is none, the
+        library stays missing until a later image includes its code. Raises ValueError, TypeError or
+        UnpackError if the image is malformed.
         """
         users, listed, limits, *rest = unpack(image)
         (further,) = rest or [{}]

@@ -1,11 +1,12 @@
-"""Slot fence: refuses a write for a slot that the shard does not serve, when the write is applied.
+"""The slot fence: a check, when a write is applied, that this shard still serves the write's hash slot.
 
-The gate in `modules.shards.node` keeps such writes out of the log. But the gate judges a write when it
-arrives, and only the write's place in the log is exact. A write that followed the freeze of its slot could
-miss the last part of the move. It would be acknowledged, and then lost with the source's keys.
+The leader already checks the slot when a request arrives (`modules.shards.node.gate`). But before the write
+is applied, the shard may *freeze* the slot, which means that it stops serving the slot to hand it to another
+shard. A write that is applied after the freeze might never be copied to the new owner. It would be
+acknowledged, and then be lost when this shard deletes its copy. So the fence rejects that write.
 
-The effects of scripts are not checked here. A script is checked while it runs on its draft, which shows the
-state just before the script's entry.
+The writes of Lua scripts are not checked here. The leader checks them while it runs the script, against the
+exact state that precedes the script's log entry.
 """
 
 from __future__ import annotations
@@ -27,10 +28,11 @@ from ironkv.state.slots import slot_of
 
 
 def serves_all(sharding: Sharding, writes: Iterable[Any]) -> bool:
-    """Return whether all writes of an entry may be applied. `writes` are in the form of the log.
+    """Return whether this shard serves the slots of all writes in a log entry.
 
-    This is the usual case, and the entry is then applied with the ordinary handlers. One check at the start
-    of the entry is enough, because whatever changes the served slots is the last item of its entry.
+    This is the usual case, and the entry is then applied without further checks. One check for the whole
+    entry is enough, because an operation that changes the served slots is always last in its entry. `writes`
+    has the format of the log: a list of arguments for each command, and an integer to select a database.
     """
     served = sharding.served
     for write in writes:
@@ -47,9 +49,10 @@ def serves_all(sharding: Sharding, writes: Iterable[Any]) -> bool:
 
 
 def fenced(find_handler: FindHandler) -> FindHandler:
-    """Wrap `find_handler`, so that each handler first checks the slots of its write.
+    """Return a replacement for `find_handler` whose handlers reject writes to slots that are not served.
 
-    This slower way is used only for an entry that has failed `serves_all`.
+    This checks each write separately, which is slow. So it is used only if `serves_all` is False for the
+    entry.
     """
 
     def handler(db: Database, write: Args, now_ms: int) -> Reply:
@@ -72,7 +75,7 @@ def restrict(sharding: Sharding, find_handler: FindHandler, items: Sequence[Any]
 
 
 def _writes(items: Sequence[Any]) -> list[Any]:
-    """Return the items as the followers find them in the entry, but with None for one that is not there."""
+    """Return the logged form of each item in a batch, or None for an item that is not logged."""
     return [item if type(item) is list or not isinstance(item, Item) else item.write for item in items]
 
 

@@ -1,7 +1,7 @@
-"""SHARDS ACCESS: the settings and users that control access to this node.
+"""SHARDS ACCESS, which reports the security settings and ACL users of this node.
 
-The tools compare these reports between nodes, because a shard with weaker settings would expose the keys that
-move there. The report contains no secret, only fingerprints.
+`ironkv shards` compares these reports between nodes, because moving keys to a shard with weaker settings
+would expose them. The report contains no secrets, only hashes of them.
 """
 
 from __future__ import annotations
@@ -35,10 +35,11 @@ class AccessReport(Feature):
         }
 
     def _shown(self, key: str) -> str:
-        """Return a setting in a form that can be compared between nodes.
+        """Return a security setting in a form that is equal on two nodes if they are equally protected.
 
-        Free text may be a secret, so only its fingerprint is shown. Ports and paths may differ between nodes
-        without harm, so they are replaced by what they mean for access.
+        Free text may be a secret, so it is replaced by a hash. Ports and file paths may safely differ between
+        nodes. So `tls.port` is replaced by whether TLS is required, and `tls.ca_cert_file` by a hash of the
+        certificates in the file.
         """
         settings = self.settings
         value = settings.value(key)

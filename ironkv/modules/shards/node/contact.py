@@ -1,9 +1,10 @@
-"""Contact with the first shard: tells whether this node may have missed a change of users.
+"""Detects that this shard may have missed a change of ACL users while it was cut off from the first shard.
 
-The first shard distributes only its newest state, not each change. If it cannot reach a shard in time, it
-acknowledges the change anyway. Suppose that a user is deleted and then created again while this shard is cut
-off. This shard never sees the deletion, so it would keep the connections that the deletion should have
-closed. `features.acl.stale_logins` therefore asks here whether a change of users follows a gap in contact.
+Users are changed on the first shard of the cluster, which sends the other shards only its latest state, and
+not each change. It also does not wait indefinitely for a shard that it cannot reach. Suppose that a user is
+deleted and created again while this shard is cut off. This shard never sees the deletion, so it would keep
+the connections that the deletion should have closed. `features.acl.stale_logins` therefore asks this
+component whether an update of the users follows a gap in contact, and closes doubtful connections if so.
 """
 
 from __future__ import annotations

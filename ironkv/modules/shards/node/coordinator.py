@@ -1,10 +1,11 @@
-"""Coordinator: completes slot moves at the first shard, and sends the map to all other shards.
+"""Completes slot moves, and distributes the slot map from the first shard to all other shards.
 
-The leader of the first shard reads the heartbeats of the other leaders. When a target reports a complete
-import, the leader logs `Finish`, which changes the owner of the slots. When a heartbeat shows an old map, it
-sends the current one, and the receiving leader logs that as `Learn`.
+The *first shard* keeps the authoritative slot map in its log. Its leader receives heartbeats from the leaders
+of all shards. When the target of a slot move reports that it has all keys, the first shard logs `Finish`,
+which makes the target the owner. When a heartbeat shows that a shard has an old map, the first shard sends
+the current map, and that shard logs it as `Learn`.
 
-Every heartbeat repeats the whole situation of its shard. So a new leader of the first shard needs nothing
+Every heartbeat repeats the full status of its shard. So a new leader of the first shard needs no information
 from its predecessor, and a lost message only causes a delay.
 """
 
@@ -80,10 +81,11 @@ class Coordinator:
             self._own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)
 
     def _restart(self, move: Move) -> None:
-        """Give a move a new id, so that its source thaws the slots and begins again.
+        """Restart a move that failed after its source had stopped serving the slots, by giving it a new id.
 
-        The target may complete its import at the same time. That is safe: `Finish` and `RestartMove` go
-        through the same log, and whichever comes second no longer finds the move's id.
+        The source then serves the slots again, and copies them from the beginning. It is safe if the target
+        completes its import at the same moment: `Finish` and `RestartMove` go through the same log, and
+        whichever comes second no longer finds the move's id and does nothing.
         """
         self._own.submit((RestartMove, move.id), RestartMove(move.id), need=Need.NOTHING)
 
@@ -129,9 +131,10 @@ class Coordinator:
             self._own.wake()
 
     def _learn(self, news: Learn) -> None:
-        """Log a map and its histories if they are news.
+        """Log a map that the first shard has sent, unless this shard already has it and its restore records.
 
-        A map that contradicts the state is evidence instead.
+        A map that contradicts this shard's own record of slot moves is not logged. It suggests that a shard's
+        disks were rolled back, so it goes to `HistoryCheck` instead.
         """
         sharding = self._own.sharding
         has_new_histories = sharding.with_histories(news.histories) != sharding

@@ -1,11 +1,12 @@
-"""Directory: delivers messages between shards, and knows which node leads each shard.
+"""Delivers messages between shards, and tracks which node leads each shard.
 
-The map lists the members of each shard, but not its leader. Otherwise every failover would need an entry in
-the log of the first shard, and would depend on that shard being available.
+The slot map lists the nodes of each shard, but not its leader. The map is stored by the *first shard*, so if
+it named leaders, every failover would need that shard to be available and to log an entry.
 
-Instead, each leader sends heartbeats. After its election it tells all nodes at once. From then on it sends
-one heartbeat a second to the leader of the first shard and to `FANOUT` other nodes in turn, so the traffic
-grows only linearly with the number of shards. A node that has not heard from a shard asks its members.
+Instead, each leader announces itself with heartbeats, which are separate from Raft's. A new leader sends one
+to all nodes of the other shards. After that, it sends one per second to the leader of the first shard and to
+`FANOUT` other nodes in rotation, so that traffic grows only linearly with the number of shards. A node that
+has not heard from a shard asks that shard's nodes for a heartbeat.
 """
 
 from __future__ import annotations
@@ -96,11 +97,11 @@ class Directory:
         self._handlers.setdefault(kind, []).append(handler)
 
     def receive(self, data: bytes, check_sender: Callable[[str, str], None] | None = None) -> None:
-        """Decode a message from another shard, and pass it to the handlers of its kind.
+        """Decode a message from another shard, and pass it to the handlers for its type.
 
-        `check_sender` is called with the id and the host that the message gives for its sender, and raises if
-        they do not match the connection. Raises WireError if the message is malformed or from another
-        cluster.
+        `check_sender` gets the node id and host that the message claims as its sender, and must raise an
+        exception if they do not match the connection. Raises WireError if the message is malformed, or comes
+        from a different sharded cluster.
         """
         try:
             envelope = decode_envelope(data)
@@ -141,9 +142,10 @@ class Directory:
                 return self.is_from(envelope, self._own.sharding.map.shards[0].name)
 
     def is_from(self, envelope: Envelope, name: str) -> bool:
-        """Return whether a message comes from the shard of this name in the map.
+        """Return whether a message comes from the shard that has this name in the slot map.
 
-        The token is compared as well, because an empty cluster may have taken the name of a lost shard.
+        The name alone is not enough, so the shard's random token is compared too. If a shard loses all its
+        disks, its nodes restart as an empty cluster with the same name, but without the token.
         """
         shard = self._own.sharding.map.by_name.get(name)
         return shard is not None and (shard.name, shard.token) == (envelope.shard, envelope.token)
@@ -306,10 +308,11 @@ class Directory:
                 self.to_leader(shard, HeartbeatRequest())
 
     def _send_due_heartbeats(self, now: float) -> None:
-        """Send this leader's heartbeat to the nodes that need it now.
+        """Send this leader's heartbeat to the nodes that are due to get one.
 
-        The leader of the first shard gets every heartbeat that is sent. It gets one at once when a fact
-        changes that it acts on, because clients may be waiting for the end of a move.
+        Whenever a heartbeat is sent, the leader of the first shard gets it too. That leader is also told
+        immediately about changes that it must act on, such as a completed import, because clients may be
+        waiting for a slot move to finish.
         """
         sharding = self._own.sharding
         heartbeat = self.heartbeat()

@@ -1,16 +1,17 @@
-"""Distribution: the first shard copies its users, functions and encoding limits to the other shards.
+"""Copies ACL users, function libraries and encoding limits from the first shard to all other shards.
 
-These are the *shared state*. Every heartbeat carries the digest of its shard's shared state. As long as that
-differs from the first shard's digest, the two leaders repeat this round:
+These are the *shared state*, which is changed only on the first shard of the cluster. Each shard's heartbeats
+carry a digest of its shared state. While that differs from the first shard's digest, the two leaders repeat
+this *round*:
 
-    first → other   Compare
-    other → first   Holdings: a digest of the users, and one of each library
+    first → other   Compare: asks what the other shard has
+    other → first   Holdings: a digest of its users, and a digest of each of its libraries
     first → other   SharedUpdate: the users if they differ, else about `PIECE_BYTES` of missing libraries
 
-The users are sent first and alone, so that revoking a password never waits for a large library.
+The users are sent first and separately, so that revoking a password never waits for a large library.
 
-A round depends on nothing but the two states. So after a lost message, a change of leader or a lack of
-memory, the leaders simply run another round.
+A round depends only on the two current states. So after a lost message, a failover or a lack of memory, the
+leaders simply run another round.
 """
 
 from __future__ import annotations
@@ -121,11 +122,12 @@ class Distribution:
         return names
 
     def _has_state(self, heartbeat: Heartbeat) -> bool:
-        """Return whether a shard has the current state, and would ignore a late update with an earlier one.
+        """Return whether a heartbeat proves that its shard has the current shared state, and will keep it.
 
-        An equal digest is not enough. Suppose that a user is created and then deleted, and the shard has
-        missed both changes. Its digest is right, but the update that creates the user may still arrive, and
-        would bring the user back. So the shard must also have logged an update with a later index.
+        An equal digest is not enough. Suppose that a user is created and then deleted, and the shard has seen
+        neither change. Its digest is correct, but the delayed update that creates the user could still
+        arrive, and bring the user back. So the shard must also have logged an update with a later log index,
+        which makes it ignore all older ones.
         """
         return heartbeat.shared == self._own.shared.digest and heartbeat.shared_index >= self._since_index
 
@@ -233,9 +235,10 @@ class Distribution:
             self._report(str(error) or NO_MEMORY)
 
     def _is_news(self, share: SharedUpdate) -> bool:
-        """Return whether an update would change the state or its index.
+        """Return whether an update from the first shard is worth logging: it has a later index, or new data.
 
-        Raises _Obstacle if it is unusable.
+        Raises _Obstacle if the update is too large, is malformed, or would remove the password of a shard
+        that has just joined.
         """
         present = self._own.shared
         index = self._own.sharding.shared_index

@@ -1,17 +1,20 @@
-"""Export: the leader of a move's source copies the slots to the target, and freezes them near the end.
+"""The source shard's side of a slot move: copying the keys to the target shard, and handing the slots over.
 
-The leader sends one part at a time, and waits for the target to acknowledge it. Clients keep writing
-meanwhile, and the `Backlog` notes which keys have to be sent again. When only a few are left, the leader logs
-`Freeze`, and sends the rest while the clients of these slots wait. DESIGN.md has an example.
+The source's leader sends the keys in batches called *parts*, and waits for the target to acknowledge each
+one. Clients keep writing in that time, and a `Backlog` records which keys must be sent again. When only a few
+are left, the leader logs `Freeze`, which makes requests for these slots wait, and sends the remaining keys.
+The *first shard*, which keeps the slot map, then makes the target the owner. DESIGN.md has an example.
 
-The progress of the copy exists only in this leader's memory. A new leader therefore starts a new *attempt*
-from the beginning. Attempts are ordered by Raft term, so the target ignores late parts of the old one.
+The progress of the copy is kept only in the leader's memory, so a new leader starts a new *attempt* from the
+beginning. Each attempt opens with part 0, which has no keys. Attempts are ordered by Raft term, so the target
+ignores late parts of an old attempt.
 
-An attempt can fail: the target runs out of memory or lacks a feature level, or this node cannot encode a
-value. The leader then opens a new attempt at once, which makes the target delete the partial copy. But it
-sends no keys until there is reason to expect success, and reports an obstacle meanwhile (`_Setback`). If the
-slots are already frozen, the leader asks the first shard to restart the move. It must not thaw them by
-itself, because a last part may still be on its way, and then both shards would serve the slots.
+An attempt fails if the target runs out of memory, if the target's version is too old for a value, or if this
+node cannot encode a value. The leader then opens a new attempt immediately, which makes the target delete the
+partial copy. But the leader sends no keys until success is likely, and until then reports the reason as an
+*obstacle* (`_Setback`). If the slots are already frozen, the leader asks the first shard to restart the move.
+It must never unfreeze the slots by itself: the last part may still reach the target, and then both shards
+would serve the slots.
 """
 
 from __future__ import annotations
@@ -155,9 +158,10 @@ class _Setback:
 
 
 class Export(Observer):
-    """The source's side of slot moves. It does nothing unless this node leads the source of a running move.
+    """Runs the source's side of slot moves. It is idle unless this node leads the source of a running move.
 
-    `on_freezing` is called whenever `freezing` changes.
+    `on_freezing` is called whenever the attribute `freezing` changes, so that the node can start to delay
+    requests for the slots even before the freeze is applied.
     """
 
     def __init__(self, own: OwnLog, directory: Directory, on_freezing: Callable[[], None]) -> None:
@@ -263,9 +267,9 @@ class Export(Observer):
         self._transfer = None
 
     def _on_exception(self, transfer: _SlotTransfer, error: Exception) -> None:
-        """Fail the attempt after an exception.
+        """Fail the current attempt after an unexpected exception, and re-raise only a FatalError.
 
-        Keys may be missing from its backlog, so it cannot continue.
+        The attempt cannot continue, because keys may have been removed from its backlog without being sent.
         """
         if isinstance(error, FatalError):
             raise error
@@ -294,10 +298,11 @@ class Export(Observer):
         self._own.wake()
 
     def _is_held_back(self, transfer: _SlotTransfer) -> bool:
-        """Return whether copying now would probably fail as the last attempt did.
+        """Return whether to wait before copying keys, because the last attempt failed and this one would too.
 
         Without this check, a move that does not fit would fill the target's memory, be discarded, and start
-        again in an endless loop. The wait is cut short if the target is upgraded or given more memory.
+        again in an endless loop. The wait ends early if the target is upgraded, or gets much more free
+        memory.
         """
         setback = self._setback
         now = self._group.scheduler.monotonic_ms()
@@ -375,18 +380,19 @@ class Export(Observer):
                 transfer.resend_ms = min(2 * transfer.resend_ms, RESEND_MAX_MS)
 
     def _probe(self, transfer: _SlotTransfer, leader: ShardMember | None) -> None:
-        """Send the opening again from time to time, to learn the target's free memory, level and clock.
+        """Periodically send the empty part 0 again while waiting, to get a fresh status from the target.
 
-        The target reports these only in answer to a part. Without the probe, a waiting source would never
-        notice that the obstacle has gone.
+        The target reports its free memory, feature level and clock only in its reply to a part. Without these
+        probes, the source would never notice that the reason for waiting has gone.
         """
         if self._group.scheduler.monotonic_ms() >= transfer.resend_at_ms:
             self._send(transfer, transfer.opening, leader)
 
     def _freeze(self, transfer: _SlotTransfer) -> None:
-        """Log the freeze, unless the target is likely to refuse the remaining keys.
+        """Log `Freeze`, or fail the attempt if the target probably has no memory for the remaining keys.
 
-        A refusal after the freeze would make clients wait until the first shard has restarted the move.
+        Failing now is better than failing after the freeze, when clients would have to wait until the first
+        shard has restarted the move.
         """
         has_large = transfer.backlog.has_large_changes()
         # A new copy of a key frees the memory of the old one, whose size is not known here. So the target's
@@ -427,10 +433,11 @@ class Export(Observer):
         return ""
 
     def _obstacle(self, transfer: _SlotTransfer) -> str:
-        """Return why the slots must not be frozen now, or an empty string.
+        """Return why the slots must not be frozen now, or an empty string if they may be.
 
-        Only the first shard can lift a freeze, and normally only after the target has the last part. So
-        freezing while either of them is unreachable would make the slots unavailable for an unknown time.
+        Frozen slots stay unavailable until the target has received the last keys, and the first shard has
+        updated the map. So both of those shards must be reachable. The clocks of source and target must also
+        agree, because moved keys could otherwise expire early.
         """
         shards = self._own.sharding.map.shards
         if reason := self._reason_not_to_copy(transfer.move):
@@ -526,9 +533,10 @@ class Export(Observer):
 
 
 def _after_restart(setback: _Setback, move: Move | None) -> _Setback | None:
-    """Carry a setback over to `move` if that is the failed move under a new id. Else return None.
+    """Return the failure record for `move` if that is the failed move under a new id, or else None.
 
-    Without the setback, the restarted move would copy and freeze again at once, and fail in the same way.
+    Keeping the record preserves the back-off. Otherwise the restarted move would immediately copy and freeze
+    the slots again, and fail in the same way.
     """
     if move is None or (move.target, move.slots) != (setback.move.target, setback.move.slots):
         return None
@@ -536,10 +544,12 @@ def _after_restart(setback: _Setback, move: Move | None) -> _Setback | None:
 
 
 def _clock_obstacle(skew_ms: int, source_ahead_ms: float, target_ahead_ms: float) -> str:
-    """Describe clocks that differ too much, and say when they will agree if they will by themselves.
+    """Return the message for a move that waits because the clocks of source and target differ too much.
 
-    `skew_ms` is positive if the target's clock is ahead. A shard whose cluster time is ahead of its machines
-    lets that time run slowly. The other two arguments are the times that the shards still have to lose.
+    `skew_ms` is the target's time minus the source's time. A shard's time never goes backwards, so if it is
+    ahead of the machines' clocks, it runs slowly until they have caught up. `source_ahead_ms` and
+    `target_ahead_ms` say how far each shard is still ahead. If this slowing will remove enough of the skew,
+    the message also says when the move will continue.
     """
     text = f"the clocks of the source and target shards differ by {abs(skew_ms) // 1000} s"
     if skew_ms > 0:

@@ -1,4 +1,4 @@
-"""Facts of other shards: extends `features.health.exchange` to the nodes of all shards."""
+"""Collects health data from the nodes of other shards, by extending `features.health.exchange`."""
 
 from __future__ import annotations
 

@@ -1,12 +1,15 @@
-"""Slot gate: lets a request pass only if this shard serves its keys, as Redis Cluster does.
+"""Checks that this shard serves a request's hash slots, and redirects the client otherwise.
 
-A request for another shard's slot gets MOVED. A request for a slot that is changing its owner waits, because
-nobody knows yet where to redirect it. The wait normally lasts milliseconds, and clients see no error.
+As in Redis Cluster, a request for another shard's slot gets MOVED. During the *handover* at the end of a slot
+move, nobody knows yet which shard will own the slot, so requests for the slot wait. That normally takes
+milliseconds, and clients see no error.
 
-A proxy gets neither MOVED nor TRYAGAIN. The gate stops its link instead (`stopped_links`).
+A request from `ironkv proxy` gets neither MOVED nor TRYAGAIN. The node instead stops processing that
+connection, and tells the proxy to route its requests again (`stopped_links`).
 
-The gate checks a request on arrival, and the slot may be frozen before the request runs. So safety does not
-rest on the gate, but on `modules.shards.machine.slot_fence` and `state.commands.slot_checks`.
+This check happens when a request arrives, and the slot may move before the request runs. So correctness does
+not depend on it, but on the later checks in `modules.shards.machine.slot_fence` and
+`state.commands.slot_checks`.
 
 https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/#redirection-and-resharding
 """
@@ -43,11 +46,14 @@ After that they get TRYAGAIN. The slots stay frozen, because the target may alre
 OTHER_MAP: Final = NotAvailable("TRYAGAIN this shard and the proxy have different versions of the slot map")
 
 NEEDS_SLOTS: Final = OwnTrait("needs_slots")
-"""Whether a lost shard refuses it though it names no key: it copies the state, or routes clients."""
+"""Marks a command without keys that a node must reject if it serves no slots.
+
+Such commands copy the node's data, or tell clients where to send requests.
+"""
 SHOWS_EPOCH: Final = OwnTrait("shows_epoch")
-"""LOCAL: whether it waits while slots are handed over to this shard, which will then raise its epoch."""
+"""Marks a local command that shows the shard's epoch, and so waits while slots are handed to this shard."""
 OPENS_SUBSCRIPTION_LINK: Final = OwnTrait("opens_subscription_link")
-"""LOCAL: whether it promises the proxy all published messages, which a stopped shard no longer gets."""
+"""Marks the command by which a proxy subscribes. A stopped shard rejects it, because it misses messages."""
 
 
 class SlotGate(Gate):
@@ -76,9 +82,11 @@ class SlotGate(Gate):
         self._clients.release(self)
 
     def renew(self, sharding: Sharding, freezing: Move | None) -> None:
-        """Recompute the open slots from a new state. `freezing` is `Export.freezing`.
+        """Update which slots accept requests, after the shard's state has changed.
 
-        After a handover, the waiting requests pass the gate again, and either run or get MOVED.
+        `freezing` is the move, if any, whose slots this leader is about to stop serving. Requests for those
+        slots already wait. When a handover ends, the waiting requests are checked again, and either run or
+        get MOVED.
         """
         if self._stopped is not None:
             return
@@ -104,10 +112,12 @@ class SlotGate(Gate):
 
     @property
     def _awaits_slots(self) -> bool:
-        """Whether slots have arrived, and the decision about their owner is expected any moment.
+        """Whether this shard has received all keys of a slot move, and is waiting to become the owner.
 
-        Other nodes may already show this shard as the owner, while its SCAN still leaves the slots out. A
-        client that scans must not see the new map together with the old epoch (`ShardView.epoch`).
+        CLUSTER INFO, which shows the shard's configuration epoch, waits during this time. Other nodes may
+        already name this shard as the owner, while SCAN here still skips the new slots. A scanning client
+        detects moves by a change of the epoch (`ShardView.epoch`), so it must not see the new owner together
+        with the old epoch.
         """
         return self._held is not None and self._held.target == self._sharding.name and not self._refuses
 
@@ -186,9 +196,10 @@ class SlotGate(Gate):
         return NotAvailable(f"MOVED {slot} {leader.host}:{leader.port}")
 
     def _discard(self, error: ReplyError, client: Client, command: Command, args: Args) -> bool:
-        """Discard a transaction, and answer its EXEC with `error`. This is an `Executor`.
+        """Discard a client's queued transaction, and reply to its EXEC with `error`, such as MOVED.
 
-        An ordinary refusal of EXEC would be reported as EXECABORT, and clients would not follow the redirect.
+        This runs in place of EXEC. Rejecting EXEC in the ordinary way would give EXECABORT, and the client
+        would not follow the redirect.
         """
         self._clients.failed(client, command, error.wire)
         command.usage.rejected += 1
@@ -200,10 +211,12 @@ class SlotGate(Gate):
     def _verdict_without_keys(
         self, client: Client, command: Command, args: Args
     ) -> Command | ReplyError | None:
-        """Decide about a proxy's SCAN, or about a request such as KEYS that the proxy sends to all shards.
+        """Check a proxy's SCAN, or a command such as KEYS that the proxy sends to every shard.
 
-        The replies of all shards cover each slot once only if all have run the request with the same map. So
-        the map must be that of the proxy, and must not be about to change the slots of this shard.
+        Returns the command to run it, an error to reject it, or None to let it wait. SCAN is checked by the
+        slot in its cursor. For the other commands, the proxy merges the replies of all shards, which is only
+        correct if each slot is covered exactly once. So this shard must have the same slot map as the proxy,
+        and must not be in the middle of a handover.
         """
         if client.state(TransactionQueue) is not None:
             return NOT_IN_TRANSACTION
@@ -219,10 +232,10 @@ class SlotGate(Gate):
 
 
 def _end_poll(error: NotAvailable, client: Client, command: Command, args: Args) -> bool:
-    """Refuse the poll of a proxy, and close its connection. This is an `Executor`.
+    """Reject a proxy's periodic status request on a stopped shard, and close the connection.
 
-    The proxy must take a stopped node for lost, or it would never look for the nodes that have replaced it.
-    After a mere error, it would keep the node's last answer.
+    After a mere error, the proxy would keep using this node's previous answer. Closing the connection makes
+    the proxy treat the node as down, and look for the nodes that have replaced it.
     """
     client.refuse(command, args, error)
     client.close_after_replies()

@@ -1,12 +1,14 @@
-"""The preflight check: counts the requests that would be refused or split if the cluster had shards.
+"""The preflight check for sharding: counts the requests that would fail or be split if there were shards.
 
-It runs on a node with `cluster.sharded` for as long as its cluster is no shard. `ironkv shards add` reads the
-counts of all nodes with SHARDS CHECK, and stops if any request would be refused.
+For example, a transaction on keys in different hash slots would fail, and the proxy would split such an MGET.
+Counting runs on every node that has `cluster.sharded` set, until the cluster becomes a shard. `ironkv shards
+add` reads the counts with SHARDS CHECK, and stops if any request would fail. The counts have one *row* for
+each kind of request, and resetting them starts a new numbered *round*.
 
-An empty report must mean that nothing was seen, and never that the counts were lost. Nearly all requests go
-to the leader, which may since have crashed, lost its disk or been removed. So each node sends its counts to
-the other members, and keeps all that it knows in a file. The counts are not in the log, because followers
-serve reads, too, and because backups have no use for them (DESIGN.md).
+An empty report must mean that no such request was seen, and never that the counts were lost. Nearly all
+requests go to the leader, which may later crash, lose its disk or be removed. So each node sends its counts
+to the other nodes, and saves all counts that it knows in a file. The counts are not in the Raft log, because
+followers count their reads too, and because backups have no use for them (DESIGN.md).
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Growth gate: finds the requests that would be refused or split with shards, and lets them all pass.
+"""Inspects each request of an unsharded cluster to find those that sharding would reject or split.
 
-It judges by `state.commands.routing`, as the proxy and the shards later do.
+This is part of the preflight check (`growth_check`), and rejects nothing itself. It uses the same rules as
+the proxy and the shards (`state.commands.routing`).
 """
 
 from __future__ import annotations

@@ -1,20 +1,22 @@
-"""History check: stops a node once there is proof that its shard's log is out of date as a whole.
+"""Stops a node from serving when other shards prove that its whole shard has outdated data.
 
-Raft protects a shard against the loss of a minority of its nodes. It cannot notice that all volumes were set
-back to a disk snapshot, or that a restore has replaced the shard while old nodes still run. Such a shard
-would serve stale keys, or slots that it has given away. Only the other shards can reveal this
-(DESIGN.md). There are three kinds of evidence:
+Raft protects a shard against the loss of a minority of its nodes. But Raft cannot notice that all the shard's
+disks were rolled back to an old snapshot, or that the shard was replaced by a restored copy while its old
+nodes still run. Such a shard would serve stale keys, or slots that it has given away. Only the other shards
+can reveal this, mainly through the slot map, which the *first shard* keeps (DESIGN.md). There are three kinds
+of *evidence*:
 
-    ShardHistory   The first shard has recorded a later history of this shard.
-    ShownMap       This is the first shard, and another shard has a map that this log never had.
-    ShardMap       A map takes slots that this shard has not frozen, or gives it slots without an import.
+    ShardHistory   The first shard has recorded a later restore of this shard.
+    ShownMap       This is the first shard, and another shard has a map that this shard never produced.
+    ShardMap       A map moves slots to or from this shard, but this shard has no record of the move.
 
-A healthy node that merely lags, or has been deposed, sees the last two kinds as well. So the node first lets
-a majority confirm that its state is current, and then examines the evidence again.
+A healthy node that is lagging, or is a deposed leader, can see the last two kinds as well. So the node first
+confirms with a majority that its state is current, and then checks the evidence again.
 
-The decision to stop is not logged, because the old nodes may have no majority. Each node writes it to the
-file `stopped`, and passes the evidence on to the other members, which judge it for themselves. A stopped node
-still takes part in Raft and answers operators. It deletes no keys, and sends nothing to other shards.
+The decision to stop is not written to the Raft log, because the old nodes may have no majority. Each node
+saves it in the file `stopped`, and forwards the evidence to the other members, which check it themselves. A
+stopped node still takes part in Raft, and answers administrative commands. It deletes no keys, and sends
+nothing to other shards.
 """
 
 from __future__ import annotations

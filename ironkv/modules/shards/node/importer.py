@@ -1,14 +1,17 @@
-"""Importer: the leader of a move's target logs the parts that arrive. Every leader deletes leftover keys.
+"""The target shard's side of a slot move: logging the keys that arrive. Also deletes leftover keys.
 
-The target acknowledges a part only after its log has applied the part. So the progress of an import is
-replicated, and a new leader of the target continues where the old one stopped.
+The source shard sends the keys in batches called *parts*. The target's leader logs each part, and
+acknowledges it only after it has been applied. So the progress of an import is replicated, and a new leader
+of the target continues where the old one stopped.
 
-Arriving keys take memory, but no client can use, delete or evict them. If an import could fill the memory,
-the target's own clients could no longer write. So an import stops well below `limits.maxmemory`. If it makes
-no progress from there, the target discards it, and the source begins again when memory is free.
+Imported keys use memory, but until the move is complete, they cannot be used, deleted or evicted. If they
+filled the memory, the target's own clients could no longer write. So an import pauses well below
+`limits.maxmemory`. If it stays stuck there, the target discards the imported keys, and the source starts a
+new *attempt* when there is enough memory.
 
-Keys are left over at the source after a move, and at the target after a cancelled move or a failed attempt.
-The leader deletes them with a series of small `Sweep` steps, so that no single entry stalls the shard.
+Keys are left over at the source after a completed move, and at the target after a cancelled move or a failed
+attempt. The leader of each shard deletes them in many small `Sweep` entries, so that no single entry stalls
+the shard.
 """
 
 from __future__ import annotations
@@ -85,9 +88,9 @@ class Importer:
         directory.on(PartOffer, self._on_offer)
 
     def _on_offer(self, envelope: Envelope, offer: PartOffer) -> None:
-        """Log an offered part, or answer at once if it is a duplicate or cannot be logged now.
+        """Handle a part from the source: log it, or reply immediately if it is a duplicate or is rejected.
 
-        A part that is logged gets no answer here. `poll` acknowledges it after it has been applied.
+        If the part is logged, no reply is sent here. `poll` acknowledges the part once it has been applied.
         """
         own = self._own
         part = offer.part
@@ -263,9 +266,10 @@ def _cost_of(part: Part, db: Database) -> Cost:
 
 
 def _waiting_bytes(part: Part, db: Database) -> int:
-    """Return the size of the fragments that a part continues.
+    """Return the bytes already received of the long string that this part continues, or 0.
 
-    Appending copies them if a snapshot holds them.
+    They count as temporary memory, because appending to the string copies it if a running snapshot refers to
+    it.
     """
     if isinstance(part, PartWithPiece) and part.piece is not None:
         return len(pieces.waiting_fragments(db, part.piece.key))

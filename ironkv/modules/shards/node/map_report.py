@@ -1,4 +1,4 @@
-"""Map report: what a node tells a proxy about shards, in each reply to IRONKV LEADER."""
+"""Sends the slot map to proxies, as a part of each reply to their periodic IRONKV LEADER request."""
 
 from __future__ import annotations
 
@@ -14,9 +14,11 @@ from ironkv.resp.replies import Reply
 
 
 def map_report(group: Group, known_label: bytes, is_tls: bool) -> Sequence[Reply]:
-    """Return [fingerprint of this shard, encoded map, 0 in a shard other than the first].
+    """Return `[hash of this shard's token, encoded slot map, 1 on the first shard and else 0]`.
 
-    The map is empty unless it is news to a proxy that has the map with `known_label` (`ShardMap.label`).
+    `known_label` identifies the map that the proxy already has (`ShardMap.label`). The encoded map is an
+    empty string unless this node has a newer map, or a map of a different cluster. `is_tls` selects which
+    client ports the map lists. Without shards, the result is `NO_MAP`.
     """
     sharding = SHARDING.of(group.keyspace)
     if sharding is None:

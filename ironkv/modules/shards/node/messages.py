@@ -1,10 +1,12 @@
-"""Messages between the nodes of different shards.
+"""The messages that the nodes of different shards send to each other.
 
-Any message may be lost or arrive late. `SharedRequest` and `PublishedMessages` are sent only once, because
-handling them twice would have an effect twice. All other messages may be repeated.
+Any message may be lost or delayed. `SharedRequest` and `PublishedMessages` are never sent twice, because they
+are not idempotent. All other messages may be repeated. The *first shard* is the one that keeps the slot map,
+and a *part* is one batch of keys in a slot move.
 
-A message is a MessagePack array: its numeric tag, and then its fields in order. Nodes of different versions
-talk to each other during an upgrade. So never change a tag, and add a field only at the end, with a default.
+A message is a MessagePack array: its numeric tag, followed by its fields in order. Nodes of different
+versions talk to each other during an upgrade. So never change a tag, and add a field only at the end, with a
+default.
 """
 
 from __future__ import annotations
@@ -107,10 +109,11 @@ Evidence: TypeAlias = ShardHistory | ShownMap | ShardMap
 
 
 class Objection(Struct, tag=40, array_like=True):
-    """Evidence that the receiver's log is out of date as a whole.
+    """Tells a node that its whole shard may have outdated data, after a restore or a disk rollback.
 
-    Exactly one field is set. A single field of type `Evidence` would not do, because the three structs are
-    encoded as arrays without a tag.
+    The receiver checks the evidence, and stops serving if it holds (`histories`). Exactly one of the three
+    fields is set. They cannot be one field with a union type, because the three structs are encoded as
+    untagged arrays.
     """
 
     history: ShardHistory | None = None

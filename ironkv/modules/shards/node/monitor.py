@@ -1,4 +1,4 @@
-"""Shard monitor: tells operators about silent shards, shards outside the map, and the age of the map."""
+"""Reports unreachable shards, shards that are not in the slot map, and the age of that map."""
 
 from __future__ import annotations
 
@@ -61,10 +61,10 @@ class ShardMonitor:
         return (self._now_ms() - self._version_ms) / 1000
 
     def strays(self) -> dict[str, ShardMember]:
-        """Return the leaders of running shards that are not in the map, by the name of the shard.
+        """Return the shards that send heartbeats but are not in the slot map, as shard name -> leader.
 
-        Such a shard was removed but not stopped, or has joined but was never added. Only the first shard
-        keeps track of them.
+        Such a shard was removed but not shut down, or was interrupted while it was being added. Only the
+        first shard, which keeps the map, tracks them. On other shards the result is empty.
         """
         since_ms = self._now_ms() - STRAY_MS
         known = self._own.sharding.map.by_name

@@ -1,4 +1,9 @@
-"""Own log: this node's view of its own shard, and the way in which its leader logs a step."""
+"""Lets the components of sharding read the state of this node's shard, and propose entries to its log.
+
+These entries are *steps* of sharding, such as storing imported keys or freezing slots for a handover
+(`modules.shards.machine.effects`). The components do not keep queues of work. They are *polled*, and each
+time propose the step that the current state calls for.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +24,10 @@ from ironkv.state.machine.items import Effects
 
 
 class OwnLog(ReplyReceiver):
-    """The state and the log of this node's shard, as all parts of the feature use them.
+    """Access to the replicated state and the Raft log of this node's shard.
 
-    `poll` is the function that lets every part take its next step. `wake` schedules a call of it.
+    `poll` is the callback that lets all components of sharding do their next piece of work. `wake` schedules
+    a call of `poll`.
     """
 
     def __init__(self, group: Group, admission: Admission, poll: Callable[[], None]) -> None:
@@ -52,10 +58,10 @@ class OwnLog(ReplyReceiver):
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads and has applied the entries of all earlier leaders.
+        """Whether this node is the leader, and has applied all entries of earlier terms.
 
-        Winning the election is not enough. Until it has caught up, a new leader may not know of a freeze or a
-        part that its predecessor has committed.
+        Winning the election is not enough. Until a new leader has caught up, it may not know that its
+        predecessor has frozen slots or imported keys.
         """
         group = self.group
         if self.is_closed:
@@ -82,9 +88,9 @@ class OwnLog(ReplyReceiver):
 
     @property
     def shared(self) -> SharedState:
-        """The users, functions and encoding limits.
+        """The ACL users, function libraries and encoding limits of this shard.
 
-        The object caches its digests, so it is kept until a change.
+        The same object is returned until one of them changes, so that its cached digests are reused.
         """
         if not self._shared.is_of(self.group.keyspace):
             self._shared = SharedState.of(self.group.keyspace)
@@ -103,12 +109,12 @@ class OwnLog(ReplyReceiver):
         need: Need = Need.ROOM,
         size_max: int | None = None,
     ) -> OutOfSpace | None:
-        """Log a step as an entry of its own. Return the error if admission refuses it, else None.
+        """Propose a step as a log entry of its own. Return OutOfSpace if memory or disk is short, else None.
 
-        The parts ask for the same step at every poll until the state shows its effect. `name` identifies the
-        step, so that it is not logged again while it is in flight. The call also does nothing if this node
-        does not lead, or is handing over the leadership. The remaining arguments are those of
-        `Admission.submit`.
+        Components propose the same step at every poll until it has taken effect. So `name` identifies the
+        step, and the call does nothing while a step with that name is waiting to be applied. It also does
+        nothing if this node is not the leader, or is transferring the leadership. `cost`, `need` and
+        `size_max` are passed to `Admission.submit`.
         """
         group = self.group
         if not self.leads or group.driver.transferring or name in self.in_flight:

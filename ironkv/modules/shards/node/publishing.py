@@ -1,8 +1,9 @@
-"""Publishing across shards: sends the messages of PUBLISH to the nodes of all other shards, and gets theirs.
+"""Forwards PUBLISH messages to the nodes of all other shards, and delivers theirs to local subscribers.
 
-The rules are those within a shard (`features.pubsub.exchange`). Publishers wait for a node that is slow. The
-messages of each process are numbered, and a node that notices a gap closes its subscribers. Subscribers
-behind the proxy are not concerned, because the proxy subscribes at every shard.
+This follows the same rules as between the nodes of one shard (`features.pubsub.exchange`). If a receiving
+node is slow, publishers wait. Each process numbers its messages, and a node that detects a gap disconnects
+its subscribers, so that they do not miss messages silently. Subscribers behind a proxy do not depend on this,
+because the proxy subscribes at every shard.
 """
 
 from __future__ import annotations

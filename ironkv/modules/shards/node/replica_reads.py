@@ -1,8 +1,8 @@
-"""Replica reads: keeps the followers of a shard about as current as the replicas of Redis Cluster.
+"""Keeps reads from a shard's followers about as fresh as reads from the replicas of Redis Cluster.
 
-After READONLY, cluster clients may spread their reads over the replicas. A follower normally learns of a
-commit from the leader's next message. After a single write, that is the next heartbeat, so a client would
-often fail to read what it has just written. The leader therefore sends an extra message for the commit.
+After READONLY, cluster clients may read from followers. A follower normally learns that an entry is committed
+from the leader's next message. After an isolated write, that message is the next heartbeat, so a client would
+often not see its own write. The leader therefore sends an extra message to announce the commit.
 """
 
 from __future__ import annotations

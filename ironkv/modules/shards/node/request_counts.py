@@ -1,8 +1,9 @@
-"""Request counts: what the preflight check has found, in a form that nodes can merge.
+"""Mergeable counters of the requests that sharding would reject or split (see `growth_check`).
 
-Each node counts only its own requests, in rows with its id. A row only grows. So two copies are merged by
-taking the larger count of each row, in any order and any number of times. Rows are removed only by a new
-*round*, which an operator begins. Counts of an earlier round are ignored.
+There is one counter, or *row*, for each combination of node, user, command and error. Only the node in
+question increments a row, and counts never decrease. So two copies can be merged by taking the larger count
+of each row, in any order and any number of times. When an operator resets the counters, a new numbered
+*round* begins, and counts from earlier rounds are ignored.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ class RequestCounts:
         return has_risen
 
     def _row_for(self, kind: RequestKind) -> RequestKind:
-        """Return the row for a kind of request. A full table must still show that something is refused."""
+        """Return the row in which to count a request: its own, or a catch-all row if the table is full."""
         if kind in self.rows or len(self.rows) < ROWS_MAX:
             return kind
         return RequestKind("", b"", "", OTHER_ERRORS if kind.error else "")

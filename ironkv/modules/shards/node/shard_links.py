@@ -1,13 +1,16 @@
-"""Shard links: messages to the nodes of other shards, through their cluster ports.
+"""TCP connections on which this node sends messages to the nodes of other shards.
 
-A node dials another one when it first has a message for it, and only sends on that connection. The handshake
-is that of `replication.peers.links`, with `wire.ANY_SHARD` as the name of the cluster. A message may be lost.
-A stale address is safe to dial (`system.resolver`): each message carries the id of the sharded cluster, and a
-node of another cluster closes the connection at the first one. But a node of a third shard may have the same
-id, and would accept the messages for good. So such a connection is closed once DNS names other addresses.
+A node connects to another node's cluster port when it first has a message for that node, and uses the
+connection only for sending. The handshake is the same as within a shard (`replication.peers.links`), with
+`wire.ANY_SHARD` as the cluster name. Messages may be lost.
 
-A node may have two connections for each node of the other shards. They never use the file descriptors that
-are reserved for its own shard and its disk (`system.open_files`).
+If DNS is slow or down, the node connects to the last known IP address (`system.resolver`). That is harmless
+if the address now belongs to another cluster, which rejects the first message. But it may belong to a node of
+a third shard that has the same node id, and that node would accept the messages forever. So the connection is
+closed once DNS answers with different addresses.
+
+A node may have two connections, one in each direction, for every node of the other shards. They never use the
+file descriptors that are reserved for its own shard and its disk (`system.open_files`).
 """
 
 from __future__ import annotations
@@ -53,10 +56,11 @@ class ShardLinks:
         """Connections of clients and shards at the last call of `expect`."""
 
     def expect(self, nodes: int, clients: int) -> None:
-        """Prepare for connections with `nodes` nodes of other shards, in addition to `clients` clients.
+        """Prepare for connections to `nodes` nodes of other shards, in addition to `clients` clients.
 
-        This raises the limit on open files, and looks up the names of those nodes. A follower may never have
-        dialled them, but must reach them once it is elected, even if DNS is down by then.
+        This raises the limit on open files, and resolves the nodes' host names in advance. A follower may
+        never have contacted those nodes, but must be able to reach them once it becomes the leader, even if
+        DNS is down by then.
         """
         if self._links.shards is not None:
             for _, host in self._links.shards.hosts():
@@ -73,10 +77,11 @@ class ShardLinks:
             )
 
     def send(self, node: str, address: Address, data: bytes, *, is_published: bool = False) -> None:
-        """Send a message to a node. It is dropped if the node cannot be reached, or is far behind.
+        """Send a message to a node. The message is dropped if the node is unreachable or its buffer is full.
 
-        With `is_published`, a node that is behind still gets it, as long as publishers wait for that node.
-        The caller must then limit what it sends by `has_backlog`.
+        Set `is_published` for pub/sub messages. Those are still queued for a slow node, for as long as
+        publishers are being made to wait for that node. The caller must provide that backpressure, by
+        checking `has_backlog`.
         """
         link = self._to.get((node, address))
         if link is None:

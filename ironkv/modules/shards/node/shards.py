@@ -1,4 +1,4 @@
-"""Shards: the feature that runs the other parts for as long as the cluster is a shard, and polls them."""
+"""Starts the components of sharding when the cluster becomes a shard, polls them, and stops them again."""
 
 from __future__ import annotations
 
@@ -67,10 +67,11 @@ class Neighbours(NamedTuple):
 
 
 class Shards(Feature, Observer):
-    """The entry point of the feature.
+    """Entry point of sharding, which exists on every node, whether or not the cluster has shards.
 
-    It exists on every node. It creates a `ShardNode` when the cluster becomes a shard, and closes that after
-    SHARDS DISABLE. What cannot be unregistered is registered here, and passed on to the current `ShardNode`.
+    It creates a `ShardNode` when the cluster becomes a shard, and closes it after SHARDS DISABLE. Hooks such
+    as timers and command routes cannot be unregistered, so they are registered here once, and delegate to the
+    current `ShardNode`.
     """
 
     def __init__(self, server: Server, neighbours: Neighbours) -> None:
@@ -243,10 +244,11 @@ class ShardNode:
             log.warning("this node belongs to a shard: set cluster.sharded = true before its next start")
 
     def follow(self) -> None:
-        """React to a change of the sharding state.
+        """React to a change of the slot map, or of the progress of a slot move.
 
-        The gate changes at once, so that no further request passes on the old state. The other parts wait for
-        the next poll, because this may be called in the middle of applying an entry.
+        The slot check for requests is updated immediately, so that no further request is accepted on the old
+        state. The other components only react at the next poll, because this method may be called while a log
+        entry is being applied.
         """
         self.gate.renew(self.own.sharding, self.export.freezing)
         self.own.wake()
@@ -295,11 +297,11 @@ class ShardNode:
             self.monitor.report_silence()
 
     def _end_uses(self) -> None:
-        """Release what clients hold on slots that this shard has stopped serving.
+        """Invalidate the watches, blocked requests, caches and shard channels for slots that are moving away.
 
-        Further writes to these keys happen at another shard, and this node will not see them. A WATCH would
-        miss a change, a blocked client would wait for ever, and a client-side cache would never be
-        invalidated.
+        Future writes to those slots happen on another shard, where this node cannot see them. Without this
+        step, a WATCH would miss a change, a client in BLPOP would wait forever, and a client-side cache would
+        never be invalidated.
         """
         is_open = self.gate.open
         sharding = self.own.sharding

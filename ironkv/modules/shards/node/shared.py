@@ -1,14 +1,16 @@
-"""Shared commands: the first shard changes users, functions and encoding limits on behalf of all shards.
+"""Runs commands that affect all shards, such as ACL SETUSER and FUNCTION LOAD, on the first shard.
 
-Any node accepts such a command, checks the user's permissions, and sends the command to the leader of the
-first shard. That leader runs it, and replies once every reachable shard has recorded the new state. So after
-the reply, a client can use the new user or function at any of them. If a change of users has not reached all
-shards, the reply is the error PARTIAL with their names, because a revoked password still works there.
+ACL users, function libraries and encoding limits are the same on all shards. The *first shard* of the cluster
+holds the original, and the others copy it (`distribution`). Any node accepts a command that changes them,
+checks the user's permissions, and forwards the command to the first shard's leader. That leader runs the
+command, and replies once every reachable shard has the new state. So after the reply, a client can use the
+new user or function on any of those shards. If a change of users has not reached all shards, the reply is a
+PARTIAL error that names the missing shards, because a revoked password still works there.
 
-The sender's check of permissions is not enough. A node that is cut off, or whose shard was removed, still
-accepts a revoked password. Through such a node, a deleted user could create itself again on all shards. So
-the first shard refuses a sender that is not in the map or has different users, and checks the permissions
-again.
+The forwarding node's permission check is not enough. A node that is cut off, or whose shard was removed,
+still accepts a revoked password, so a deleted user could use that node to recreate itself on all shards. The
+first shard therefore rejects a request as *stale* if the sender's users differ from its own. It also rejects
+senders that are not in the slot map, and checks the permissions again.
 """
 
 from __future__ import annotations
@@ -77,10 +79,11 @@ class _ForAllShards(ConsoleClient):
 
 
 def run_without_shards(here: Executor, client: Client, command: Command, args: Args) -> bool:
-    """Run a command in a cluster without shards. This is a `Wrapper`.
+    """Run a command such as ACL SETUSER locally with `here`, because this cluster has no shards.
 
-    A `SharedRequest` may have waited behind a change of users until after SHARDS DISABLE. It must not run
-    now: its internal client has no guard, and that change may have taken its user's rights.
+    The exception is a request that was forwarded while there still were shards, and has waited for an earlier
+    change of users until after SHARDS DISABLE. That request is rejected: the earlier change may have revoked
+    its user's permissions, and nothing would check them again.
     """
     if isinstance(client, _ForAllShards):
         client.refuse(command, args, NO_LEADER)
@@ -133,10 +136,10 @@ class SharedCommands:
         return True
 
     def _run_here(self, here: Executor, client: _ForAllShards, command: Command, args: Args) -> bool:
-        """Run a request at the first shard, if its user has the permission now.
+        """On the first shard, run a forwarded command if its user currently has the permission.
 
-        A request may have to wait behind a change of users (`server.writes.UserChanges`). It then passes here
-        again, and is checked against the new users.
+        A command may have to wait for an earlier change of users (`server.writes.UserChanges`). This method
+        is then called again, and checks the command against the changed users.
         """
         if not self._server.group.leading:
             client.refuse(command, args, self._server.group.redirects.not_leader())
@@ -166,10 +169,10 @@ class SharedCommands:
         return None if request.user is None else self._own.group.keyspace.tables.users.get(request.user)
 
     def _send(self, asked: _Asked) -> None:
-        """Send a request under a new number.
+        """Send a request to the first shard, with a new request number for each retry.
 
-        With the old number, a late duplicate of an earlier refusal would cause a retry while this request is
-        still running, and the command could run twice.
+        If a retry reused the number, a late duplicate of the earlier rejection could trigger yet another
+        retry while this one is running, and the command could run twice.
         """
         self._asked.pop(asked.request.number, None)
         self._number += 1
@@ -192,10 +195,10 @@ class SharedCommands:
             self._resolve(response.number, _decoded(response.reply))
 
     def poll(self) -> None:
-        """Retry the requests that were refused as stale.
+        """Retry the requests that the first shard has rejected because this node's users were out of date.
 
-        If the client's own user has changed meanwhile, the check of its permissions no longer holds. The
-        client then gets TRYAGAIN instead.
+        The client gets TRYAGAIN instead if `CATCH_UP_MS` has passed, or if its own user has changed in the
+        meantime, which invalidates the earlier permission check.
         """
         now = self._scheduler.monotonic_ms()
         for number, asked in [*self._asked.items()]:
@@ -256,10 +259,12 @@ class FirstShardCommands:
         directory.on(SharedRequest, self._on_request)
 
     def run_recorded(self, here: Executor, client: Client, command: Command, args: Args) -> bool:
-        """Run a command of a proxy's request group on the proxy's own connection. This is a `Wrapper`.
+        """Run a command that a proxy has sent directly to the first shard, on the proxy's own connection.
 
-        An internal client has no receipt, so the proxy would repeat the command after a failover. The reply
-        still waits until the other shards have the change.
+        Other such commands run on an internal client. But a proxy's writes must be recorded in the proxy's
+        session, so that it can find out after a failover whether they have happened. Otherwise the proxy
+        would send the command a second time. As usual, the reply is delayed until the other shards have the
+        change.
         """
         if client.pending or self._is_holding(client) or not here(client, command, args):
             return False
@@ -336,11 +341,12 @@ class FirstShardCommands:
         return any(member.id == envelope.node.id for member in self._directory.members(shard))
 
     def _asks_for_same_password(self, request: SharedRequest) -> bool:
-        """Return whether the sender protects the default user with a password that is also valid here.
+        """Return whether the forwarding node requires a password for `default` that is also valid here.
 
-        Equal users do not prove this, because `server.requirepass` is a setting of each node. Without the
-        check, a node without a password would let anybody change the users of all shards. One common password
-        is enough, so that passwords can be rotated node by node.
+        Identical ACL users do not guarantee this, because `server.requirepass` is a local setting of each
+        node. Without this check, one node without a password would let anybody change the users of all
+        shards. One password in common is enough, so that passwords can be rotated node by node. The check
+        passes if the request is from another user, or if this node requires no password.
         """
         default = self._accounts.user(DEFAULT_NAME)
         if request.user != DEFAULT_NAME or default is None or not default.passwords:
@@ -358,11 +364,11 @@ class FirstShardCommands:
             self._hold(partial(self._answer, envelope, request, reply))
 
     def _second_load(self, shard: str, args: Args, reply: bytes) -> bytes | None:
-        """Return Redis's error if the clients of one shard have loaded the same library twice, else None.
+        """Return Redis's "already exists" error for a repeated FUNCTION LOAD from one shard, or else None.
 
-        A cluster client sends FUNCTION LOAD to every shard, and all these copies end up here. So the handler
-        accepts a library that it already has. Only a second copy from the same shard is a true repetition,
-        which Redis refuses unless it has the option REPLACE.
+        A cluster client sends FUNCTION LOAD to every shard, and all those copies are forwarded to the first
+        shard. So loading an identical library again must normally succeed. Only a second load through the
+        same shard is a real repetition, which Redis rejects unless it has the option REPLACE.
         """
         texts = {library.text for library in self._server.group.keyspace.tables.libraries}
         self._loaded -= {each for each in self._loaded if each[1] not in texts}

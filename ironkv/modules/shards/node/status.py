@@ -1,4 +1,4 @@
-"""Status of shards: SHARDS STATUS, MAP and SIZES, the fields of INFO, and the views that CLUSTER shows."""
+"""Reports on the shards of a cluster: SHARDS STATUS, MAP and SIZES, INFO fields, and the data for CLUSTER."""
 
 from __future__ import annotations
 
@@ -39,9 +39,10 @@ class ShardStatus(Feature):
         return self._shards.node
 
     def views(self) -> list[ShardView]:
-        """Return all shards in the order of the map, followed by this one if the map does not list it.
+        """Return a description of each shard, for commands such as CLUSTER SHARDS and CLUSTER NODES.
 
-        A cluster without shards appears as a single shard that owns all slots.
+        The shards are in the order of the slot map. If this node's own shard is not in the map, it comes
+        last. A cluster without shards appears as a single shard that owns all slots.
         """
         own = own_view(self.server)
         if self._shards.node is None:
@@ -104,9 +105,10 @@ class ShardStatus(Feature):
 
     @serves("SHARDS|SIZES")
     def shards_sizes(self, client: Client, args: Args) -> Reply:
-        """Return the estimated bytes of each of these slots: SHARDS SIZES slots.
+        """Return the estimated bytes of the keys in each of the given hash slots: SHARDS SIZES slots.
 
-        This also works without shards, because the tools plan the first moves before SHARDS INIT.
+        This also works in a cluster without shards, because `ironkv shards` plans the first slot moves before
+        it enables sharding.
         """
         slots = slots_in(parse_ranges(args[2].decode("latin-1")))
         if len(slots) > MOVE_SLOTS:

@@ -1,12 +1,15 @@
-"""Stopped links: how a shard refuses a proxy's request for a slot that it does not serve at the moment.
+"""How a shard rejects a proxy's request for a hash slot that the shard does not currently serve.
 
-The node sends a notice in place of the reply, and runs no further request of that connection. The proxy then
-routes all its open requests again. An ordinary error would not do, for three reasons:
+Instead of replying with MOVED, the node *stops the link*: it sends a special notice, and runs no further
+requests from that connection. The proxy then routes all its unanswered requests again. An ordinary error
+reply would be wrong for three reasons:
 
-- A later write to the same key could still pass, because the move may be cancelled in between. The proxy
-  would then repeat the earlier write behind the later one.
-- The receipt of a later write would keep the error as a final reply, and the application would see it.
-- A script can return any error after it has written, but it cannot send a notice.
+- If the slot move is cancelled, a later pipelined write to the same key could succeed. The proxy would then
+  retry the earlier write after the later one.
+- The node stores replies for the proxy to fetch after a failover. A later write would store the error as a
+  final reply, and the application could see it.
+- A Lua script can return any error, even after it has written data, so the proxy could not trust an error to
+  mean that nothing happened. A script cannot send the notice.
 """
 
 from __future__ import annotations
@@ -30,9 +33,11 @@ Closing it at once would reset a connection on which the proxy is still sending,
 
 
 def stop_if_routed(client: Client, verdict: Verdict) -> Verdict:
-    """Return the verdict of a gate, but stop the link of a proxy in place of a refusal that may pass.
+    """Replace a temporary error for a proxy, such as MOVED or TRYAGAIN, by stopping the proxy's link.
 
-    IRONKV RESTORE gets the refusal, because it fails as a whole anyway.
+    `verdict` is the result of checking a request, and is returned unchanged in all other cases. IRONKV
+    RESTORE, by which a proxy sets up a connection, also gets the plain error, because that command fails as a
+    whole anyway.
     """
     if isinstance(verdict, NotAvailable) and is_routed(client) and client.state(Restoring) is None:
         return stop_link

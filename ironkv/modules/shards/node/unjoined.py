@@ -1,9 +1,10 @@
-"""Unjoined: with `cluster.sharded`, an empty cluster serves no slot until it has become a shard.
+"""Makes an empty cluster with `cluster.sharded` reject requests for keys until it has become a shard.
 
-If all nodes of a shard lose their disks, they found a new, empty cluster at the same addresses. Clients still
-send the shard's keys there. Without this gate they would read nil for existing keys, and write to a cluster
-that no other shard knows. Only the setting survives the loss of the disks. A new node of Redis Cluster
-refuses keys in the same way.
+If all nodes of a shard lose their disks, they start as a new, empty cluster at the same addresses, and
+clients keep sending them that shard's requests. Without this check, clients would read nil for keys that
+should exist, and write to a cluster that no other shard knows. The setting is the only sign that the cluster
+should be a shard, because it alone survives the loss of the disks. A new Redis Cluster node without slots
+rejects requests in the same way.
 """
 
 from __future__ import annotations
@@ -29,11 +30,11 @@ LOOK_S: Final = 1.0
 
 
 class Unjoined(Gate):
-    """A gate for all clients, from the start of the node until its cluster is a shard or has a key.
+    """Request check that answers CLUSTERDOWN while the cluster is empty and is not a shard.
 
-    The exception for keys lets an operator set `cluster.sharded` on a cluster that is in use, before making
-    it the first shard. After SHARDS DISABLE the gate stays open even without keys, because the state itself
-    then proves that the disks were not lost.
+    A cluster that has keys is exempt. So an operator can set `cluster.sharded` on a cluster that is in use,
+    before making it the first shard. A cluster that has run SHARDS DISABLE is exempt too, even if it is
+    empty, because its record of that command proves that it has not lost its disks.
     """
 
     def __init__(self, clients: Clients) -> None:

@@ -1,1 +1,5 @@
-"""The tables: `shard_map` for all shards, `sharding` for this one, `former_sharding` for a past one."""
+"""Replicated state of sharding.
+
+`shard_map` says which shard owns each hash slot, `sharding` is the state of this node's own shard, and
+`former_sharding` is what remains after SHARDS DISABLE.
+"""

@@ -1,9 +1,10 @@
-"""Former sharding: what a cluster remembers after SHARDS DISABLE, until it becomes a shard again.
+"""What a cluster remembers about its shards after SHARDS DISABLE, in case sharding is enabled again.
 
-The cluster serves all keys again, but the traces of its shards remain. Its archive still has their folders,
-removed shards may still run, and its own log may hold late steps of sharding. If the next SHARDS INIT began
-at version 1 and move 1, each of these could pass for newer than the new map. So the new map continues the old
-one (DESIGN.md).
+Slot maps have increasing version numbers, and slot moves have increasing ids. After SHARDS DISABLE, old
+numbers still exist in several places: in the backup archive, on removed shards that are still running, and in
+late entries of this cluster's own log. If the next SHARDS INIT started counting at 1 again, that old data
+would look newer than the new map. So the last state is kept, and the new map continues its numbering
+(DESIGN.md).
 """
 
 from __future__ import annotations
@@ -24,12 +25,17 @@ class FormerSharding(Struct, frozen=True, array_like=True):
 
     sharding: Sharding
     cluster_id: bytes
-    """Raft cluster id in hexadecimal. A restored copy has another one, and must not take the same token."""
+    """Raft cluster id in hexadecimal, at the time of SHARDS DISABLE.
+
+    A copy that is restored from a backup has another id, and must not reuse the shard's token.
+    """
 
     def continued(self, founded: Sharding) -> Sharding:
-        """Return the state of a new first shard with the next version of the map, and unused ids of moves.
+        """Return the state for a new SHARDS INIT, with map versions and move ids that continue the old ones.
 
-        With the old token, it is also the same sharded cluster again, which knows its earlier maps.
+        `founded` is the state that SHARDS INIT would create in a cluster that never had shards. If `founded`
+        has the same token (the shard's random identity) as before, this is the same sharded cluster again,
+        and the digests of its earlier maps are kept too.
         """
         last = self.sharding
         shard_map = ShardMap(founded.map.id, founded.map.shards, (), last.map.version + 1, last.map.last_move)

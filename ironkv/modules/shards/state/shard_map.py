@@ -1,7 +1,8 @@
-"""Shard map: the shards of a cluster, their slots and members, and the moves under way.
+"""The slot map: the shards of a cluster, their nodes, their hash slots, and the planned slot moves.
 
-The log of the first shard decides about the map, and the other shards record the versions that reach them. A
-`ShardMap` is immutable: each change returns a new one with a higher version.
+A *move* transfers a set of slots, with their keys, from a source shard to a target shard. Only the Raft log
+of the *first shard*, with which the cluster began, changes the map. The other shards store copies of the map
+as they receive them. A `ShardMap` is immutable: each change returns a new map with a higher version.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ MAP_DIGEST_BYTES: Final = 8
 
 
 def fingerprint(token: bytes) -> bytes:
-    """Return what stands for a shard's token in front of proxies, which ask for the map without a login."""
+    """Return a short hash of a shard's token. Proxies get only the hash, because they do not log in."""
     return blake2b(token, digest_size=8).hexdigest().encode()
 
 
@@ -119,11 +120,11 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def running(self) -> dict[str, Move]:
-        """The running move of each shard that has one, by the name of the shard.
+        """The move that each shard is running now, by the name of the shard. Idle shards are left out.
 
-        A shard takes part in one move at a time. A move runs once no earlier move in the list involves its
-        source or its target. New moves are only appended, so none can displace a move that is already
-        running.
+        A shard takes part in only one move at a time, so the other moves wait in `moves`. A move starts when
+        no earlier move in that list involves its source or its target. New moves are always appended, so they
+        never interrupt a running move.
         """
         running: dict[str, Move] = {}
         named: set[str] = set()
@@ -168,9 +169,11 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
         return self._next((each for each in self.shards if each is not shard), self.moves)
 
     def rejoined(self, name: str, token: bytes) -> ShardMap:
-        """Return the next version of the map, with which a shard begins a new history. Raises CommandError.
+        """Return the next version of the map, for a shard that is about to be restored from a backup.
 
-        Only the version changes. It becomes the `place` of the history.
+        Only the version number changes. That number then identifies the restored shard as newer than its old
+        nodes (`ShardHistory.place`). Raises CommandError if the name or token is wrong, if the shard is the
+        first shard, or if the shard is part of a move.
         """
         if self.shard(name).token != token:
             raise CommandError(f"ERR another shard is named {name}")
@@ -188,10 +191,11 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
         return self._next(shards, self.moves)
 
     def planned(self, wanted: Sequence[tuple[str, Ranges]]) -> ShardMap:
-        """Return the map with further moves. `wanted` holds (name of the target, slots).
+        """Return the map with new moves appended. `wanted` has pairs of a target shard's name and slots.
 
-        Slots that their target already owns are skipped. The others are divided by source, and into moves of
-        at most `MOVE_SLOTS`. Raises CommandError if a target is unknown or a slot is already moving.
+        Slots that the target already owns are skipped. The other slots are grouped by their current owner,
+        and split into moves of at most `MOVE_SLOTS` slots. Raises CommandError if a target is unknown, or if
+        a slot is already part of a move.
         """
         moves = list(self.moves)
         moving = bits_of(each for move in self.moves for each in move.slots)
@@ -215,10 +219,10 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
         return self._next(self.shards, moves) if len(moves) < len(self.moves) else self
 
     def restarted(self, move_id: int) -> ShardMap:
-        """Return the map in which a move has a new id.
+        """Return the map in which a move has a new id, so that the move starts over.
 
-        To its source and target, this looks like a cancellation and a new move. So the slots thaw, and the
-        copy begins again.
+        To the source and the target, this looks as if the move was cancelled and a new one was planned. So a
+        source that had stopped serving the slots serves them again, and copies them from the beginning.
         """
         if all(move.id != move_id for move in self.moves):
             return self
@@ -226,9 +230,9 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
         return self._next(self.shards, moves)
 
     def finished(self, move_id: int) -> ShardMap:
-        """Return the map in which the target of a move owns its slots.
+        """Return the map in which a move is complete, and its target owns the slots.
 
-        This is the only change of an owner.
+        This is the only way in which a slot ever changes its owner.
         """
         move = next((each for each in self.moves if each.id == move_id), None)
         if move is None:  # it was cancelled, or has finished already

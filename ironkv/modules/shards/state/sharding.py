@@ -1,16 +1,24 @@
-"""Sharding: the replicated state that makes a cluster a shard. It follows from the shard's own log alone.
+"""The replicated state of one shard: its identity, its copy of the slot map, and its current slot move.
+
+The slot map says which shard owns each hash slot. Only the *first shard*, with which the cluster began,
+changes the map, and the other shards record the copies that they receive in their own logs. A *move* copies
+the keys of some slots from a source shard to a target shard, and is complete when the map names the target as
+the owner.
 
 From the point of view of one shard, each slot is in one of five states:
 
-    served      The shard owns the slot, and runs commands for it.
-    frozen      The shard is giving the slot away. The target may already have become the owner.
-    importing   The slot's keys are arriving from another shard. No command sees them.
-    imported    All keys have arrived. This shard may already have become the owner.
-    foreign     Another shard owns the slot. Any keys in it are left over, and are deleted step by step.
+    served      This shard owns the slot, and runs commands for it.
+    frozen      This shard has stopped serving the slot to hand it over. The target may already own it.
+    importing   The slot's keys are arriving from another shard. Commands cannot see them.
+    imported    All keys have arrived. This shard may already own the slot without knowing it.
+    foreign     Another shard owns the slot. Any leftover keys are deleted in the background (the *sweep*).
 
-Frozen and imported slots are *undecided*, and requests for them wait. Only a newer map from the first shard
-lifts these two states. A timeout must never do so: the shard cannot know how the first shard has decided, and
-a wrong guess would give the slot two owners.
+Frozen and imported slots are *undecided*, and requests for them wait until a newer map arrives. No timeout
+may end these two states: the shard would have to guess what the first shard has decided, and a wrong guess
+would give the slot two owners.
+
+Each time a shard is restored from a backup, its log starts a new *history* (`ShardHistory`). A shard's
+*token* is its random identity, which stays the same across restores.
 """
 
 from __future__ import annotations
@@ -46,9 +54,9 @@ class ImportState(Struct, frozen=True, array_like=True):
 
 
 class ShardHistory(Struct, frozen=True, array_like=True):
-    """The record that a shard's log has begun anew, with a restore or a rejoin.
+    """Record of one restore of a shard, which lets all nodes tell the restored shard from its old nodes.
 
-    A shard's original log has no such record. See DESIGN.md.
+    A shard that was never restored has no such record. See "When the log of a shard goes back" in DESIGN.md.
     """
 
     token: bytes
@@ -59,10 +67,10 @@ class ShardHistory(Struct, frozen=True, array_like=True):
     It is also the Raft cluster id of the new nodes, and names their folder in an archive.
     """
     place: int
-    """Position among the histories of the shard: the version of the map with which this one began.
+    """Number that orders the restores of a shard: the version of the slot map that registered this one.
 
-    Only the first shard gives out versions. So two histories have different places even if both were restored
-    from the same backup.
+    Only the first shard assigns versions. So two restores get different numbers even if they use the same
+    backup.
     """
     began_ms: int
     """Time at which that version was made, by the clock of the first shard."""
@@ -74,9 +82,10 @@ class ShardHistory(Struct, frozen=True, array_like=True):
 
 
 class Sharding(Struct, frozen=True, array_like=True, dict=True):
-    """A shard's identity, its copy of the map, and its part in the running move.
+    """A shard's identity, its copy of the slot map, and its progress in the running slot move.
 
-    The object is immutable, and every change creates a new one. So the tables of slots can be cached.
+    The object is immutable, and every change creates a new one. So derived values, such as the lookup table
+    of served slots, can be cached.
     """
 
     name: str
@@ -126,9 +135,9 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def owned(self) -> bytes:
-        """One byte for each slot: 1 if it is served or frozen.
+        """Lookup table with one byte for each hash slot: 1 if the slot is served or frozen, else 0.
 
-        Commands that list or count keys see only these.
+        Commands such as SCAN and DBSIZE see only the keys in these slots.
         """
         return table_of(self.owned_bits)
 
@@ -181,10 +190,12 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
         return next((move.id for move in self.map.moves if bits_of(move.slots) >> slot & 1), None)
 
     def refusal(self, slot: int) -> NotAvailable:
-        """Return MOVED or TRYAGAIN for a slot that this shard does not serve.
+        """Return the error for a write to a slot that this shard does not serve: MOVED or TRYAGAIN.
 
-        Every replica must compute the same reply, and the replicated state does not know the leaders of other
-        shards. So MOVED names the owner's first member, which redirects the client again if it does not lead.
+        The error is TRYAGAIN while the slot is being handed over, or if the owner's nodes are unknown. Every
+        replica must produce the same error, but the replicated state does not say who leads the other shards.
+        So MOVED names the first node in the owner's member list, which redirects the client again if it is
+        not the leader.
         """
         members = self.map.owners[slot].members
         if self.undecided[slot] or not members:
@@ -209,10 +220,10 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
         return max((each.place for each in self.histories), default=0)
 
     def with_histories(self, histories: tuple[ShardHistory, ...]) -> Sharding:
-        """Return the state with these histories merged in. For each shard, the higher place wins.
+        """Return this state with the given restore records merged in, keeping the newest for each shard.
 
-        This shard's own history is never replaced. Otherwise the log of a replaced shard could adopt the
-        place of its successor, and pass for it.
+        The record for this shard itself is never updated here. If this shard has been replaced by a restored
+        copy, its old nodes would otherwise adopt the copy's record, and could pose as the copy.
         """
         newest = {each.token: each for each in self.histories}
         for each in histories:
@@ -222,10 +233,12 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
         return replace(self, histories=tuple(sorted(newest.values(), key=lambda each: each.place)))
 
     def has_had(self, version: int, digest: bytes) -> bool | None:
-        """At the first shard, return whether its log has ever had the map with this version and digest.
+        """Return whether the first shard has ever had the slot map with this version and digest.
 
-        False means that another shard knows a map which this state does not: this node lags, or its shard was
-        set back. None means unknown, because the version is older than `past_maps`.
+        Call this only on the first shard, to check the map that another shard reports. False means that the
+        other shard has a map that is unknown here: either this node is lagging, or the first shard's disks
+        were rolled back to an older state. None means that the version is too old to check, because
+        `past_maps` no longer has its digest.
         """
         age = self.map.version - version
         if age < 0:
@@ -241,12 +254,14 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
         return replace(self, past_maps=(self.past_maps + past.digest)[-PAST_MAPS * MAP_DIGEST_BYTES :])
 
     def unexplained_slots(self, newer: ShardMap) -> int:
-        """Return, as a bit set, the slots that `newer` takes without a freeze or gives without an import.
+        """Return, as a bit set, the slots that `newer` would move to or from this shard without a handover.
 
-        Normally there are none. A move completes only after its freeze and its import were committed, and a
-        shard begins its next move only after it has learned of that. So such a slot proves that a log was set
-        back. Recording the map would then delete keys that were never copied, or serve a slot without its
-        keys.
+        A shard may lose a slot only after freezing it, and may gain a slot only after importing all its keys.
+        Both are committed before a move completes, and a shard starts its next move only after it has seen
+        that result. So the set is normally empty.
+
+        If it is not empty, the disks of some shard were rolled back to an older state. Accepting the map
+        would then delete keys that were never copied, or serve a slot without its keys.
         """
         changed = self.owned_bits ^ self.with_map(newer).owned_bits
         if self.is_undecided:
@@ -254,11 +269,11 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
         return changed
 
     def with_map(self, newer: ShardMap) -> Sharding:
-        """Return the state after recording a map. A map that is not newer changes nothing.
+        """Return this state with a newer slot map. An older map, or one of another cluster, changes nothing.
 
-        A shard may skip versions, so it never sees whether its move was finished or cancelled. It need not:
-        once the move is gone from the map, the freeze and import are over, and the map says who owns the
-        slots.
+        If this shard's running move is no longer in the new map, the move's frozen or imported state is
+        cleared. It does not matter whether the move was completed or cancelled, because the new map says who
+        owns the slots. So a shard can safely skip versions of the map.
         """
         if newer.id != self.map.id or newer.version <= self.map.version:
             return self
