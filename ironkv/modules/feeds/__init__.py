@@ -1,6 +1,11 @@
-"""Change feeds: rules that record the changes of keys in streams, in the same entry as the changes.
+"""Change feeds: record every change of selected keys in a stream, exactly once and in order.
 
-Read DESIGN.md, then `state`, `commands`, `machine` and `node`. `client` reads a feed and notices gaps.
+CHANGEFEED CREATE defines a *rule*, such as "record the keys with the prefix `user:` in the stream `changes`".
+Each change of such a key then appends a *record* to the stream. The replicas append the record while they
+apply the log entry with the change, so a failover can neither lose nor repeat it.
+
+Read DESIGN.md, then `state`, `commands`, `machine` and `node`. `client` has a reader that notices missed
+records.
 """
 
 from ironkv.modules.module import Module

@@ -1,4 +1,8 @@
-"""Checks of change feeds. A reader with XREAD notices a gap itself, but the consumers of a group cannot."""
+"""Health checks of change feeds: warn if a feed drops its records, or a consumer group has missed some.
+
+A client that reads a feed with XREAD can detect missed records itself, because each record names the previous
+one. The consumers of a group cannot, because each of them only sees some of the records.
+"""
 
 from __future__ import annotations
 

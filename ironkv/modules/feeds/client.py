@@ -1,6 +1,8 @@
-"""Change feeds as a client sees them: the rules, and a reader that notices every gap.
+"""Client side of change feeds: lists the feeds, and reads one without silently missing a change.
 
-docs/guides/change-feed.md describes the records.
+A change feed appends a *record* to a stream for each change of certain keys. Its *rule* says which keys and
+which stream. Each record names the id of the previous record. So a reader can detect a *gap*, for example if
+records were trimmed before it read them. docs/guides/change-feed.md describes the fields of a record.
 """
 
 from __future__ import annotations
@@ -19,10 +21,10 @@ READ_BYTES: Final = 4 << 20
 RECORD_BYTES: Final = 4_000
 """Bytes that a record counts as without its value, so that one read returns at most about a thousand."""
 OLDEST: Final = b"0-0"
-"""Position in front of the oldest record that a stream still has, as for XREAD.
+"""Position before the oldest record that a stream still has, as in XREAD.
 
-No rule ever has this id as its `last-id`, and no record shows whether it is the first of its rule. So a
-reader at this position cannot tell a gap from the beginning, and reports only the gaps that come later.
+A reader that starts here cannot tell whether older records were trimmed, because nothing marks a feed's first
+record. So it only reports gaps after the first record that it reads.
 """
 
 
@@ -92,10 +94,11 @@ def _by_name(words: Sequence[Any]) -> dict[bytes, Any]:
 
 
 def list_feeds(client: ClusterClient, db: int = 0, near: bytes | None = None) -> list[FeedInfo]:
-    """Return the rules of all databases. A version without change feeds has none. Raises as `call` does.
+    """Return the change feeds of all databases, or an empty list if the server is too old to have any.
 
-    Each shard has its own rules. With `near`, they are those of the shard that owns this key; `client` must
-    then have `any_node`, so that it follows MOVED.
+    In a sharded cluster, each shard has its own feeds. Pass a key as `near` to get the feeds of the shard
+    that owns this key. `client` must then have been created with `any_node=True`, so that it follows MOVED.
+    Raises the same errors as `ClusterClient.call`.
     """
     while True:
         if near is not None:
@@ -115,7 +118,10 @@ class FeedReader:
     """Reader of one feed, which continues through failovers."""
 
     def __init__(self, client: ClusterClient, feed: FeedInfo, after_id: bytes) -> None:
-        """Prepare to read the records behind `after_id` or `OLDEST`. `client` must have `any_node`."""
+        """Prepare to read the records after `after_id`, which may be `OLDEST`.
+
+        `client` must have been created with `any_node=True`.
+        """
         self._client = client
         self._feed = feed
         self.last_id = after_id
@@ -124,9 +130,10 @@ class FeedReader:
         """Id of the last entry that was read, which differs if a client has added entries itself."""
 
     def read(self) -> list[FeedRecord | Gap]:
-        """Return the next records and the gaps between them; nothing after a pause of `BLOCK_MS`.
+        """Wait up to `BLOCK_MS` for new records, and return them, with a `Gap` wherever some are missing.
 
-        Raises RuleIsGone, and as `ClusterClient.call` does.
+        The list is empty if nothing has arrived, and the caller should then simply call again. Raises
+        RuleIsGone if the feed was dropped, and otherwise the same errors as `ClusterClient.call`.
         """
         try:
             return self._checked(self._entries("BLOCK", BLOCK_MS)) or self._look_for_hidden_gap()

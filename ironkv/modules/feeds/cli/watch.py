@@ -86,7 +86,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _find_rule(client: ClusterClient, options: argparse.Namespace) -> FeedInfo | None:
-    """Return the rule with the largest values among those that cover the prefix, or None."""
+    """Return a change feed that covers the prefix, or None. Prefer the one with the largest values."""
     covering = []
     for feed in list_feeds(client, options.db, near=options.prefix):
         # A rule with EVENTS leaves out changes, so it is used only on request.
@@ -97,7 +97,7 @@ def _find_rule(client: ClusterClient, options: argparse.Namespace) -> FeedInfo |
 
 
 def _create_rule(client: ClusterClient, options: argparse.Namespace) -> FeedInfo:
-    """Create a rule for the prefix. Without --create, raise Refused with the command that would."""
+    """Create a change feed for the prefix. Without --create, raise Refused with the command to send."""
     stream = b"changes:" + options.prefix if options.stream is None else options.stream
     rule = [stream, b"PREFIX", options.prefix, b"MAXLEN", b"%d" % options.maxlen]
     rule += [b"VALUES", b"%d" % options.values]

@@ -1,7 +1,11 @@
-"""CHANGEFEED: creates, drops and lists the rules of change feeds (docs/guides/change-feed.md).
+"""CHANGEFEED: creates, drops and lists change feeds (docs/guides/change-feed.md).
 
-CREATE and DROP are each the last item of their entry. So one set of rules holds for all items of an entry,
-and `modules.feeds.machine.change_recorder` reads the rules only once.
+A change feed appends a *record* to a stream for each change of certain keys. Its *rule* says which keys and
+which stream. Each record holds the id of the previous record in the field `prev`, so that a reader can detect
+missed records.
+
+CREATE and DROP are always the last command of their Raft log entry. So the same rules apply to all writes of
+an entry, and the code that makes the records only reads the rules once for each entry.
 """
 
 from __future__ import annotations
@@ -41,7 +45,7 @@ FLUSH: Final = b"flush"
 
 _OPTIONS: Final = (b"PREFIX", b"MAXLEN", b"VALUES", b"EVENTS")
 _CHANGES_RULES: Final = "write admin noscript no_multi +ends_entry +audited +audits_arguments"
-"""Flags of CREATE and DROP. With `@stream`, a user who may only use streams could read any string or hash."""
+"""Flags of CREATE and DROP. With `@stream`, a user limited to streams could read any key through a feed."""
 
 container(
     "CHANGEFEED",
@@ -138,10 +142,12 @@ def _create_on_shard(args: Args) -> CommandError | None:
     shard_refusal=_create_on_shard,
 )
 def changefeed_create(db: Database, args: Args, now_ms: int) -> Reply:
-    """Define a rule in the selected database, and create its stream unless that exists.
+    """Start recording the changes of keys in the selected database, and create the stream if it is missing.
 
-    CHANGEFEED CREATE stream PREFIX prefix [PREFIX prefix ...] MAXLEN count [VALUES bytes]
-    [EVENTS name [name ...]]
+    CHANGEFEED CREATE stream PREFIX prefix [PREFIX prefix ...] MAXLEN count [VALUES bytes] [EVENTS name [name
+    ...]]
+
+    Return OK, also if the same rule already exists. Raises CommandError if the stream has a different rule.
     """
     keyspace = db.keyspace
     rule = parse_rule(args, db.index)
@@ -169,21 +175,25 @@ def changefeed_create(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _check_slot(ownership: SlotOwnership, rule: FeedRule) -> None:
-    """Raise CommandError if the slot of a rule is about to move.
+    """Raise CommandError if the rule's hash slot is about to move to another shard.
 
-    A move copies only the keys that commands name, so it would miss records. The check must be part of apply:
-    a map with such a move may be in the log in front of a CREATE that the leader has already admitted.
+    A move copies only the keys that commands name. No command names the feed's stream when a record is
+    appended, so the move would lose records. The check must run when the entry is applied, because the entry
+    that starts the move may still be in flight when the leader accepts the CREATE.
     """
     if (move_id := ownership.move_of(rule.slot)) is not None:
         raise CommandError(f"TRYAGAIN slot {rule.slot} is part of move {move_id}: wait, or cancel it")
 
 
 def _start_of_chain(stream: Stream | None, now_ms: int) -> int:
-    """Return an unused id of a new rule's stream, to be the `prev` of the first record.
+    """Return a fresh stream id that the first record of a new rule will name as its `prev`.
 
-    If the chain began at the stream's present last id, a reader of an earlier rule for this stream would find
-    it unbroken, and would never learn of the changes between the two rules. The stream may also have been
-    deleted between them, so the id is beyond those of the present millisecond. Raises CommandError.
+    No record has this id, which creates a deliberate gap. Suppose that a feed is dropped and created again on
+    the same stream. If the new records continued from the stream's last id, a reader would never learn that
+    it has missed the changes in between. The id is above the stream's last id, and also above any id of the
+    current millisecond, in case the stream was deleted as well.
+
+    Raises CommandError if the stream has used up its ids.
     """
     last_id = 0 if stream is None else stream.last_id
     if last_id == ID_MAX:

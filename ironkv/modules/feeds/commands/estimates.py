@@ -1,6 +1,12 @@
-"""Estimates for change feeds: the cost of the records that a write may cause.
+"""Estimates the CPU time and memory of the change feed records that a write will cause.
 
-A write's keys are compared with the rules of all databases, because MOVE and COPY also write to another one.
+A change feed appends a *record* to a stream for each change of the keys that its *rule* selects, and the
+record may include the key's value. So a tiny write can use much memory, and the leader must know that before
+it logs the write. It gets either an upper bound from the request alone (`bound_of_records`), or the real
+sizes after it has run the write on a *draft*, a private copy-on-write view of the data (`costs_on_draft`).
+
+*Work* is CPU time in nanoseconds. The upper bound considers the rules of all databases, because MOVE and COPY
+can write to another database.
 """
 
 from __future__ import annotations
@@ -27,9 +33,9 @@ FIELD_NS: Final = 1_000
 FIELD_BYTES: Final = 100
 """Work and memory for each field of a record's value, without its bytes."""
 USUAL_FIELD: Final = 8
-"""Bytes of a hash's field and its value that an estimate assumes at least. Few hashes have less."""
+"""Assumed minimum bytes of a hash field plus its value, to estimate how many fields a record can have."""
 SMALL_RECORD: Final = 256
-"""Bytes of its key and value up to which the record of a delete is accepted without free memory."""
+"""Bytes of key and value up to which the record of a deleting command is allowed even if memory is full."""
 _FIELDS_OF_ANY_TYPE: Final = max(each.record_fields_max for each in VALUE_TYPES.values())
 
 
@@ -52,15 +58,15 @@ def _cost(records: int, size: int, fields: int) -> Cost:
 
 
 def needs_room(command: Command, size: int) -> bool:
-    """Return whether a write is refused if there is no memory for a record of `size` bytes of key and value.
+    """Return whether a write must be rejected if its record, with `size` bytes, does not fit into memory.
 
-    That includes writes that add no data themselves. Each EXPIRE of a key may copy its value into a stream,
-    and so could take a full node far beyond its limit. Each XGROUP SETID copies its key's name, and so
-    does each read or claim that creates a consumer.
+    This is true for most writes, even for those that add no data themselves. For example, each EXPIRE may
+    copy the key's value into the stream, and each HDEL of one field may copy the 64 kB that remain. Repeating
+    such commands could take a full node far beyond `maxmemory`.
 
-    A delete that leaves its key is no different: each HDEL of one byte may copy the 64 kB that remain. But
-    pops and trims must work on a full node, so a small record is free. So is that of DEL and UNLINK, which
-    only takes the place of its key.
+    But users must be able to free memory on a full node. So there are two exceptions: deleting commands such
+    as LPOP whose record is at most `SMALL_RECORD` bytes, and DEL and UNLINK, whose record only replaces the
+    deleted key.
     """
     if command.adds_data or not command.deletes:
         return True
@@ -68,9 +74,10 @@ def needs_room(command: Command, size: int) -> bool:
 
 
 def bound_of_records(feeds: ChangeFeeds, command: Command, requests: Sequence[Args]) -> Cost:
-    """Return an upper bound for the records of requests of one write, whose values are not known yet.
+    """Return an upper bound for the cost of the records of `requests`, which all run the same command.
 
-    The bound omits the records that are accepted without free memory (`needs_room`).
+    The values are not known yet, so each record is assumed to be as large as its rule allows. Records that
+    are allowed even if memory is full (`needs_room`) count with their work, but not with their memory.
     """
     if command.has_one_key:
         keys = [args[1] for args in requests]
@@ -115,11 +122,13 @@ def _fields_max(command: Command) -> int:
 
 
 def costs_on_draft(draft: Keyspace, effects: Sequence[Any]) -> Iterator[Cost]:
-    """Yield the cost of each record that effects will cause, from the values that they have left on a draft.
+    """Yield the cost of each record that some writes will cause, given the values they have left on `draft`.
 
-    Only records that need free memory count (`needs_room`), and none of a deleted key. The bound of
-    `bound_of_records` would not do here: for many small values it may be a thousand times too high, and
-    the leader would evict that much data.
+    `effects` lists the writes, and an integer in the list selects the database for the writes after it.
+    Deleted keys are skipped, and so are records that are allowed even if memory is full (`needs_room`).
+
+    This is more exact than `bound_of_records`. For many small values, that bound can be a thousand times too
+    high, and the leader would evict that much data.
     """
     feeds = FEEDS.of(draft)
     # By database and key: a write of that key, if possible one whose records always need free memory.

@@ -1,20 +1,23 @@
-"""Change recorder: turns the changes of one entry into the records of change feeds.
+"""Change recorder: appends the records of change feeds to their streams while a log entry is applied.
 
-The obvious design is an observer on the leader that sends XADD. Its records would be in a later entry than
-the changes, so a failover would lose or repeat some. The next one is to append after each command. But a
-script runs on a draft, which is never purged, and its commands may be logged in another form. The script
-would see a stream that no replica has. So the work has three steps, which are the same on every replica:
+A change feed gets one *record* for each change of the keys that its *rule* selects. Every replica makes these
+records itself, within the entry that changes the keys. If the leader sent XADDs instead, they would be in a
+later entry, and a failover could lose or repeat them.
 
-    1. During an item, the recorder only notes which matching keys have changed, as any observer does.
-    2. After the item, `end_item` describes these keys. The records wait in the recorder.
-    3. After the entry's last item, `append` adds them to their streams, and trims these.
+An entry consists of *items*: single writes, transactions, and the writes of scripts. The recorder works in
+three steps:
 
-Drafts take none of the steps. Every command of an entry therefore sees a stream as the previous entry has
-left it, on a draft and on each replica. The state machine makes a recorder for each entry while there are
-rules, so a replay and the offline tools make the same records as a running node.
+    1. While an item is applied, the recorder notes which of the selected keys change.
+    2. After the item, `end_item` makes a record of each of these keys, and keeps the records.
+    3. After the entry's last item, `append` adds the records to their streams, and trims the streams.
 
-Records are state. A change of their contents, or of `PURGE_STEP`, `PURGE_WORK_NS` or the costs behind it,
-needs a new feature level. See DESIGN.md.
+So every command sees a stream as the previous entry left it. That matters for scripts, which the leader runs
+in advance, without a recorder. If records were appended after each command, a script could see a different
+stream than the replicas have at that point.
+
+Records are replicated state, so all versions of IronKV in a cluster must make the same ones. A change to
+their contents, to `PURGE_STEP` or `PURGE_WORK_NS`, or to the cost estimates that `purge` uses, needs a new
+feature level (the cluster's agreed version of formats). See DESIGN.md.
 """
 
 from __future__ import annotations
@@ -82,10 +85,11 @@ class _PendingRecords:
         return cost_of_record(key, fields).work
 
     def end_item(self) -> None:
-        """Turn the notes into records, which describe the keys as they are now.
+        """Make a record for each key that the current item has changed, with the key's present state.
 
-        The record of a flush comes first, wherever the flush was within a transaction. A reader then empties
-        its copy before it stores the keys that were written after the flush.
+        If the item has flushed the database, the record of the flush comes first, even if the flush was in
+        the middle of a transaction. A reader that mirrors the data then clears its copy before it stores the
+        keys that were written after the flush.
         """
         changes = [*self.notes.items()]
         if self.rule.events:
@@ -152,9 +156,10 @@ class ChangeRecorder(Recorder, Observer):
             self.has_notes = True
 
     def key_expired(self, database: Database, key: bytes, value: Value, deadline_ms: int) -> None:
-        """Make the record of an expiry at once, because the value is about to be freed or replaced.
+        """Record an expired key immediately, because its value is about to be freed or replaced.
 
-        So the record comes before those of the current item, just as if the key had been purged before it.
+        If a command finds the key expired and writes it again, the `expired` record therefore precedes the
+        record of that write. The order is the same as if the key had been removed in the background earlier.
         """
         for pending in self._matching(database, key):
             if pending.wants([_EXPIRED]):
@@ -171,11 +176,11 @@ class ChangeRecorder(Recorder, Observer):
     # -- step 2: records
 
     def purge(self, maximum: int) -> None:
-        """Purge up to `maximum` expired keys and fields, and record them.
+        """Remove up to `maximum` expired keys and hash fields, and make their records.
 
-        The records of a thousand large hashes would take seconds, in which no heartbeat is sent. So the purge
-        stops early once its records are costly. It counts as one item, or a hash would get a record for each
-        step that removes some of its fields.
+        Records of a thousand large hashes would take seconds to make, in which the node sends no heartbeat.
+        So this stops early once the estimated time reaches `PURGE_WORK_NS`, and the next entry continues. The
+        whole call counts as one item, so a hash that loses many fields gets only one record.
         """
         notes_ns = 0
         while maximum > 0 and self._expiry_ns + notes_ns < PURGE_WORK_NS:
@@ -218,10 +223,11 @@ class ChangeRecorder(Recorder, Observer):
 
 
 def _append(feed: ChangeFeed, pending: _PendingRecords) -> None:
-    """Add records to the stream of a feed, and trim it.
+    """Add the pending records to the stream of a feed, and trim the stream to the feed's MAXLEN.
 
-    Records that never reach the stream use up ids, too. So the `prev` of the next record names an id that no
-    reader has seen.
+    Some records may never reach the stream: there are more than MAXLEN, or the stream's key holds another
+    type. Such records still use up ids. The field `prev` of the next stored record then names an id that no
+    reader has seen, which tells the readers that they have missed something.
     """
     database = pending.database
     name = feed.rule.stream
@@ -259,11 +265,11 @@ def _append(feed: ChangeFeed, pending: _PendingRecords) -> None:
 
 
 def _count_missed(feed: ChangeFeed, stream: Stream, excess: int, skipped: int, now_ms: int) -> None:
-    """Count the records that a consumer group is about to lose.
+    """Add to `feed.missed` the records that the slowest consumer group is about to lose unread.
 
-    `excess` is the number of entries that the trim will remove, and `skipped` that of the records for which
-    the stream had no space at all. The consumers of a group each see only some of the records, so they cannot
-    follow the chain of `prev` themselves.
+    `excess` is the number of old entries that the trim will remove. `skipped` is the number of new records
+    that were never added, because one log entry made more than MAXLEN. The server must count these losses,
+    because each consumer of a group sees only some of the records, and so cannot detect a gap itself.
     """
     read_id, name = min((group.last_id, name) for name, group in stream.groups.items())
     missed = skipped + excess - stream.entries.count_from_front(read_id, excess)

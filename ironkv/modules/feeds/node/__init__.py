@@ -1,1 +1,1 @@
-"""Change feeds in a node: `part` builds `surcharge` and `reports`, and `metrics` serves the HTTP port."""
+"""Change feeds in a running node: their cost for admission, and their status in INFO and the metrics."""

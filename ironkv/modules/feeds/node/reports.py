@@ -1,7 +1,7 @@
-"""The status of change feeds, for INFO, the metrics and the console.
+"""Reports the status of change feeds in INFO, the metrics and the web console.
 
-The feeds themselves are part of the state machine (`modules.feeds.machine.change_recorder`), because they
-write.
+This module only reads. The records of the feeds are written while log entries are applied, by
+`modules.feeds.machine.change_recorder`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The surcharge of change feeds: admission charges each write with the records that it may cause."""
+"""Makes the leader count the cost of change feed records when it decides whether to accept a write.
+
+A change feed appends a *record* to a stream for each change of the keys that its *rule* selects. That takes
+memory and CPU time in addition to the write itself. `server.admission` calls this extra cost a *surcharge*.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ from ironkv.state.tables.table import Table
 
 
 class RecordSurcharge(Feature, Observer):
-    """A `Surcharge` that admission has while there is a rule, stored or in flight."""
+    """Surcharge for records. It is only registered while a rule exists or is about to be created."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
@@ -44,10 +48,11 @@ class RecordSurcharge(Feature, Observer):
             self.server.admission.remove_surcharge(self)
 
     def bound(self, command: Command, requests: Sequence[Args], database: int) -> Cost:
-        """Return a bound for the records that change feeds make of requests of one write.
+        """Return an upper bound for the cost of the records of `requests`, which all run the same command.
 
-        This includes the rules in flight. The state does not have such a rule yet, but it will record the
-        writes that are admitted now. One pipeline behind the CREATE could otherwise fill the stream.
+        This includes rules whose CHANGEFEED CREATE is submitted but not applied yet. Such a rule will record
+        every write that is accepted now. If it were ignored, a pipeline right after the CREATE could exceed
+        `maxmemory`.
         """
         total = bound_of_records(FEEDS.of(self.keyspace), command, requests)
         if self._coming_rules:

@@ -1,7 +1,8 @@
-"""Change feeds: the rules that say which changes of keys are recorded in which stream.
+"""The replicated state of change feeds: the rules that say which changes of keys go to which stream.
 
-`modules.feeds.commands.change_feeds` has the commands, and `modules.feeds.machine.change_recorder` makes the
-records.
+A feed appends a *record* to its stream for each change of a key that its rule selects.
+`modules.feeds.commands.change_feeds` has the commands that create and drop rules, and
+`modules.feeds.machine.change_recorder` makes the records.
 """
 
 from __future__ import annotations
@@ -56,9 +57,9 @@ class ChangeFeed:
 
     rule: FeedRule
     last_id: int
-    """Stream id of the newest record, as one number of 128 bits. Before the first record, that of the CREATE.
+    """Stream id of the newest record, as a 128-bit number. A new feed has an id that CREATE has reserved.
 
-    The stream has a last id, too. But a stream can be deleted, and then the next record must still name the
+    The stream knows its last id too, but a client can delete the stream. The next record must still name the
     previous one, or readers could not tell whether they have missed something.
     """
     missed: int = 0
