@@ -1,6 +1,7 @@
 """IronKV: a replicated, durable key-value store that any Redis client can use.
 
-PYTEST_DONT_REWRITE: without this word, pytest warns if the package was imported before it loaded our plugin.
+The marker PYTEST_DONT_REWRITE in this docstring tells pytest not to rewrite this package's assertions.
+Without the marker, pytest warns whenever the package was imported before pytest loaded IronKV's plugin.
 """
 
 __version__ = "0.7.0"

@@ -1,6 +1,7 @@
 """`ironkv serve` and `ironkv-server`: reads the settings, runs a node, and reports why it stopped.
 
-The exit statuses are in `ironkv.exit_status`. Only after status 69 can a plain restart help.
+`ironkv.exit_status` lists the exit statuses. Status 69 means that a port or the data directory is
+unavailable, so simply restarting the node may help. Any other failure needs an operator.
 """
 
 from __future__ import annotations
@@ -81,7 +82,7 @@ def _files_of_redis(settings: Settings) -> list[Path]:
 
 
 def _warn_of_unused_data(settings: Settings) -> None:
-    """Log what the data directory holds that an operator could take for the node's data."""
+    """Warn of files in the data directory that look like the node's data, but that the node ignores."""
     for path in _files_of_redis(settings):
         logging.warning(
             "%s is a Redis file that IronKV never updates, not even with BGSAVE. For backups, use `ironkv "

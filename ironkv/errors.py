@@ -30,10 +30,11 @@ class ReplyError(IronKVError):
         return b"-%b\r\n" % text.encode("utf-8", "surrogateescape")
 
     def as_reply(self) -> Self:
-        """Drop the traceback and the causes of this caught error, and return the error.
+        """Prepare this caught error for use as a reply: drop its traceback and its causes, and return it.
 
-        The traceback refers to the stack frames that hold the reply. That reference cycle would keep the
-        request in memory, because a node never runs a full garbage collection.
+        The traceback refers to stack frames, whose variables refer back to the error and to the request. A
+        node never runs a full garbage collection, so this reference cycle could keep the request in memory
+        forever.
         """
         self.__cause__ = None
         self.__context__ = None
@@ -82,9 +83,11 @@ class OutcomeUnknown(ReplyError):
 
 
 class SuspectUnknown(OutcomeUnknown):
-    """The outcome is unknown for a write that may have crashed two leaders.
+    """The outcome is unknown, and the write may itself have crashed two leaders.
 
-    The client always gets this error, because it would retry the write after a closed connection.
+    For other unknown outcomes, a node may close the connection instead of sending the error. This error is
+    always sent, because many clients repeat a request after a closed connection, which could crash a third
+    leader.
     """
 
 
@@ -93,7 +96,7 @@ class FatalError(IronKVError):
 
 
 class DamagedEntry(FatalError):
-    """A journal entry is corrupt or missing. A caller that can do without the entry may continue."""
+    """An entry of the Raft log on disk is corrupt or missing. A caller that does not need it may continue."""
 
     def __init__(self, index: int, message: str) -> None:
         super().__init__(message)
@@ -101,7 +104,7 @@ class DamagedEntry(FatalError):
 
 
 LOCAL_FAILURES: Final = (MemoryError, RecursionError, ImportError)
-"""Exceptions that other replicas may not get. They are fatal if they occur while an entry is applied."""
+"""Exceptions that depend on the machine. They are fatal during an entry, or the replicas would diverge."""
 
 SLOT_IS_MOVING: Final = NotAvailable("TRYAGAIN the slot is moving to another shard")
 LOADING: Final = NotAvailable("LOADING Redis is loading the dataset in memory")

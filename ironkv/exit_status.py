@@ -29,5 +29,5 @@ MEANINGS: Final = {
 
 
 def flags_among(words: Iterable[str]) -> list[str]:
-    """Return the flags among words of a command line, without their values: these may be passwords."""
+    """Return only the flags of a command line, such as `--user`. Their values could be passwords."""
     return [found[0] for word in words if (found := re.match(r"--[a-z][\w.-]*|-[a-z]", word))]

@@ -70,9 +70,9 @@ class Histogram:
             yield (1 << doubling) - 1, so_far
 
     def percentile(self, percent: float) -> int:
-        """Return a value that `percent` of the values do not exceed, to within a quarter.
+        """Return the given percentile, such as 99.9, or 0 if the histogram is empty.
 
-        Return 0 without values.
+        The result is the upper bound of a bucket, so it can be up to 25 % above the true value.
         """
         wanted = self.count * percent / 100
         so_far = 0

@@ -1,18 +1,20 @@
-"""Interruption: aborts a read from a signal handler, at a point where that cannot leave anything half done.
+"""Interruption: lets a signal handler abort a slow read command without corrupting the node's data.
 
-Python runs a signal handler between any two bytecode instructions of the interrupted code, and an exception
-that the handler raises continues from there. But reads do change things: access times, tracked keys, the
-index of a list, and within an entry also the form of a value and the slots that a snapshot still needs. An
-exception amid such a change would corrupt the node. So code is not interrupted unless it is known to change
-only its own variables:
+A read such as KEYS can block the event loop for too long. A timer's signal handler then aborts the read by
+raising an exception in it. Python runs a signal handler between any two bytecode instructions, so the
+exception can appear anywhere. But even reads modify shared data, such as the access times of keys or the
+table for client tracking, and an exception in the middle of such an update would corrupt the node. So the
+exception is only raised in *interruptible* code, which is known to change nothing but its own variables:
 
-    the handlers of commands, which reach the state only through `keyspace`
+    the handlers of commands, which modify shared data only by calling methods of the keyspace
     the encoders of replies and of DUMP payloads, and a few modules that only compute
-    functions with the mark `interruptible`
+    functions with the decorator `interruptible`
 
-Any other function finishes first, together with all that it calls, and the exception is raised when it
-returns. A missing mark therefore delays the abort of a read, but never corrupts the state.
-`tests/server/test_interruption.py` finds both a missing mark and a wrong one.
+Any other function is allowed to finish, with everything that it calls, and the exception is raised when it
+returns. So a forgotten decorator only delays the abort. `tests/server/test_interruption.py` finds both
+missing and wrong decorators.
+
+A *reader* is the function that calls a read's handler and catches the exception (`runs_reads`).
 """
 
 from __future__ import annotations
@@ -49,9 +51,9 @@ _readers: Final[set[CodeType]] = set()
 
 
 def interruptible(function: F) -> F:
-    """Mark a function that may be aborted at any point, because it changes nothing that lasts.
+    """Decorate a function that may safely be aborted at any point, because it changes no shared data.
 
-    The mark includes its comprehensions and inner functions, but not the functions that it calls.
+    This also covers the function's comprehensions and inner functions, but not other functions that it calls.
     """
     codes = [function.__code__]
     while codes:
@@ -62,10 +64,11 @@ def interruptible(function: F) -> F:
 
 
 def runs_reads(function: F) -> F:
-    """Mark a function that calls the handlers of reads. An interruption never reaches beyond such a function.
+    """Decorate a function as a reader: one that calls the handlers of reads, and catches their abort.
 
-    The function must expect the exception from each of its direct calls of interruptible code. Its other
-    calls, and its own statements, are never interrupted. The mark costs a read nothing, unlike a wrapper.
+    The function must be prepared for the exception wherever it directly calls interruptible code. The
+    exception is never raised in the function's own statements, in its other calls, or in its callers. The
+    decorator returns the function itself, so it adds no cost to a call.
     """
     _readers.add(function.__code__)
     return function
@@ -84,10 +87,11 @@ def reader_of(frame: FrameType | None) -> FrameType | None:
 
 
 def unfinished_frame(frame: FrameType) -> FrameType | None:
-    """Return the frame that must return before the running read can be aborted, or None if there is none.
+    """Return the stack frame that must return before the running read can safely be aborted.
 
-    `frame` is the innermost frame of the stack. The result is the outermost frame within the read that is not
-    interruptible. It is the reader itself while that runs its own statements.
+    `frame` is the innermost frame of the stack. The result is None if all frames between there and the reader
+    are interruptible, so that the read can be aborted now. Otherwise it is the outermost of those frames that
+    is not interruptible. If `frame` is the reader's own frame, that frame is returned.
     """
     if frame.f_code in _readers:
         return frame
@@ -101,11 +105,13 @@ def unfinished_frame(frame: FrameType) -> FrameType | None:
 
 
 def interrupt(frame: FrameType, error: type[BaseException]) -> None:
-    """Raise `error` in the running read: now, or as soon as the code that must finish has returned.
+    """Abort the running read by raising `error` in it, either now or as soon as that is safe.
 
-    `frame` is the frame that a signal has interrupted. Nothing happens unless the reader has called
-    interruptible code: a command that has taken effect must not get an error. `error` must not be an
-    Exception, because handlers catch some of those.
+    `frame` is the stack frame that a signal has interrupted. Nothing happens if no read is running. Nothing
+    happens either if the reader is in its own code, or has directly called code that is not interruptible.
+    That code may already have changed something, and then the command must not fail.
+
+    `error` must derive from BaseException but not from Exception, so that no handler of a command catches it.
     """
     reader = reader_of(frame)
     if reader is None:

@@ -1,13 +1,14 @@
-"""MessagePack: the one module that chooses between the two libraries.
+"""MessagePack encoding and decoding. Only this module chooses between the libraries `msgpack` and `msgspec`.
 
-Both write the same bytes for lists, strings and numbers. `msgpack` can limit the sizes of what it reads, so
-it decodes whatever comes from a disk or another node. `msgspec` is faster, can embed encoded values and can
-check types while it decodes, so it serves the paths that every write takes.
+Both libraries write the same bytes for lists, strings and numbers. `msgpack` can limit the sizes of what it
+reads, so it decodes data from a disk or another node. `msgspec` is faster, can embed values that are already
+encoded, and can check types while it decodes. So `msgspec` is used on the path of every write.
 
-Most names are the libraries' own functions, because a wrapper would cost a call for each use.
+Most names here are aliases of the libraries' functions, because a wrapper would cost an extra call.
 
-All functions here raise MemoryError if memory runs out. The `encode` functions of `msgspec`, also those for
-JSON, crash the process with a segmentation fault instead (version 0.23). Its `encode_into` is safe.
+All functions here raise MemoryError if memory runs out. Do not call the `encode` functions of `msgspec`
+directly, including those for JSON: in version 0.23, they crash with a segmentation fault in that case. Its
+`encode_into` is safe.
 """
 
 from __future__ import annotations
@@ -63,10 +64,10 @@ def array_header(length: int) -> bytes:
 
 
 class ReusablePacker:
-    """A packer with a reused buffer that grows to the largest object.
+    """MessagePack encoder that reuses its buffer from one call to the next.
 
-    A buffer above `BUFFER_KEPT` bytes is released. Otherwise, a value of 500 MB would occupy memory until the
-    process exits.
+    The buffer grows to the size of the largest value. So it is released after any value above `BUFFER_KEPT`
+    bytes. Otherwise, one value of 500 MB would keep that much memory occupied until the process exits.
     """
 
     __slots__ = ("_packer",)

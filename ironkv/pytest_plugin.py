@@ -1,7 +1,8 @@
 """Fixtures for pytest: `ironkv_url`, `ironkv_server` and `ironkv_cluster`.
 
-pytest loads this module in every run where IronKV is installed. So it lies outside `ironkv.testing`, and
-imports that package only when a test uses a fixture.
+pytest loads this plugin in every test run on a machine where IronKV is installed, even for unrelated
+projects. To keep that cheap, this module is not part of the package `ironkv.testing`, and only imports that
+package when a test uses one of the fixtures.
 """
 
 from __future__ import annotations

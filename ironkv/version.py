@@ -1,7 +1,8 @@
-"""Version and commit of the running code.
+"""Version and Git commit of the running code.
 
-A checkout has its commit in `.git`. Every other copy has it in the file `COMMIT` of the package, which is
-filled in by `git archive` (.gitattributes) and by the build of a wheel or a source package (setup.py).
+In a Git checkout, the commit is read from `.git`. Any other copy of the code has it in the file
+`ironkv/COMMIT`. That file is filled in by `git archive` (see .gitattributes), or when a wheel or source
+package is built (see setup.py).
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ SHORT_DIGITS: Final = 7
 def full_version() -> str:
     """Return version and commit, such as `0.2.0+3f2a9c1`, or only the version if the commit is unknown.
 
-    The first call decides, so a running node keeps its answer when the files are upgraded.
+    The result is cached. So a running node keeps reporting its own version after a newer one has been
+    installed.
     """
     commit = find_commit(PACKAGE)
     return f"{__version__}+{commit[:SHORT_DIGITS]}" if commit else __version__

@@ -1,21 +1,23 @@
-"""Modules: the optional features, each in one folder. A reader of the core may skip all of them.
+"""Modules: optional features such as JSON or search, each in its own folder. The core works without them.
 
-    module     what a module declares: the hooks that the core offers
-    registry   how the core finds what the modules have declared
+Two files connect the modules to the core:
+
+    module     the class `Module`, in which a module declares its commands, data types and other additions
+    registry   the functions by which the core loads these declarations
 
 Every module has the same layout, and leaves out what it does not need:
 
-    __init__.py   `MODULE`, which names the module's parts for each hook
+    __init__.py   the declaration, `MODULE`
     DESIGN.md     how the module works, and why
-    state/        value types, tables, and all else that only computes
+    state/        data types and other replicated state, without any I/O
     commands/     commands and handlers, with their documentation in `command_docs.json`
-    node/         what runs in a node: features, gates, metrics
-    proxy/        what runs in `ironkv proxy`
+    node/         code that runs in a server process, such as INFO fields and metrics
+    proxy/        code that runs in `ironkv proxy`
     cli/          subcommands of `ironkv`
-    checks.py     checks of the doctor
+    checks.py     health checks for `ironkv doctor`
 
-Modules are folders, not plug-ins. Every replica and every offline tool must be able to apply every entry, so
-no setting turns a module off. See docs/decisions/0067-modules.md and docs/internals/recipes.md.
+Unlike Redis modules, these are not plug-ins, and no setting turns one off. Every replica and every offline
+tool must be able to apply every log entry. See docs/decisions/0067-modules.md and docs/internals/recipes.md.
 """
 
 NAMES: tuple[str, ...] = ("json", "search", "feeds", "shards", "archive", "migration", "bloom")

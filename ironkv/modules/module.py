@@ -1,6 +1,6 @@
-"""Module: what one optional feature adds to the core.
+"""Module: the declaration of what one optional feature, such as JSON, adds to the core.
 
-A module's `__init__.py` imports nothing but this file, and describes the module:
+A module's `__init__.py` imports nothing but this file, and declares the module:
 
     MODULE = Module(
         __name__,
@@ -8,9 +8,12 @@ A module's `__init__.py` imports nothing but this file, and describes the module
         commands=["commands.counters"],
     )
 
-Each hook is a list of *references*. A reference names a file below the module's folder, and after a colon a
-name in that file. They are strings because each layer of the core loads only its own hooks. With imports, the
-table of value types would load the module's HTTP routes, and these would import the table of value types.
+Each field, such as `commands`, is a *hook*: a place where the core can be extended. Most hooks are lists of
+*references*. A reference is a string with the dotted name of a file in the module's folder, optionally
+followed by a colon and a name in that file.
+
+References are strings so that each layer of the core can import only the code for its own hooks. Real imports
+would form cycles: the registry of data types would load the module's HTTP routes, which import that registry.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from typing import Any, NamedTuple
 
 
 class Module(NamedTuple):
-    """Description of a module. The class that a hook names has the rules for that hook, and an example."""
+    """Declaration of a module. For the rules of each hook, see the class that the hook's docstring names."""
 
     package: str
     """`__name__` of the module's folder."""

@@ -1,4 +1,7 @@
-"""Registry: the descriptions of the listed modules, from which each layer of the core loads its hooks."""
+"""Registry: loads the declarations of the optional modules, and the code that they provide for each hook.
+
+A *hook* is a field of `Module`, such as `commands` or `tables`. `ironkv.modules.NAMES` lists the modules.
+"""
 
 from __future__ import annotations
 
@@ -31,9 +34,10 @@ MODULES: Final = in_order(modules.NAMES)
 
 
 def provided(hook: Callable[[Module], Sequence[str]]) -> list[Any]:
-    """Load what all modules provide for one hook, in the order of the list.
+    """Import and return everything that the modules provide for one hook, in the order of the modules.
 
-    For example, `provided(lambda module: module.tables)` returns their tables.
+    `hook` selects a field of a module's declaration. For example, `provided(lambda module: module.tables)`
+    returns one list with the `Table` objects of all modules.
     """
     return [module.load(reference) for module in MODULES for reference in hook(module)]
 
