@@ -1,21 +1,20 @@
-"""Redis commands: the command table, and one handler for each command.
+"""The Redis commands: a table that describes every command, and one handler function for each.
 
-Guarantees
-    A handler of a READ or WRITE gets the database, the arguments and a time, and nothing else from outside.
-    So every replica computes the same result. It returns a plain value (`resp.replies`), or raises
-    CommandError before its first change. A write is checked before it is logged.
-    Every fact about a command is a field of its `Command` object.
+The handler of a read or write gets only the database, the arguments and the current time. So every replica
+computes the same result. A handler returns its reply as a plain value (`resp.replies`), or raises
+CommandError before it has changed anything. The leader checks the arguments of a write before it logs the
+write.
 
 Reading order
-    table, traits     the `Command` class, and how the command of a request is looked up
-    strings/strings   typical handlers; every other type has a module or a folder like this
-    arguments         parsers that the handlers share, with Redis's error texts
-    local             the commands that need their client or the node; `ironkv.features` serves them
+    table, traits     the `Command` class, which holds every fact about a command, and the command lookup
+    strings/strings   typical handlers; each other data type has a similar module or folder
+    arguments         parsers that the handlers share, with Redis's error messages
+    local             declares the commands that need the connection or the node, such as PING and INFO
     registry          imports all handlers, which fills the table
-    key_specs, fills  which keys a request uses, and which it fills for blocked clients
-    routing           which shards a request needs
-    bulk              consecutive calls of one write command, applied together
-    ordering          sorting that does not block the heartbeats
-    costs/            the work and the memory of a request
-    scripting/        EVAL and FCALL, and the effects that the log holds in their place
+    key_specs, fills  which keys a request uses, and which blocked clients it may wake
+    routing           which shards a request must be sent to
+    bulk              applies consecutive calls of one write command together, for speed
+    ordering          sorts large collections without blocking the heartbeats
+    costs/            estimates and measures the CPU time and the memory of a request
+    scripting/        EVAL and FCALL, and how the writes of a script are logged
 """

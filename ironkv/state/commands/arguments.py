@@ -42,7 +42,7 @@ _is_infinity = re.compile(rb"[+-]?inf(?:inity)?\Z", re.I).match
 _has_digit_but_zero = re.compile(rb"[+-]?(?:0[xX][0.]*+[1-9a-fA-F]|[0.]*+[1-9])").match
 _is_cursor = re.compile(rb"\s*+([+-]?)(?=[0-9])0*+([0-9]{0,20})\Z").match
 FOREIGN_CURSORS: Final = range((1 << 53) - (1 << 39), 1 << 53)
-"""Cursors that a relaying proxy has made of those of Redis. With one of these, a scan begins anew."""
+"""Cursors that the proxy has handed out for scans of the source Redis during a migration."""
 
 
 def integer(text: bytes) -> int:
@@ -104,9 +104,10 @@ def signed_count(text: bytes) -> int:
 
 
 def check_random_count(count: int) -> None:
-    """Reject a number of repeated elements above `RANDOM_MAX`. Raises CommandError.
+    """Raise CommandError if the negative count of SRANDMEMBER or a similar command is too large.
 
-    Redis has no such limit, and replies until memory or the client is exhausted.
+    A negative count allows repeated elements, so the size of the collection does not limit the reply. IronKV
+    limits it to `RANDOM_MAX` elements. Redis has no such limit.
     """
     if count < -RANDOM_MAX:
         raise CommandError("ERR value is out of range")
@@ -149,9 +150,10 @@ def _was_out_of_range(text: bytes, value: float) -> bool:
 
 
 def cursor(text: bytes) -> int:
-    """Parse a SCAN cursor into 64 bits (string2ull). Raises CommandError.
+    """Parse a SCAN cursor as an unsigned 64-bit number, as Redis's string2ull does. Raises CommandError.
 
-    A negative number is rejected only in its plain form. Other texts are read as strtoull reads them.
+    Like Redis, this function rejects `-1`, but accepts variants such as `-01`, which wrap around as in C's
+    strtoull. A cursor in `FOREIGN_CURSORS` is returned as 0, so that its scan starts again.
     """
     text = text.partition(b"\0")[0]
     match = _is_cursor(text)
@@ -201,9 +203,10 @@ EXPIRY_UNITS: Final = {b"EX": (1000, True), b"PX": (1, True), b"EXAT": (1000, Fa
 
 
 def positive_expiry(option: bytes, text: bytes, command: str) -> Expiry:
-    """Parse the amount of an EX, PX, EXAT or PXAT option, which is given in upper case.
+    """Parse the number `text` that follows the option EX, PX, EXAT or PXAT.
 
-    The amount must be positive. Raises CommandError.
+    `option` must be in upper case. `command` is the name for error messages. Raises CommandError unless the
+    number is a positive integer that fits into 64 bits as milliseconds.
     """
     unit_ms, relative = EXPIRY_UNITS[option]
     amount_ms = integer(text) * unit_ms

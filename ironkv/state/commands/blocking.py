@@ -1,7 +1,8 @@
-"""Blocking commands: BLPOP, BLMOVE, BZPOPMIN and others.
+"""Handlers of the blocking list and sorted set commands, such as BLPOP, BLMOVE and BZPOPMIN.
 
-A handler does what the command does where it must not wait: in the log, in a transaction, in a script.
-`features.blocking` does the waiting, and runs the same command again.
+The handlers themselves never block. Each behaves like its command inside MULTI: it takes an element if there
+is one, and otherwise returns null immediately. `features.blocking` makes the client wait, and runs the
+command again when an element may have arrived.
 """
 
 from __future__ import annotations
@@ -55,13 +56,13 @@ def wait_ms(command: Command, args: Args) -> int | None:
 
 
 def time_left_ms(max_ms: int, waited_ms: float, limit_ms: float) -> int:
-    """Return what is left of a timeout after `waited_ms`: at least 1, at most `limit_ms`. 0 is for ever."""
+    """Return the rest of the timeout `max_ms` after `waited_ms`, from 1 to `limit_ms`. 0 means forever."""
     left_ms = min(max_ms - int(waited_ms), limit_ms) if max_ms else limit_ms
     return 0 if left_ms == inf else max(1, int(left_ms))
 
 
 def with_less_time(command: Command, args: Args, waited_ms: float, limit_ms: float = inf) -> Args:
-    """Return a blocking request with the timeout of `time_left_ms`. An invalid one stays as it is."""
+    """Return a blocking request with its timeout reduced by `waited_ms`. An invalid one is unchanged."""
     try:
         max_ms = wait_ms(command, args)
     except CommandError:

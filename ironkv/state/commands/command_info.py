@@ -1,7 +1,8 @@
-"""COMMAND: the commands of the table, their keys, and their documentation from `command_docs.json`.
+"""The handlers of COMMAND and its subcommands, such as COMMAND INFO, COMMAND DOCS and COMMAND GETKEYS.
 
-An entry of that file has the fields of COMMAND DOCS, in the order of its reply, and three more. `tips` and
-`key_spec_notes` (one note per key specification) are parts of COMMAND INFO. `syntax` is for the reference.
+The replies are built from the command table and from the file `command_docs.json`. For each command, that
+file has the fields of COMMAND DOCS, in the order of the reply. It also has `tips` and `key_spec_notes` (one
+note per key specification) for COMMAND INFO, and `syntax` for IronKV's reference pages.
 """
 
 from __future__ import annotations

@@ -18,9 +18,10 @@ def delete(db: Database, key: bytes) -> bool:
 
 
 def expire_at_once(db: Database, key: bytes) -> None:
-    """Delete a key in place of storing a value whose deadline has passed.
+    """Delete a key because a command such as `SET k v EXAT 1` has given it an expiry time in the past.
 
-    As in Redis, the value counts in `expired_keys`. That is how monitoring shows a client's wrong clock.
+    As in Redis, this counts in INFO's `expired_keys`, even if the key did not exist. That lets monitoring
+    reveal a client with a wrong clock.
     """
     counters = db.keyspace.counters
     counters.expired += 1
@@ -29,7 +30,7 @@ def expire_at_once(db: Database, key: bytes) -> None:
 
 
 def remove_empty(db: Database, key: bytes, value: Structure) -> None:
-    """Remove the key of an empty collection (K3)."""
+    """Delete the key of a collection if the collection has become empty."""
     if not value:
         db.remove(key)
         db.publish_event(b"del", key)

@@ -1,7 +1,11 @@
-"""Filled keys: where a write may put elements for which a blocked client waits.
+"""Functions that predict to which keys a write adds elements, so that blocked clients can be served.
 
-The declaration of such a write names one of these functions as `fills=`. Like all hooks, they may get a
-malformed request (`table`).
+When the leader accepts an LPUSH to a list that a BLPOP is waiting for, it logs the pop directly after the
+push, so that no other client can take the element in between. For that, it must know from the arguments alone
+which keys a write *fills*. Each such command names one of these functions as `fills=` in its declaration.
+
+A function gets the request, the index of its database, and the keys that clients are waiting for. It returns
+the number of added elements for each (database, key). It must not raise, even if the request is malformed.
 """
 
 from __future__ import annotations
@@ -55,9 +59,11 @@ def moved(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
 
 
 def swapped(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
-    """Return the awaited keys of both databases of SWAPDB. No other command comes between their attempts.
+    """Return the keys that clients are waiting for in the two databases of a SWAPDB.
 
-    With more than `SWAPPED_MAX` awaited keys it returns none, and the clients are served after the entry.
+    The pops of these clients then directly follow the SWAPDB in the log. If clients wait for more than
+    `SWAPPED_MAX` keys in total, the result is empty, and they are served only after the SWAPDB has been
+    applied.
     """
     if len(awaited) > SWAPPED_MAX:
         return {}

@@ -1,6 +1,7 @@
-"""Deadlines of hash fields: HEXPIRE, HPERSIST, HTTL and their variants, HSETEX, HGETEX and HGETDEL.
+"""Commands for the TTLs of hash fields: HEXPIRE, HPERSIST, HTTL, their variants, HSETEX, HGETEX, HGETDEL.
 
-Redis 7.4 and 8.0 have added these commands. `state.types.field_expiry` has the rules of expiry.
+Redis added these commands in versions 7.4 and 8.0. A field's *deadline* is its absolute expiry time in ms.
+`state.types.field_expiry` explains how fields expire.
 """
 
 from __future__ import annotations
@@ -52,9 +53,10 @@ def _parse_fields(args: Args) -> Args:
 
 
 def _counted(args: Args, at: int, width: int, error_text: str) -> Args:
-    """Return the words after `FIELDS numfields` at position `at`, `width` for each field. Options may follow.
+    """Parse `FIELDS numfields ...`, which starts at `args[at]`, and return the arguments after `numfields`.
 
-    Raises CommandError.
+    Each field takes `width` arguments: 1 for a name, or 2 for a name and a value. Any further arguments are
+    left for the caller. Raises CommandError, with `error_text` if `numfields` is not a valid number.
     """
     end = at + 2 + width * number_between(args[at + 1], 1, INT32_MAX, error_text)
     if end > len(args):
@@ -335,9 +337,11 @@ _CONDITIONS_OF_HSETEX: Final = {
 def _parse_options(
     args: Args, name: str, no_time: bytes, width: int, conditions: dict[bytes, str]
 ) -> _FieldOptions:
-    """Parse options and the fields, in any order. Raises CommandError.
+    """Parse the options and the FIELDS clause of HSETEX or HGETEX, in any order. Raises CommandError.
 
-    `no_time` is the option that excludes an expiry time, and `width` the number of words for each field.
+    `name` is the command's name for error messages. `no_time` is the option that cannot be combined with an
+    expiry time: KEEPTTL or PERSIST. `width` is the number of arguments per field. `conditions` maps options
+    such as FNX to the error for combining them with a conflicting option.
     """
     expiry = None
     at = 2

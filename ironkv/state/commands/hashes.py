@@ -31,9 +31,9 @@ def find_hash(db: Database, key: bytes) -> Hash | None:
 
 
 def find_or_make_hash(db: Database, key: bytes) -> Hash:
-    """Return the hash at a key, created if missing. Raises WrongType.
+    """Return the hash at a key, and create an empty one if the key is missing. Raises WrongType.
 
-    The caller must then set a field, so that the hash does not stay empty (K3).
+    The caller must then set a field, because a database must never contain an empty hash.
     """
     value = db.find(key)
     if value is None:

@@ -1,14 +1,16 @@
-"""Key specifications: the positions of a command's keys and their flags, in the form of COMMAND INFO.
+"""Key specifications: which arguments of a command are keys, and how the command uses each of them.
 
+COMMAND INFO and ACL checks need this information. The concept is that of Redis:
 https://redis.io/docs/latest/develop/reference/key-specs/
 
-Most commands have `keys` and `key_flags`. A command that uses its keys in different ways has `key_specs`
-instead: full specifications, divided by `;`. Each has three fields, as in `2 keynum 0 1 1: RO access`:
+For most commands, the specification is derived from `Command.keys` and `Command.key_flags`. A command that
+uses its keys in different ways has the string `Command.key_specs` instead, with one or more specifications
+separated by `; `. Each has three parts, as in `2 keynum 0 1 1: RO access`:
 
-- its begin: a position, `WORD@n` (after the first WORD from position n on), or `?`
-- its extent: `range last step limit` relative to the begin, `keynum index first step` (the argument at
-  `index` is the number of keys), or `?`
-- the flags of its keys
+- Where the keys begin: an argument index, `WORD@n` (after the first WORD from index n on), or `?` if unknown.
+- How far they extend, relative to that beginning: `range last step limit`, `keynum index first step` (the
+  argument at `index` is the number of keys), or `?` if unknown.
+- After the colon, the flags of these keys.
 """
 
 from __future__ import annotations

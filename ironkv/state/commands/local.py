@@ -1,7 +1,11 @@
-"""The LOCAL commands that need their client or the node. `ironkv.features` has their handlers.
+"""Declarations of the commands that work on the connection or the node, such as PING, CLIENT and INFO.
 
-They are declared here so that the table is complete without a node: offline tools apply ACL rules that name
-them. A container that also has reads or writes is declared with those.
+The handlers of these commands are in `ironkv.features`. Only their names, arities and flags are declared
+here, so that the command table is complete even without a running node. The offline tools need that to apply
+ACL rules that name these commands.
+
+A command such as SCRIPT, which also has subcommands that use the replicated state, is declared with those.
+Only its local subcommands are listed here.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
-"""No-op checks for writes that change nothing if their keys are missing, such as RPOP of an empty queue.
+"""Recognizes writes that change nothing because their keys are missing, such as RPOP of an empty queue.
 
-`server.writes` answers such a request without a log entry. The replies here repeat those of the handlers,
-because a write handler must never run outside of an entry. A test compares the two for every command.
+`server.writes` answers such a request like a read, without a log entry. The command's own handler cannot
+supply the reply, because write handlers must run only while a log entry is applied. So this module duplicates
+those replies, and a test compares the two for every command.
 
-A key that has expired but is still in memory does not count as missing: a DEL of that key removes it from the
-memory and fires the event `expired`, and only an entry may do that.
+A key that has expired but is still in memory does not count as missing. A DEL of that key frees it and fires
+the event `expired`, and that requires a log entry.
 """
 
 from __future__ import annotations

@@ -10,9 +10,11 @@ from ironkv.state.commands.table import Args
 
 
 def numbered_keys(index: int) -> Callable[[Args], list[bytes]]:
-    """Return a function that finds the keys of a command whose `numkeys` is argument `index`.
+    """Return a function that extracts the keys of a command with a `numkeys` argument at `index`.
 
-    Arguments before `index` are keys, too: destinations. The function raises CommandError.
+    The keys are the `numkeys` arguments after that index, preceded by any arguments between the command's
+    name and `numkeys`, such as the destination of ZUNIONSTORE. The function raises CommandError if `numkeys`
+    is invalid.
     """
 
     def find_keys(args: Args) -> list[bytes]:

@@ -1,7 +1,8 @@
-"""Ordering: sorts many elements in short calls.
+"""Sorts large collections without holding the GIL for long.
 
-Sorting a million elements in one call would block the interpreter for seconds, and with it the heartbeats to
-other nodes.
+One call of `sorted` on a million elements would hold the GIL for seconds, so the node could send no
+heartbeats to its peers. `in_order` therefore distributes the elements into buckets, and sorts each bucket
+separately.
 """
 
 from __future__ import annotations

@@ -1,15 +1,18 @@
-"""Glob patterns as Redis matches them (KEYS, SCAN MATCH, PSUBSCRIBE, ACL keys).
+r"""Glob-style patterns as Redis matches them, for KEYS, SCAN MATCH, PSUBSCRIBE and ACL rules.
 
-    *          any bytes, none included          [abc]      one of these
-    ?          any one byte                      [^abc]     one other byte
-    \\x         x itself                          [a-z]      one of a range, in either order
+A pattern can contain these special elements:
 
-The reference is `stringmatchlen` in Redis's util.c, also for odd patterns. An open `[` ends with the
-pattern. `-` before `]` makes a range that ends in `]`. Bytes in a range compare as signed chars, as on x86.
+    *     any bytes, or none      [abc]    one of these bytes
+    ?     any one byte            [^abc]   one byte that is not among these
+    \x    the byte x itself       [a-z]    one byte of a range, whose ends may be in either order
 
-Stars divide a pattern into pieces, and each piece matches a fixed number of bytes. So the leftmost match
-of every piece is sufficient, and the regex engine need not backtrack. Atomic groups tell it so. They make
-`*a*a*a*a*b` as harmless as in Redis, and the engine is far faster than a loop in Python.
+The behaviour equals that of `stringmatchlen` in Redis's util.c, even for odd patterns. An unclosed `[`
+extends to the end of the pattern. In `[a-]`, the `]` is the end of a range. Ranges compare bytes as signed
+chars, as on x86.
+
+A pattern is translated into a regular expression, which is far faster than a loop in Python. Each piece
+between two stars matches a fixed number of bytes, so its leftmost match is always good enough. The expression
+uses atomic groups to rule out backtracking, so a pattern such as `*a*a*a*a*b` cannot take exponential time.
 """
 
 from __future__ import annotations

@@ -75,9 +75,10 @@ class ReplyFuture:
 
 
 class PagedReply:
-    """Base of a result that a query's handler returns in place of a reply, for a client to fetch in pages.
+    """Base class for a query result that the client fetches in pages, through a cursor.
 
-    Only the server knows the client and can keep the result (`Reads.open_cursor`).
+    A command handler returns this object instead of a reply, because a handler does not know the client. The
+    server then stores the result for that client (`Reads.open_cursor`).
     """
 
     __slots__ = ()

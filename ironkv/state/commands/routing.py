@@ -1,11 +1,13 @@
-"""Routing: says where a request of a client without cluster support runs, once its cluster has shards.
+"""Decides which shards must run a request that a client sends to a sharded cluster through the proxy.
 
-The result depends only on the request, and never on the map. So a request that cannot work with its slots on
-different shards is refused even while one shard has them all, and no later move breaks an application.
+The decision depends only on the request, never on which shard currently owns which hash slot. So a request
+whose keys could end up on different shards, such as a RENAME across two slots, is rejected even while one
+shard owns both slots. Moving a slot can therefore never break an application that worked before.
 
-The proxy routes by `classify`, and a shard checks the scripts of its clients by `refusal_in_script`. The
-preflight check asks the same two functions (`modules.shards.node.growth_check`). So a request that it
-has passed is not refused later. Any new reason to refuse a request with shards must be added here.
+The proxy routes requests with `classify`, and a shard checks the commands of scripts with
+`refusal_in_script`. The check that an operator runs before sharding a cluster uses the same two functions
+(`modules.shards.node.growth_check`), so a request that passes that check is not rejected later. For that
+reason, any new rule for rejecting requests in a sharded cluster must be added here.
 """
 
 from __future__ import annotations
@@ -71,14 +73,16 @@ def classify(
     bound_slot: int | None = None,
     direct: bool = False,
 ) -> Placement:
-    """Return where a request runs. A malformed request has no keys, so the first shard gives its error.
+    """Return which shards must run a request, or the error with which it is rejected.
 
-    `in_transaction` says that the request follows MULTI. `bound_slot` is the slot of the first key that the
-    client has watched or queued since its last transaction ended, or None. It binds only WATCH and the queued
-    commands: a client may read other slots between WATCH and MULTI.
+    A malformed request counts as having no keys, and goes to the first shard, which returns its error.
 
-    `direct` asks about a client of Redis Cluster, which has chosen the shard itself. Nothing splits its
-    requests, or sends them to all shards.
+    `in_transaction` says that the request follows MULTI. `bound_slot` is the hash slot of the first key that
+    the client has watched or queued for its current transaction, or None. Further WATCHes and queued commands
+    must use that slot, but other commands between WATCH and MULTI need not.
+
+    Set `direct` for a Redis Cluster client, which connects to a shard without the proxy. Its requests are
+    never split among shards or sent to all of them.
     """
     if (refusal := _refusal_of_shard(command, args)) is not None:
         return _refused(refusal)
@@ -114,11 +118,15 @@ def always_has_one_slot(command: Command) -> bool:
 def refusal_in_script(
     command: Command, args: Args, declared_slot: int | None, *, direct: bool = False
 ) -> CommandError | None:
-    """Return the error for a command that a script calls, or None if it works wherever the slots are.
+    """Return the error for a command that a script may not call in a sharded cluster, or None.
 
-    The declared keys have chosen the shard, and `declared_slot` is None without any. A key of another slot
-    might be on that shard by chance, until a move. So the clients of a proxy get this error from the start.
-    A `direct` client gets it only after such a move, as in Redis Cluster.
+    A script is sent to the shard that owns `declared_slot`, the hash slot of its KEYS (None if it has no
+    KEYS). It may use only keys of that slot. A key of another slot might be on the same shard today, but the
+    script would break when that slot moves. So clients of the proxy always get the error.
+
+    Set `direct` for a Redis Cluster client that connects without the proxy. Its scripts may call commands
+    such as DBSIZE, which see only one shard. For such a client, the caller uses the result only as a warning,
+    because its scripts keep working until the slots move, as in Redis Cluster.
     """
     if (refusal := _refusal_of_shard(command, args)) is not None:
         return refusal

@@ -1,7 +1,8 @@
-"""Slot checks: a shard's errors for keys that it does not serve, and for commands that Redis Cluster lacks.
+"""A shard's errors for keys that it does not serve, and for commands that Redis Cluster does not allow.
 
-The slot gate checks a request when it arrives. These checks are for whatever runs later, when the slot may
-have been frozen: a write that is applied, a deferred read, or a command of a script.
+A request's hash slot is first checked when the request arrives. But the slot may start moving to another
+shard before the request runs. So the functions here check again at that later moment: when a logged write is
+applied, when a read has waited for earlier writes, or when a script calls a command.
 """
 
 from __future__ import annotations
@@ -60,10 +61,11 @@ def refuse_with_shards(db: Database, shard_refusal: ShardRefusal, args: Args) ->
 
 
 def refuse_during_move(db: Database) -> None:
-    """Raise CommandError if slots are moving from or to this shard.
+    """Raise CommandError if hash slots are being moved from or to this shard.
 
-    This is for commands such as FLUSHALL, which change keys without naming them. At the source, the move
-    would not notice the change, and the keys would reappear at the target. At the target, they would be lost.
+    This is for commands such as FLUSHALL, which change keys without naming them. On the source shard, the
+    move would not notice the deletion, and the keys would reappear on the target. On the target shard, the
+    keys that have already arrived would be lost.
     """
     if db.keyspace.slot_ownership is not None and db.keyspace.slot_ownership.is_moving:
         raise CommandError("TRYAGAIN slots of this shard are moving: wait for the moves, or cancel them")

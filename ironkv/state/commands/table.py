@@ -1,21 +1,26 @@
-"""Command table: one `Command` object per command, with all that the server needs to run it.
+"""Command table: one `Command` object per command, with all that the server needs to know about it.
 
-A command is one decorator line and one function:
+A command is defined by one decorator and one handler function:
 
     @command("SETNX", 3, Route.WRITE, "write denyoom fast @string +counts_changes", keys=ONE_KEY)
     def setnx(db: Database, args: Args, now_ms: int) -> Reply: ...
 
-The fields are those of https://redis.io/docs/latest/commands/command/ : `arity` counts the name, and a
-negative one is a minimum. `keys` is (first, last, step), and a negative `last` counts from the end.
-Every fact about a command is a field of `Command`, or one of its `traits`. No other module lists names.
-The documentation of the commands is in `command_docs.json`, which `command_info` reads.
+The arity, flags and keys mean the same as in https://redis.io/docs/latest/commands/command/ : `arity`
+includes the command's name, and a negative arity is a minimum. `keys` is (first, last, step), and a negative
+`last` counts from the end. A word with `+` is a *trait*, which is a flag that only IronKV has (see `traits`).
+Other modules must ask the `Command` object instead of keeping their own lists of command names. The
+documentation for COMMAND DOCS is in `command_docs.json`.
 
-The functions in a `Command` are its hooks: `check`, `level`, `find_keys`, `key_flags_of`, `fills`,
-`size_hint`, `dry_run_when`, `small_form` and `allocates`. A hook must handle every request that has the right
-number of arguments, whether or not `check` has seen the request. Gates look for keys before any check, and
-scripts and migrations have checks of their own. For a malformed request, `fills`, `dry_run_when` and
-`key_flags_of` return any value of their type, and the other hooks may raise CommandError. `tests/rows` checks
-this rule for every command.
+Before the leader logs a write, it may need to measure the write's cost in a *dry run*, on a *draft*: a
+private copy-on-write view of the data. A write with the trait `+plain` needs no dry run, because its cost
+follows from its arguments.
+
+Besides its handler, a `Command` can have *hooks*, which are functions that inspect a request: `check`,
+`level`, `find_keys`, `key_flags_of`, `fills`, `size_hint`, `dry_run_when`, `small_form` and `allocates`. A
+hook may be called before `check` has validated the request, for example to find the keys for an ACL check. So
+it must cope with any request that has the right number of arguments. For a malformed request, `fills`,
+`dry_run_when` and `key_flags_of` may return anything of their type, and the other hooks may raise
+CommandError. `tests/rows` checks this rule for every command.
 """
 
 from __future__ import annotations
@@ -87,9 +92,10 @@ F = TypeVar("F", bound=Handler)
 
 
 class RejectedName(bytes):
-    """Placeholder for the name of a rejected request. `find` raises its error.
+    """A fake command name that stands in for a request that was rejected early, such as by a rate limit.
 
-    So a rejected request takes the path of every other request, and its error reply comes in order.
+    The placeholder stays in the client's queue like any other request, and `find` raises the stored error
+    when its turn comes. So the error reply cannot overtake the replies to earlier requests.
     """
 
     error: CommandError
@@ -106,7 +112,7 @@ class RejectedName(bytes):
 
 
 class WrongArity(CommandError):
-    """A request has the wrong number of arguments. It counts as rejected when the client gets this reply."""
+    """The error for a wrong number of arguments. `usage` counts it as rejected once the reply is sent."""
 
     def __init__(self, text: str, usage: CommandUsage) -> None:
         super().__init__(text)
@@ -360,7 +366,10 @@ class Command(Traits):
         return WrongArity(f"ERR {error_text}", self.usage)
 
     def is_refused_for(self, space_error: NotAvailable | None) -> bool:
-        """Return whether a full disk or memory refuses it. A script is judged by its commands instead."""
+        """Return whether `space_error`, the error for a full disk or memory, applies to this command.
+
+        Full memory does not reject a script as a whole, because each command of the script is checked.
+        """
         return (
             space_error is not None
             and self.adds_data
@@ -404,10 +413,11 @@ class Command(Traits):
 
 
 def _categories(flags: frozenset[str], named: set[str]) -> frozenset[str]:
-    """Return the named ACL categories, and those that the flags imply.
+    """Return a command's ACL categories: those in `named`, plus those that its `flags` imply.
 
-    Redis derives no category from the flags of a module's command, so such a command names all of them.
-    For example, FT.CREATE has the flag `write`, but `+@write` does not allow it.
+    If `named` has a category of a Redis module, the flags imply nothing, as in Redis. For example, FT.CREATE
+    has the flag `write`, but `+@write` does not allow it.
+
     https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/
     """
     if not named.issubset(_CORE_CATEGORIES):
@@ -461,12 +471,18 @@ def command(
     level: Level = 0,
     counterparts: str = "",
 ) -> Callable[[F], F]:
-    """Add the decorated handler to the table. A container must be added before its subcommands.
+    """Return a decorator that adds a command to the table, with the decorated function as its handler.
 
-    `flags`: flags of COMMAND INFO, `@` with each ACL category that no flag implies, and `+` with each trait.
-    `unchecked_size`: number of arguments of a request without options, which needs no `check`.
-    `level`: minimum feature level for a write, so that members of an older version never have to apply it.
-    `Command` describes the other fields.
+    A subcommand is named like `CLIENT|LIST`, and must be added after its parent command.
+
+    - `flags` is a string with the flags of COMMAND INFO, ACL categories such as `@string`, and traits such as
+      `+plain`. Categories that follow from the flags may be omitted.
+    - `check` validates the arguments of a write before it is logged. It is skipped for a request with exactly
+      `unchecked_size` arguments, such as a SET without options.
+    - `level` is the feature level that the cluster must have reached before the write is accepted, so that a
+      node with an older version never has to apply it.
+
+    The attributes of `Command` describe the other parameters.
     """
 
     def enter(handler: F) -> F:
@@ -533,9 +549,11 @@ def cost_of_arguments(word_ns: int, *names: str) -> None:
 
 
 def dry_run_when(*names: str, minimum: int) -> Callable[[Callable[[Args], bool]], Callable[[Args], bool]]:
-    """Add a function that finds the requests of these plain writes that need a dry run after all.
+    """Return a decorator that registers a test for which requests of these writes need a dry run.
 
-    `minimum` is the number of arguments, with the name, from which the function is asked.
+    This is for `+plain` commands, which normally need none, but which can be expensive with some options,
+    such as LPOP with a large count. The test is called only for requests with at least `minimum` arguments,
+    including the name.
     """
 
     def enter(is_metered: Callable[[Args], bool]) -> Callable[[Args], bool]:
@@ -615,9 +633,11 @@ def find(args: Args) -> Command:
 
 
 def logged_handler(args: Args) -> Handler:
-    """Return the handler of a write from a log entry. Raises FatalError if this version cannot apply it.
+    """Return the handler for a write command from a log entry.
 
-    It is not the client's mistake: the leader has checked the write, and other nodes may have applied it.
+    Raises FatalError, which stops this node, if this version does not know the command or cannot apply it. An
+    error reply would be wrong: the leader has accepted the command, and other replicas may have applied it,
+    so this replica would diverge.
     """
     try:
         command = find(args)
@@ -631,9 +651,11 @@ def logged_handler(args: Args) -> Handler:
 
 
 def check_failed(args: Args) -> None:
-    """Raise FatalError if a logged write has failed because this version does not know its form.
+    """After a logged write has returned an error, raise FatalError if its syntax is the cause.
 
-    It is not the client's mistake, because the leader has checked the write.
+    The leader checked the syntax before logging the write. So if the same check fails here, the write must
+    use an option that only a newer version knows. Other replicas may have applied it, so this node must stop
+    instead of diverging.
     """
     try:
         command = find(args)

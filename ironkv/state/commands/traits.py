@@ -1,20 +1,19 @@
-"""Traits: the facts about a command that Redis's flags do not express.
+"""Traits: additional flags of a command, for facts that the flags of Redis do not express.
 
-The declaration of a command names its traits among the flags, each with a leading `+`, as in
-"write denyoom +plain". Other code asks the `Command` object, and keeps no list of command names, which the
-author of a new command could overlook. COMMAND INFO does not show traits. There are two kinds:
+A command's declaration lists its traits among its flags, each with a leading `+`, as in "write denyoom
++plain". Code that treats some commands specially tests a trait instead of keeping a list of command names,
+which the author of a new command could overlook. COMMAND INFO does not show traits.
 
-A *common* trait is read by several modules, or for every request. Such a trait is a field of `Traits`, and so
-an attribute of `Command`: `command.after_pending`.
+A *common* trait is one that several modules test, or that is tested for every request. It is a field of
+`Traits`, and so an attribute of `Command`, such as `command.after_pending`.
 
-Any other trait belongs to the one module that reads it, and is declared and explained there. So a reader of
-GET need not learn about the console:
+Any other trait is declared and explained in the one module that tests it, which keeps this file short:
 
     HARMLESS: Final = OwnTrait("harmless")
-
     if HARMLESS in command.own_traits: ...
 
-`tests/state/commands/test_name_tables.py` finds a trait that nobody declares, such as a misspelled one.
+`tests/state/commands/test_name_tables.py` reports any trait that is used but not declared, such as a
+misspelled one.
 """
 
 from __future__ import annotations
@@ -28,10 +27,10 @@ OwnTrait = NewType("OwnTrait", str)
 
 @dataclass(slots=True, kw_only=True, eq=False, repr=False)
 class Traits:
-    """The common traits. In each description, "the command" is the one that has the trait.
+    """The common traits, as booleans. Each description says what is true of a command that has the trait.
 
-    A prefix says that the trait is only for commands with that route. A WRITE goes through the log, a READ is
-    answered from the replicated state, and a LOCAL command concerns the connection or the node.
+    A description that begins with WRITE or LOCAL applies only to that kind of command. A WRITE goes through
+    the Raft log. A LOCAL command works on the connection or the node instead of the replicated data.
     """
 
     # -- execution
@@ -66,9 +65,9 @@ class Traits:
     `costs.plain_forms` names the options that need a dry run after all.
     """
     ends_entry: bool = False
-    """WRITE: the command changes rules that hold for a whole entry, so it must be the entry's last item.
+    """WRITE: the command must be the last in its log entry, because it changes how entries are applied.
 
-    For example, apply decides at the start of an entry whether to record changes. A SET behind the first
+    For example, a node decides at the start of an entry whether to record changes. A SET after the first
     CHANGEFEED CREATE in the same entry would be missing from the feed.
     """
 
@@ -101,10 +100,10 @@ class Traits:
     """
 
     heads_group: bool = False
-    """LOCAL: if the command fails, the requests behind it must not run.
+    """LOCAL: the command is a header for the following requests, which must not run if it fails.
 
-    This is IRONKV SESSION-RUN. The writes behind a refused one would happen without a receipt, and could
-    happen again after a failover.
+    This is IRONKV SESSION-RUN. If the writes after a rejected header ran, their replies would not be stored,
+    and the sender could repeat them after a failover.
     """
 
     # -- shards

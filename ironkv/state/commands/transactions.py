@@ -1,7 +1,9 @@
-"""EXEC: runs the commands of a transaction, on every replica and on a draft.
+"""EXEC: runs the queued commands of a transaction.
 
-Between MULTI and EXEC, the server only queues requests (`features.transactions`). EXEC is one item of the
-log. So no crash and no change of leader can divide it, and no other command runs in between.
+Between MULTI and EXEC, the server only queues requests (`features.transactions`). At EXEC, all the writes are
+logged as one item of one log entry. So neither a crash nor a change of leader can leave a transaction half
+done, and no other command runs in between. The transaction's reads are not logged, and run only on the
+client's node.
 """
 
 from __future__ import annotations
@@ -82,10 +84,13 @@ def execute(
     parts: Sequence[Part],
     run: Callable[[Database, Args | Unlogged, int], Reply],
 ) -> Reply:
-    """Run a transaction, and return the reply of EXEC. `run` returns the reply to one of its commands.
+    """Run the commands of a transaction in order, and return the reply to EXEC.
 
-    `expires_at_ms` is the earliest deadline of the watched keys, 0 if there is none. From that time on, the
-    transaction does nothing.
+    `parts` are the commands, with an integer wherever the database changes. The callback `run` executes one
+    command and returns its reply.
+
+    `expires_at_ms` is the earliest expiry time of the watched keys, or 0 if there is none. If `now_ms` has
+    reached that time, a watched key has expired, so nothing runs and the reply is a null array.
     """
     if expires_at_ms and expires_at_ms <= now_ms:
         return NULL_ARRAY
@@ -114,9 +119,11 @@ def exec_(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 
 def apply_part(db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
-    """Return the reply to one command of a committed transaction, which may be an error.
+    """Run one command of a committed transaction, and return its reply, which may be an error reply.
 
-    Raises ExpiryNotLogged, and the errors that must stop the node.
+    Raises FatalError, or an error such as MemoryError, if this node must stop to avoid diverging from the
+    other replicas. A read may also raise ExpiryNotLogged, if it depends on a key whose expiry the log does
+    not show yet.
     """
     if type(part) is not list:
         if isinstance(part, Unlogged):

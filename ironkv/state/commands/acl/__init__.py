@@ -1,4 +1,5 @@
-"""ACL commands, users and permissions.
+"""Access control lists: the ACL commands, their rules, and the permission checks.
 
-Read `rules`, then `permissions`, `users` and `acl`. `features.acl` applies them to clients.
+Read `rules`, `permissions`, `users` and `acl`, in that order. `features.acl` enforces the permissions for
+connected clients.
 """

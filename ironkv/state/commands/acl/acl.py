@@ -1,6 +1,7 @@
-"""ACL commands: a change of users is a write. `features.acl.commands` shows them.
+"""The handlers of ACL SETUSER, DELUSER, CAT and GENPASS.
 
-`rules` parses ACL rules, `permissions` checks requests, and `users` checks passwords.
+Users are replicated, so ACL SETUSER and ACL DELUSER go through the log like any other write. The commands
+that display users, such as ACL LIST, are in `features.acl.commands`.
 """
 
 from __future__ import annotations
@@ -69,9 +70,10 @@ def _level_of_setuser(args: Args) -> int:
 
 
 def check_setuser(args: Args) -> None:
-    """Check an ACL SETUSER, and replace passwords in `args` by their hashes. Raises CommandError.
+    """Check an ACL SETUSER, and replace its passwords by their hashes, in place. Raises CommandError.
 
-    The log is kept for long, and other nodes read it, so it must not hold passwords.
+    This runs before the command is logged. The Raft log is stored on every node, so it must never contain a
+    plaintext password.
     """
     if any(byte in b"\t\n\v\f\r \0" for byte in args[2]):
         raise CommandError("ERR Usernames can't contain spaces or null characters")
@@ -99,9 +101,10 @@ def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _check_size(users: dict[bytes, User], user: User) -> None:
-    """Raise CommandError if the users would be too large with this new or changed one.
+    """Raise CommandError if adding or changing `user` would make all users together exceed `USERS_BYTES`.
 
-    The check is part of apply, because only then are the changes in front of this one known.
+    This is checked when the command is applied, and not before it is logged, because earlier changes of users
+    may still be pending at that time.
     """
     known = users.get(user.name)
     if known is not None and user.size <= known.size:

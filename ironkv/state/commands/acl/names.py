@@ -1,7 +1,8 @@
-"""Names that ACL rules may use beyond those of the command table.
+"""Commands and categories that ACL rules may name, although IronKV does not implement them.
 
-Rules are checked when their entry is applied, so these lists are part of the log's meaning. A change of them
-needs a new feature level.
+This lets rules that were written for Redis or Valkey, such as `-migrate`, be used unchanged. Every replica
+validates a rule when it applies ACL SETUSER, so all replicas must have the same lists. Changing the lists
+therefore requires a new feature level, so that the change takes effect only when all nodes are upgraded.
 """
 
 from __future__ import annotations
@@ -48,10 +49,12 @@ ABSENT_MODULES: Final = (
 
 
 def is_absent(name: bytes, level: int) -> bool:
-    """Return whether Redis or Valkey has this command or `@category`, although IronKV may not.
+    """Return whether an ACL rule may use `name` (a command or `@category`) even if IronKV does not know it.
 
-    A prefix no longer counts from the feature level at which IronKV has its commands. Otherwise a rule that
-    denies a misspelled command would be accepted, and leave the real command allowed.
+    That is true for the names in `ABSENT`, and for any name with the prefix of a Redis module that IronKV
+    lacks, such as `ts.`. Once IronKV implements a module's commands at the cluster's feature level `level`,
+    its prefix no longer counts. Otherwise a misspelled rule such as `-bf.addd` would be accepted, and would
+    leave BF.ADD allowed.
     """
     if name in ABSENT:
         return True

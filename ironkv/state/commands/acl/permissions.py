@@ -1,4 +1,9 @@
-"""Permissions: decide whether a user may run a request, and give the error if not."""
+"""Decides whether a user's ACL rules allow a request, and builds the NOPERM error if not.
+
+As in Redis, a user has one or more *selectors*, each with its own rules for commands, keys and channels. A
+request is allowed if a single selector allows all of it. The *uses* of a key are the permissions that a
+command needs for it: READ, WRITE or both.
+"""
 
 from __future__ import annotations
 
@@ -124,9 +129,11 @@ class Rules:
         return None
 
     def forbidden_prefix(self, prefixes: Sequence[bytes], uses: int) -> bytes | None:
-        """Return the first prefix of an index that has keys which the selector does not allow, or None.
+        """Return the first key prefix of a search index that this selector does not fully allow, or None.
 
-        As in Redis, only a pattern that is a prefix and a star counts.
+        `uses` is the access that is needed for all keys with these `prefixes`. As in Redis, only a pattern
+        that is a plain prefix followed by a star can allow that: `user:*` covers the prefix `user:eu:`, but
+        `u?er:*` does not.
         """
         if self._selector.all_keys or any(
             pattern == b"*" and granted & uses == uses for granted, pattern in self._selector.keys
@@ -148,9 +155,10 @@ class Rules:
         )
 
     def forbidden_channel(self, channels: Sequence[bytes], *, patterns: bool) -> int | None:
-        """Return the index of the first channel that is not allowed, or None.
+        """Return the index of the first of `channels` that this selector does not allow, or None.
 
-        A pattern to subscribe to must be among the selector's patterns literally.
+        Set `patterns` for PSUBSCRIBE. As in Redis, each requested pattern must then be identical to one of
+        the selector's patterns, instead of merely matching it.
         """
         if self._selector.all_channels:
             return None
@@ -203,9 +211,10 @@ class Permissions:
         return tuple(prefix for rules in self._selectors for prefix in rules.prefixes(command, uses))
 
     def denial(self, command: Command, args: Args) -> Denial | None:
-        """Return why the request is denied, or None.
+        """Return why the user may not run a request, or None if the request is allowed.
 
-        The reason is that of the selector that passes most checks.
+        If the user has several selectors, the reason comes from the one that passed the most checks, in the
+        order command, keys, channels.
         """
         user = self.user
         if self._is_unrestricted:
@@ -239,10 +248,10 @@ class Permissions:
         return Denial(user.name, Reason.COMMAND, command.lower_name.encode())
 
     def index_denial(self, command: Command, args: Args, tables: Tables) -> Denial | None:
-        """Return why the user may not use the index of a request that `uses_index`, or None.
+        """Return why the user may not run a command on a search index, such as FT.SEARCH, or None.
 
-        Such a request names no keys, but shows or deletes all keys with the index's prefixes. So one selector
-        must allow both the command and all these keys.
+        Such a request names no keys, but can read or delete any key with one of the index's prefixes. So one
+        selector must allow both the command and all keys with these prefixes.
         """
         assert command.find_prefixes is not None
         try:
@@ -330,9 +339,10 @@ def _declared_keys(command: Command, uses: int, args: Args) -> Sequence[tuple[by
 
 @lru_cache(1024)
 def _uses(flags: tuple[str, ...]) -> int:
-    """Return the permissions that key flags require: READ, WRITE, both or 0.
+    """Return the permissions that a key with these key-spec flags requires: READ, WRITE, both or 0.
 
-    0 is for commands such as EXISTS, which do not access the value. They need any permission for the key.
+    The result is 0 for commands such as EXISTS, which do not access the value. Either permission for the key
+    is then enough.
     """
     return READ * ("access" in flags) | WRITE * (not _CHANGES.isdisjoint(flags))
 

@@ -1,6 +1,8 @@
-"""ACL rules: parsing of the arguments of ACL SETUSER, such as `on`, `>password`, `~key*`, `+@read`, `(…)`.
+"""Parses the rules of ACL SETUSER, such as `on`, `>password`, `~key*`, `+@read` and `(…)`.
 
-A user keeps its command rules as given, without those that a later rule overrides. Redis 7.2 does the same.
+As in Redis 7.2, a user's command rules are stored as a list, in the order given, and the last matching rule
+decides. Adding a rule removes earlier ones for the same name: for example, `-get` replaces `+get`.
+
 https://redis.io/docs/latest/commands/acl-setuser/
 """
 
@@ -62,10 +64,10 @@ def without_passwords(words: list[bytes]) -> list[bytes]:
 
 
 def _without_password_in(word: bytes) -> bytes:
-    """Return a rule with hashes in place of passwords.
+    """Return an ACL rule with any plaintext password in it replaced by its hash.
 
-    A selector cannot have passwords, so a rule with one fails. It fails only when it is applied, and
-    therefore gets into the log.
+    This also covers a password inside a selector, as in `(>secret)`. Such a rule is invalid, but the error is
+    found only when the command is applied, and by then the rule is already in the log.
     """
     if word[:1] != b"(":
         return _as_hash(word)
@@ -102,9 +104,10 @@ def merged(words: list[bytes]) -> list[bytes]:
 
 
 def changed(user: User, words: Iterable[bytes], level: int) -> User:
-    """Return a user with all rules applied. Raises CommandError, which names the first invalid rule.
+    """Return a copy of `user` with the ACL rules in `words` applied in order.
 
-    `level` is the cluster's feature level, on which the known commands and categories depend.
+    Raises CommandError, which names the first invalid rule. `level` is the cluster's feature level. It
+    decides which commands and categories the rules may name.
     """
     for word in words:
         try:
@@ -212,10 +215,11 @@ def _with_channel(selector: Selector, pattern: bytes) -> Selector:
 
 
 def level_of(words: Iterable[bytes]) -> int:
-    """Return the feature level from which all nodes know the commands that these rules name.
+    """Return the lowest feature level at which all nodes know the commands that these ACL rules name.
 
-    The leader checks this before it logs the rules. Apply cannot: version 0.5.0 has accepted some of them
-    at a lower level, and a replay that refused one could give a revoked right back.
+    The leader rejects ACL SETUSER before logging it if the cluster is below that level. The check must not be
+    repeated when the command is applied. Version 0.5.0 logged some of these rules at a lower level, and
+    rejecting such a command during a replay could restore a permission that it had revoked.
     """
     level = 0
     for word in words:
@@ -237,10 +241,11 @@ def _level_of_name(name: bytes) -> int:
 
 
 def _check_level(word: bytes, level: int) -> None:
-    """Refuse a rule that names a command or a category above the feature level.
+    """Raise InvalidRule if a rule names a command or category of a data type above the feature level.
 
-    An older version refuses it as unknown. So must this one, or the replicas would have different users
-    during an upgrade, and so would a replay of the log that the older version has written.
+    During a rolling upgrade, nodes with an older version reject such a rule as unknown. This version must do
+    the same, or replicas would end up with different users. The same applies when it replays a log that the
+    older version has written.
     """
     if word[1:2] == b"@":
         categories = frozenset([decode_text(word[2:])])

@@ -1,8 +1,9 @@
-"""Users: password checks, and the ACL log of this node.
+"""Looks up users and checks their passwords, and keeps this node's ACL LOG.
 
-Users are part of the replicated state (`Tables.users`). At first, the default user needs no password. While
-that is so, a node with the setting `requirepass` asks for the password in the setting. Likewise, the
-users of a node's ACL file apply while the state has no users at all.
+Users are part of the replicated state (`Tables.users`), but a node's own configuration provides two
+fallbacks. While the default user has no password, as in a new cluster, the node requires the password from
+its `requirepass` setting, if there is one. And while the replicated state has no users at all, the node uses
+the users from its ACL file.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""Parameters of CONFIG GET and CONFIG SET: those of `config.parameters`, and those that are not settings.
+"""The table of all parameters that CONFIG GET and CONFIG SET know.
 
-Threshold    an encoding limit: it belongs to the cluster and changes through the log
-Password     the default user's password, which also belongs to the cluster
-Fixed        a value that IronKV cannot change: CONFIG SET accepts only that value
+Most parameters map to a setting of the node, and come from `config.parameters`. This file adds three other
+kinds:
+
+    Threshold    an encoding limit, such as hash-max-listpack-entries, which is replicated to all nodes
+    Password     `requirepass`, the password of the default user, which is replicated too
+    Fixed        a value that IronKV cannot change, such as `appendonly yes`. CONFIG SET accepts only that.
 """
 
 from __future__ import annotations

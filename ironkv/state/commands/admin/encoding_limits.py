@@ -1,8 +1,8 @@
-"""IRONKV THRESHOLDS: the log entry with which CONFIG SET changes encoding limits.
+"""IRONKV THRESHOLDS: the internal command that is logged when CONFIG SET changes an encoding limit.
 
-An encoding limit is the size above which Redis uses another encoding for a value. Replicas must agree on the
-encodings, so these parameters belong to the cluster and not to a node
-(`state.tables.encoding_limits`).
+An encoding limit, such as hash-max-listpack-entries, is the size at which a value changes its encoding. All
+replicas must choose the same encodings, so these parameters are replicated instead of being settings of one
+node (`state.tables.encoding_limits`).
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""MODULE: names the modules of Redis whose commands are built in. IronKV cannot load any.
+"""MODULE LIST: reports the Redis modules whose commands IronKV has built in, such as JSON.
 
-Libraries look for these modules, in MODULE LIST, HELLO or INFO, before they send the commands of one.
+IronKV cannot load modules. It lists these because client libraries look for a module in MODULE LIST, HELLO or
+INFO before they use its commands.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""IRONKV CONFIG: the log entry with which CONFIG SET changes notify-keyspace-events.
+"""IRONKV CONFIG: the internal command that is logged when CONFIG SET changes notify-keyspace-events.
 
-The entry also carries the encoding limits of the same CONFIG SET, so that all parameters change or none.
-Limits alone are logged as IRONKV THRESHOLDS.
+That parameter is replicated to all nodes. If the same CONFIG SET also changes encoding limits, such as
+hash-max-listpack-entries, this command includes them, so that the change is atomic. A CONFIG SET that changes
+only encoding limits is logged as IRONKV THRESHOLDS instead.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ EVENTS: Final = b"notify-keyspace-events"
 
 
 def parse_shared_config(args: Args) -> tuple[str | None, Args]:
-    """Parse IRONKV CONFIG. Raises CommandError.
+    """Parse the arguments of IRONKV CONFIG. Raises CommandError.
 
-    Returns the letters of the event classes, or None, and the pairs of encoding limits and their values.
+    Return (the new value of notify-keyspace-events or None, the encoding limits as a flat list of names and
+    values).
     """
     if len(args) % 2:
         raise CommandError("ERR wrong number of arguments for 'ironkv|config' command")

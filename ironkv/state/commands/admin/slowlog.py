@@ -1,6 +1,7 @@
-"""Command logs: the commands with a long execution time, and those with a large request or reply.
+"""The logs behind SLOWLOG and COMMANDLOG: slow commands, large requests and large replies.
 
-Waiting for the log or the disk does not count as execution time.
+A command counts as slow by its own execution time. The time spent waiting for replication or for the disk is
+not included.
 """
 
 from __future__ import annotations

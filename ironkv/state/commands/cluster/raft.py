@@ -1,6 +1,7 @@
-"""Checks of the membership requests RAFT ADD, PROMOTE, REMOVE and TRANSFER.
+"""Validates the arguments of the membership commands RAFT ADD, PROMOTE, REMOVE and TRANSFER.
 
-The node that receives such a request checks it, and the leader checks it again after it was passed on.
+The node that receives such a command from a client validates it. If that node forwards the command, the
+leader validates it again.
 """
 
 from __future__ import annotations
@@ -44,9 +45,10 @@ def _check_address(words: Args) -> None:
 
 
 def _may_be_host(host: bytes) -> bool:
-    """Return whether these bytes are usable as a host name or address.
+    """Return whether `host` is plausible as a host name or IP address.
 
-    The host goes into the log. From there every node passes it to the resolver, and shows it to clients.
+    A bad value must be rejected before it is logged, because every node would then pass it to the DNS
+    resolver and show it to clients.
     """
     try:
         text = host.decode()

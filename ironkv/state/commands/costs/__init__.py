@@ -1,10 +1,12 @@
-"""Costs: the CPU time (called *work*) and the memory that a request needs.
+"""Estimates and measures the CPU time (called *work*) and the memory that a request needs.
+
+Every replica must apply a committed write, however expensive it is. So the leader has to know the cost before
+it logs the write. For a *plain* write, such as SET, the cost follows from the arguments. Any other write is
+first measured in a dry run, on a private copy-on-write view of the data. Read `model`, `plain_forms`,
+`write_meter` and `allocations`, in that order.
+
+A read needs no estimate, because a timer can abort it (`server.read_timer`). For reads, `size_hints` only
+decides how many may run together with one log entry, and `meter` limits the size of a transaction's replies.
 
 Costs only decide whether and when a request runs. They never influence how a committed entry is applied.
-
-A read is timed while it runs (`server.read_timer`). `size_hints` only decides how many reads share an entry,
-and `meter` limits the size of a transaction's replies.
-
-A write is measured in a dry run on a draft, unless it is *plain*, which means that the cost follows from the
-arguments. For writes, read `model`, `plain_forms`, `write_meter` and `allocations`, in that order.
 """

@@ -1,9 +1,13 @@
-"""Plain forms: decide for each request whether it needs a dry run, if the command alone does not tell.
+"""Decides from a request's arguments whether the leader must measure the write in a dry run.
 
-    dry_run_when    A `+plain` write needs a dry run after all with some options, such as a large count.
-    small_form_of   Any other write can skip its dry run if both the request and the value are small.
+By default, a command with the trait `+plain` never gets a dry run, and any other write always does. The
+functions here register the exceptions:
 
-Each function must handle any request with the right number of arguments. A small form may raise CommandError.
+    dry_run_when    A `+plain` write needs a dry run with some options, such as a large count.
+    small_form_of   Another write can skip its dry run if both the request and the stored value are small.
+
+Each function must cope with any request that has the right number of arguments. Only a function for
+`small_form_of` may raise CommandError.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
-"""Size hints: about how many elements a read visits. A hint never refuses anything.
+"""Size hints: rough estimates of how many elements a read command visits. They never reject a request.
 
-A read behind a client's writes joins their entry, and the reads of one entry share one limit of time. So in a
-pipeline of a SET and 30 KEYS, the last ones would fail. A read with a large hint waits for the writes
-instead, and then has the whole limit for itself.
+If a read follows its client's writes in a pipeline, it normally runs while the log entry with those writes is
+applied. All reads of one entry share one time limit, so after a SET and 30 KEYS commands, the last KEYS would
+time out. To avoid that, a read with a large hint waits until the writes are applied, and then runs with a
+time limit of its own.
 
-A hint may be wrong by a factor of ten. But a short range must not count the size of its key: each
-`LRANGE 0 9` of a long list would then fill a whole entry.
+A hint may be wrong by a factor of ten. But the hint for a short range must not be the size of the whole
+value, or each `LRANGE k 0 9` of a long list would be treated as an expensive read.
 """
 
 from __future__ import annotations

@@ -47,8 +47,8 @@ class GeoSearch:
     def parse_options(self, words: list[bytes], special: Callable[[bytes, list[bytes]], int]) -> None:
         """Parse [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]. Raises CommandError.
 
-        `special` parses all other options. It receives an option and the words after it, and returns how many
-        of these words it used.
+        Any other option, such as BYRADIUS or STORE, is passed to the callback `special`, together with up to
+        three following arguments. The callback returns how many of those arguments it has consumed.
         """
         at = 0
         while at < len(words):
@@ -216,9 +216,10 @@ def _run(db: Database, zset: SortedSet | None, search: GeoSearch, event: bytes) 
 
 
 def _found(zset: SortedSet, search: GeoSearch, *, sure: bool) -> list[Found]:
-    """Return the places within the area.
+    """Return the members of `zset` that lie in the search area, sorted and limited as `search` asks.
 
-    With `sure`, distances come from `portable_math`, so that every replica finds the same places.
+    Set `sure` if the result will be stored. Distances are then computed with `portable_math` instead of the C
+    library, whose rounding differs between machines, so that all replicas store the same result.
     """
     center = search.center
     if isinstance(center, bytes):

@@ -21,9 +21,10 @@ from ironkv.state.types.value_types import type_of
 
 @command("DUMP", 2, Route.READ, "readonly @keyspace", keys=ONE_KEY)
 def dump(db: Database, args: Args, now_ms: int) -> Reply:
-    """Return a value in RDB version 10, which Redis 7.0 and later can restore: DUMP key.
+    """Serialize a key's value: DUMP key.
 
-    A hash with field deadlines needs version 12, that of Redis 7.4.
+    The payload has RDB version 10, which Redis 7.0 and later can restore. A hash with field TTLs gets version
+    12 instead, which needs Redis 7.4.
     """
     value = db.find(args[1])
     return None if value is None else payload.dump(value)
@@ -50,10 +51,10 @@ class RestoreOptions(NamedTuple):
 
 
 def parse_restore(args: Args) -> RestoreOptions:
-    """Parse RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME s] [FREQ n] -> options.
+    """Parse the TTL and the options of RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME s] [FREQ n].
 
-    The payload is not checked here, because the error for an existing key comes first. Every replica finds
-    the same error in the payload later.
+    Raises CommandError. The payload is checked later, by the handler, because Redis reports BUSYKEY for an
+    existing key before it reports a bad payload.
     """
     replace = is_absolute = False
     idle_s = frequency = None

@@ -1,6 +1,6 @@
-"""Commands for keys of any type: delete, rename, copy, move and test them, and clear databases.
+"""Commands for keys of any type, such as DEL, EXISTS, RENAME, COPY and MOVE, and those such as FLUSHDB.
 
-Deadlines are in `expire`, KEYS and SCAN in `scan`, OBJECT in `object_info`.
+EXPIRE and TTL are in `expire`, KEYS and SCAN are in `scan`, and OBJECT is in `object_info`.
 """
 
 from __future__ import annotations
@@ -68,9 +68,9 @@ def exists(db: Database, args: Args, now_ms: int) -> Reply:
 
 @command("TOUCH", -2, Route.READ, "readonly fast @keyspace +splits", keys=ALL_KEYS, key_flags="RO")
 def touch(db: Database, args: Args, now_ms: int) -> Reply:
-    """Record a use of keys, and count those that exist: TOUCH key [key ...].
+    """Mark keys as recently used, and return how many of them exist: TOUCH key [key ...].
 
-    The use counts also if the client has set CLIENT NO-TOUCH.
+    Unlike other commands, TOUCH updates the LRU or LFU data even after CLIENT NO-TOUCH ON.
     """
     there = [key for key in args[1:] if db.peek(key) is not None]
     if db.accesses is not None:
@@ -233,9 +233,10 @@ def move(db: Database, args: Args, now_ms: int) -> Reply:
 def _carry(
     source: Database, key: bytes, target: Database, new_key: bytes, *, twice: bool = False
 ) -> Value | None:
-    """Store the live value at `key` and its deadline under a new key, and return the value that it replaces.
+    """Store the value and TTL of `key` in `source` as `new_key` in `target`, for RENAME, MOVE or COPY.
 
-    With `twice`, the value is copied, because the source keeps it.
+    Return the previous value of `new_key`, or None. `key` must exist, and is not deleted here. With `twice`,
+    the new key gets a copy of the value, so that both keys can remain.
     """
     value = source.find(key)
     deadline_ms = source.deadline(key)

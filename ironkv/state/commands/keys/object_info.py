@@ -44,7 +44,7 @@ REFCOUNT <key>
 def object_encoding(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the encoding of a value: OBJECT ENCODING key.
 
-    For a string, this is the encoding that Redis would choose for a new value.
+    A string's encoding is derived from its current contents, as if it had just been stored with SET.
     """
     value = db.peek(args[2])
     return None if value is None else encoding(value)
@@ -60,7 +60,8 @@ def object_refcount(db: Database, args: Args, now_ms: int) -> Reply:
 def object_idletime(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the seconds since the last use of a key: OBJECT IDLETIME key.
 
-    This is 0 while the database has no LRU policy, because only these policies need the time.
+    Access times are tracked only under an LRU or LRM eviction policy. Under an LFU policy the command fails,
+    as in Redis, and under any other policy the reply is 0.
     """
     if db.peek(args[2]) is None:
         return None

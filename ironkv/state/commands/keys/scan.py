@@ -1,28 +1,28 @@
-"""KEYS and SCAN.
+"""The handlers of KEYS and SCAN.
 
-A SCAN cursor consists of a slot and the number of its keys, the oldest ones, that remain (0 means all of
-them):
+SCAN visits the hash slots in ascending order. Each slot is a dict that keeps its keys in insertion order, and
+SCAN walks through it from the newest key to the oldest. The cursor holds the slot, and the number of its keys
+that remain to be visited (0 means all):
 
     cursor = remaining << 14 | slot
 
-A slot's dict keeps the order in which keys were added (K4). SCAN walks from the newest key to the oldest.
-When a key is removed, the keys after it move one place towards the start. So SCAN may return some keys twice,
-but it skips none. A new key takes its place at the end, which the walk has already passed. So SCAN returns
-every key that exists from the first call to the last, and the server remembers nothing between calls.
+Deleting a key moves the newer keys one place towards the unvisited part, so SCAN may return a key twice, but
+never skips one. A new key is added at the end, which was already visited. So SCAN returns every key that
+exists during the whole iteration, and the server keeps no state between calls.
 
-Each call must count through the slot up to its cursor, and also passes the places of the keys that the client
-has deleted meanwhile. With a million keys under one hash tag, that would make a scan quadratic. So a call
-that continues within a large slot returns a share of it, even if that exceeds COUNT, which is only a hint.
+A dict has no access by position, so each call must step through the slot up to its cursor. With a million
+keys under one hash tag, a full scan would take quadratic time. So within a large slot, a call may return more
+keys than COUNT asks for.
 
-In front of shards, the proxy sends a cursor to the owner of its slot. That node answers with `ROUTED_SCAN`,
-which stops at the first slot that the shard does not serve. A move changes the order within a slot, because
-keys that change meanwhile are stored again at its end. So such a cursor also has a mark of the map's version,
-and the slot begins anew under another version:
+In a sharded cluster, the proxy sends each call to the shard that owns the cursor's slot. That shard runs
+`ROUTED_SCAN`, which stops at the first slot of another shard. Moving a slot to another shard can reorder its
+keys, which invalidates `remaining`. So these cursors also have a *mark*, which is derived from the version of
+the slot map. If the mark is outdated, the scan of that slot starts again:
 
     cursor = mark << 40 | remaining << 14 | slot
 
-It has 53 bits, and so is exact as a double. If the cluster loses its map, the mark makes `remaining` exceed
-every slot, which also begins the slot anew.
+Such a cursor has at most 53 bits, so clients can hold it in a double. If the cluster stops being sharded, the
+mark is read as part of a huge `remaining`, which also starts the slot again.
 """
 
 from __future__ import annotations

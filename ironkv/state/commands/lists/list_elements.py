@@ -43,9 +43,9 @@ def _from_start(index: int, size: int) -> int | None:
 
 
 def span(start: int, end: int, size: int) -> tuple[int, int]:
-    """Return (start, stop) for an inclusive range within `size` elements; (0, 0) if it is empty.
+    """Convert an inclusive range, as in LRANGE, to slice bounds (start, stop) within `size` elements.
 
-    Negative ends count from the end of the collection.
+    A negative index counts from the end. An empty range gives (0, 0).
     """
     if start < 0:
         start = max(0, start + size)

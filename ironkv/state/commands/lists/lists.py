@@ -260,11 +260,12 @@ def parse_lmovem(args: Args) -> MoveRequest:
     fills=fills.second_key,
 )
 def lmovem(db: Database, args: Args, now_ms: int) -> Reply:
-    """Move elements to another list, and return them in their order there.
+    """Move several elements to another list, and return them in the order that they have there.
 
     LMOVEM source destination (LEFT | RIGHT) (LEFT | RIGHT) [(COUNT count | EXACTLY count) (OBO | BULK)]
 
-    OBO moves them one by one, as many calls of LMOVE do. BULK keeps their order.
+    COUNT moves up to `count` elements, and EXACTLY moves nothing if there are fewer. OBO moves the elements
+    one by one, like repeated calls of LMOVE. BULK keeps the order that they had in the source.
     """
     request = parse_lmovem(args)
     items = list_at(db, args[1])

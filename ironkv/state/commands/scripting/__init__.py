@@ -1,5 +1,9 @@
-"""Script and function commands.
+"""The commands for Lua scripts and functions, such as EVAL, FCALL, SCRIPT and FUNCTION.
 
-Read `eval`, then `redis_call` (a script's commands) and `effects` (what the log holds in its place).
-`fcall` and `function_libraries` do the same for functions. `lua_state` holds the interpreter of a node.
+Reading order
+    eval                        EVAL and SCRIPT
+    redis_call                  runs the commands that a script calls
+    effects                     how the writes of a script are logged and applied
+    fcall, function_libraries   FCALL and FUNCTION
+    lua_state                   holds the node's Lua interpreter
 """

@@ -20,9 +20,10 @@ class _Total:
 
 
 class CallStats:
-    """Command calls that INFO does not count yet. Only one thread at a time may use an instance.
+    """Buffers the statistics of commands that scripts have called, until `publish` adds them to INFO.
 
-    A call only appends to lists. Adding up many records together costs much less for each of them.
+    For speed, recording a call only appends to lists, and the records are added up later in bulk. Only one
+    thread at a time may use an instance.
     """
 
     __slots__ = ("_totals", "commands", "failed", "seconds")

@@ -1,12 +1,15 @@
-"""Effects: changes by scripts and by the leader itself, as the log holds them and every replica applies them.
+"""Effects: changes that the leader has already worked out, and that the replicas only have to repeat.
 
-    ["EFFECTS", [item, …]]     item = [name, arg, …]   a write, or one of `HANDLERS`
-                                    | int              index of the database for the following items
+The log gets the writes of a script as effects, instead of the script itself. Changes that the leader decides
+by itself, such as evictions, are effects too. In a log entry, they have this form:
 
-The leader has run the same commands on a draft of the same state, with the same time. So if a command fails
-here, the state of this replica or of the leader is wrong, or IronKV has a bug. Every replica that meets such
-a failure skips that command and applies the others. `replication.comparison` then finds out whose state is
-right.
+    ["EFFECTS", [item, …]]     item = [name, arg, …]   a write command, or an internal one from `HANDLERS`
+                                    | int              selects the database for the following items
+
+A script's writes have already succeeded on the leader, on a private copy of the same data and with the same
+timestamp. So if one fails when it is applied, either this replica or the leader has wrong data, or IronKV has
+a bug. The replica skips that command and applies the others. `replication.comparison` then finds out whose
+data is correct.
 """
 
 from __future__ import annotations
@@ -51,10 +54,11 @@ class EffectsFailed(Exception):
 
 
 def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply the effects of a script.
+    """Apply an EFFECTS item from the log, by running each of its commands.
 
-    Raises EffectsFailed after the last effect. Raises FatalError and `LOCAL_FAILURES` at once, because these
-    say nothing about the state.
+    If some commands fail, the others still run, and EffectsFailed is raised at the end. FatalError and errors
+    such as MemoryError (`LOCAL_FAILURES`) are raised immediately instead, because they are problems of this
+    node and not a sign of wrong data.
     """
     keyspace = db.keyspace
     failed = 0
@@ -178,9 +182,9 @@ def _evict(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 
 def _evict_volatile(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply [EVICT-VOLATILE, key, …]: as EVICT, but keep the keys that have no deadline any more.
+    """Apply [EVICT-VOLATILE, key, …], which evicts only those of the keys that still have a TTL.
 
-    The leader cannot know that a script before this entry removes a deadline.
+    The TTL is checked again here, because a script may have removed it after the leader chose the key.
     """
     return _evict(db, [EVICT, *(key for key in item[1:] if db.deadline(key) is not None)], now_ms)
 
@@ -192,9 +196,9 @@ def _deliver(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 
 def _open_session(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply [SESSION-OPEN, id, maximum bytes of a kept reply, user].
+    """Apply [SESSION-OPEN, session id, maximum bytes of a stored reply, user] (see `tables.sessions`).
 
-    The user is missing for the session of a member.
+    The user is omitted if a follower opens the session.
     """
     with db.keyspace.tables.changing(Tables.sessions) as sessions:
         sessions.open(*item[1:])

@@ -1,10 +1,10 @@
-"""EVAL commands: Lua scripts and their cache.
+"""The handlers of EVAL, EVALSHA and SCRIPT.
 
-`redis_call` runs the commands that a script calls, and the package `ironkv.state.lua` runs Lua.
+A script that may write runs only once, on the leader, and the log gets its writes instead of the script
+(`features.scripts`). A read-only script runs on the node that answers the request. The script cache is
+replicated, so EVALSHA finds a script either on every node or on none.
 
-A script runs once, on the leader, before its entry is proposed (`features.scripts`). A read-only script
-runs on the node that replies. The script cache is replicated, so EVALSHA finds a script on every node or on
-none.
+`redis_call` runs the commands that a script calls, and the package `ironkv.state.lua` runs the Lua code.
 """
 
 from __future__ import annotations
@@ -53,11 +53,11 @@ class Script(NamedTuple):
 
 
 def cached_by_text(parse: Callable[[*Given], T]) -> Callable[[*Given], T]:
-    """Keep the results of a function whose last argument is the text of a script or a library.
+    """Return a cached version of `parse`, whose last argument is the text of a script or library.
 
-    The cache also holds texts that the state has refused or dropped, so the state's limits do not bound it,
-    and `KNOWN_SCRIPTS` of the longest texts would take gigabytes. So the cache is cleared whenever
-    `KNOWN_BYTES` have been added. A hit stays inside `lru_cache`, and runs no Python code.
+    The cache has up to `KNOWN_SCRIPTS` entries. With the longest allowed texts, these could take gigabytes,
+    and the limits of the replicated script cache do not help, because rejected and flushed scripts are cached
+    here too. So the whole cache is cleared each time that `KNOWN_BYTES` of text have been added.
     """
     added = 0
 
@@ -146,9 +146,13 @@ def commands_for(
     now_ms: int,
     read_only: bool,
 ) -> ScriptCommands:
-    """Return the commands that a script or function with these flags and declared keys may call.
+    """Check that a script or function may start, and return the object that executes its `redis.call`s.
 
-    Raises CommandError if it must not run, and Abandoned if it must run on the leader.
+    `flags` are those of the script's `#!lua` line or of the function, or None for a script without that line.
+    `keys` are its KEYS, and `read_only` is set for commands such as EVAL_RO.
+
+    Raises CommandError if the flags forbid running it, for example when memory is full. Raises Abandoned if
+    this node is a follower and the flags say that the script may write, so that it must run on the leader.
     """
     if flags is not None and "no-cluster" in flags:
         refusal = CommandError("ERR Can not run script on cluster, 'no-cluster' flag is set.")

@@ -25,9 +25,9 @@ def _numkeys(args: Args) -> int:
 
 
 def keys_of_call(args: Args) -> Sequence[bytes]:
-    """Return the keys that the caller declares, or none if their number is wrong.
+    """Return the keys of an FCALL request, or no keys if its `numkeys` is invalid.
 
-    Redis reports a missing function before a wrong number. So the handler checks both.
+    The error for `numkeys` is left to the handler, because Redis first reports an unknown function.
     """
     try:
         return args[3 : 3 + _numkeys(args)]

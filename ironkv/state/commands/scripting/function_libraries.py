@@ -1,7 +1,8 @@
-"""FUNCTION commands: load, list and delete libraries of functions, which `state.tables.libraries` holds.
+"""The handlers of FUNCTION LOAD, LIST, DELETE and related commands.
 
-The leader runs a library's code once, when it is loaded. It logs the text with the functions that the code
-registered.
+When a library is loaded, only the leader runs its code. The log entry then holds the library's text together
+with the list of functions that the code has registered, so the other replicas need not run Lua to apply it.
+The libraries are stored in `state.tables.libraries`.
 """
 
 from __future__ import annotations
@@ -113,9 +114,11 @@ def library_exists(name: bytes) -> CommandError:
 
 
 def _is_repeated(db: Database, text: bytes) -> bool:
-    """Return whether a sharded cluster has this very library.
+    """Return whether this cluster is a shard, and already has a library with exactly this text.
 
-    Clients send a change of functions to every shard, but here the first of these requests changes all.
+    Redis Cluster clients send FUNCTION LOAD to every shard. In IronKV, the first of these requests already
+    loads the library on all shards. So the other requests must succeed instead of reporting that the library
+    exists.
     """
     return db.keyspace.slot_ownership is not None and any(
         each.text == text for each in db.keyspace.tables.libraries
@@ -189,9 +192,9 @@ RESTORE <PAYLOAD> [FLUSH|APPEND|REPLACE]
 
 
 def parse_load(args: Args) -> bool:
-    """Return whether a FUNCTION LOAD has the option REPLACE. Raises CommandError.
+    """Return whether a FUNCTION LOAD has the option REPLACE. Raises CommandError for any other option.
 
-    The leader finds errors in the code when it runs the code.
+    The library's code is not checked here, but later, when the leader runs it.
     """
     for word in args[2:-1]:
         if word.upper() != b"REPLACE":

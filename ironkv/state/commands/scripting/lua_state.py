@@ -9,9 +9,9 @@ from ironkv.state.lua.interpreter import Interpreter
 
 
 class LuaState:
-    """Owner of an interpreter, which holds compiled scripts and the variables of libraries.
+    """Holds a node's Lua interpreter, with its compiled scripts, and creates it on first use.
 
-    Building an interpreter takes 4 ms, so a tool or a test that runs no script does not build one.
+    Creating an interpreter takes 4 ms, which a tool or a test that runs no script should not have to pay.
     """
 
     @cached_property

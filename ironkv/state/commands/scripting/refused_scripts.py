@@ -1,7 +1,8 @@
-"""Two obsolete writes, which change the table of refused scripts.
+"""The obsolete commands IRONKV REFUSE-SCRIPT and IRONKV ALLOW-SCRIPT, kept for old logs.
 
-Every script runs, whatever the table says. But version 0.6.0 accepts these writes, so its logs and snapshots
-may hold them, and the table is part of the digest. They can go once that version is no longer supported.
+They change a table of banned scripts, which no longer affects whether a script runs. But the logs and
+snapshots of version 0.6.0 may contain these commands and the table, and replicas include the table when they
+compare their data. This file can be removed once that version is no longer supported.
 """
 
 from __future__ import annotations

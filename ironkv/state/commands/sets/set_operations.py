@@ -224,7 +224,7 @@ def _keys_of_sunioncard(args: Args) -> Sequence[bytes]:
 def sunioncard(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the size of the union: SUNIONCARD numkeys key [key ...] [APPROX] [LIMIT limit].
 
-    The size is exact also with APPROX.
+    APPROX is accepted but ignored, so the result is always exact.
     """
     keys, limit = _parse_sunioncard(args)
     sets = _find_sets(db, keys)

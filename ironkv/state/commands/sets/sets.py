@@ -146,8 +146,9 @@ def parse_spop(args: Args) -> int | None:
 def spop(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove random members and return them: SPOP key [count].
 
-    A script logs [SPOP, key, count, member, ...] with the chosen members, so that replicas remove the same
-    ones.
+    When a script calls SPOP, only the leader makes the random choice. The command is then logged as `SPOP key
+    count member ...`, with the chosen members. This handler also accepts that internal form, so that all
+    replicas remove the same members.
     """
     chosen = args[3:]
     count = parse_spop(args[:3])

@@ -49,10 +49,10 @@ Find = Callable[[SortedSet], Range]
 
 
 def _c_float(text: bytes) -> float:
-    """Parse a number as C's strtod does, up to the first NUL and with leading blanks.
+    """Parse a bound of a score range as leniently as Redis does, which uses C's strtod.
 
-    An empty text is 0, and a number that is too large is infinite. Raises CommandError for NaN and for other
-    texts.
+    Leading white space is skipped, and the text ends at the first NUL byte. An empty text is 0, and a number
+    that is too large is infinite. Raises CommandError for NaN, or if the text is not a number.
     """
     if text.isdigit() and len(text) <= PLAIN_FLOAT_MAX:
         return float(text)
@@ -176,9 +176,11 @@ class RangeQuery(Struct, frozen=True):
 def parse_range(
     words: list[bytes], kind: bytes | None = None, backwards: bool | None = None, *, stores: bool = False
 ) -> RangeQuery:
-    """Parse min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]. Raises CommandError.
+    """Parse `min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`. Raises CommandError.
 
-    A command's name may imply `kind` and `backwards`.
+    For a command such as ZREVRANGEBYSCORE, whose name already fixes the kind of range and its direction, pass
+    these as `kind` and `backwards`. The corresponding options are then rejected. `stores` is for ZRANGESTORE,
+    and rejects WITHSCORES.
     """
     if len(words) <= 4 and len(words[0]) + len(words[1]) <= RANKS_BYTES:
         return _parse_repeated(kind, backwards, stores, *words)

@@ -151,9 +151,10 @@ def parse_zdiffstore(args: Args) -> None:
 def _gather(
     db: Database, args: Args, index: int, allowed: frozenset[bytes]
 ) -> tuple[list[WeightedInput], CombineOptions]:
-    """Return the sources and the options. `index` is the index of `numkeys`.
+    """Look up the input sets of a command such as ZUNION, and parse its options.
 
-    As in Redis, the keys are checked before the options.
+    `index` is the position of `numkeys` in `args`, and `allowed` has the options that the command accepts. As
+    in Redis, a key of the wrong type is reported before an invalid option.
     """
     count = _key_count(args, index)
     values = [_set_at(db, key) for key in args[index + 1 : index + 1 + count]]

@@ -1,6 +1,6 @@
-"""Sorted sets: members and their scores, pops, random members and scans.
+"""The basic sorted set commands, such as ZADD, ZREM, ZSCORE, ZRANK, ZPOPMIN and ZSCAN.
 
-Ranges are in `ranges`, unions, intersections and differences in `set_operations`.
+ZRANGE and its variants are in `ranges`. ZUNION, ZINTER and ZDIFF are in `set_operations`.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ def zset_at(db: Database, key: bytes) -> SortedSet | None:
 
 
 def find_or_make_zset(db: Database, key: bytes) -> SortedSet:
-    """Return the sorted set at `key`, or a new one.
+    """Return the sorted set at `key`, and create an empty one if the key is missing. Raises WrongType.
 
-    The caller must add a member, because K3 forbids empty sorted sets.
+    The caller must then add a member, because a database must never contain an empty sorted set.
     """
     zset = zset_at(db, key)
     if zset is None:

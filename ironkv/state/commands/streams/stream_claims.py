@@ -124,9 +124,10 @@ def xclaim(db: Database, args: Args, now_ms: int) -> Reply:
 def _claim(
     stream: Stream, group: ConsumerGroup, consumer: Consumer, claim: Claim, id_: Id, now_ms: int
 ) -> bool:
-    """Transfer a pending entry to the consumer if the claim allows it, and tell whether it did.
+    """Transfer the entry `id_` to `consumer` if the XCLAIM options allow it. Return whether it was claimed.
 
-    An entry that is no longer in the stream is removed from the pending ones.
+    If the entry has been deleted from the stream, its id is removed from the group's pending entries instead,
+    and the result is False.
     """
     pending: Pending | None = group.pending.get(id_)
     if id_ not in stream.entries:

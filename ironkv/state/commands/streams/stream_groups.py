@@ -224,11 +224,13 @@ def parse_xackdel(args: Args) -> EntryDeletion:
     check=parse_xackdel,
 )
 def xackdel(db: Database, args: Args, now_ms: int) -> Reply:
-    """Acknowledge and remove entries, and return for each id whether it was `DELETED`, `MISSING` or `KEPT`.
+    """Acknowledge entries for a consumer group, and delete them from the stream.
 
     XACKDEL key group [KEEPREF | DELREF | ACKED] (IDS numids id [id ...])
 
-    An entry is missing if it is not pending in the group.
+    The reply has a number for each id: 1 if the entry was acknowledged and deleted, -1 if it was not pending
+    in the group, and 2 if it was acknowledged but kept, because ACKED was given and another group still needs
+    it.
     """
     references, ids = parse_xackdel(args)
     stream = stream_at(db, args[1])

@@ -47,7 +47,8 @@ def _stream_of(db: Database, key: bytes) -> Stream:
 def xinfo_consumers(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the consumers of a group: XINFO CONSUMERS key group.
 
-    `idle` is the time since a consumer's last request, `inactive` the time since it last received entries.
+    In the reply, `idle` is the milliseconds since the consumer's last request. `inactive` is the milliseconds
+    since it last received entries, or -1 if it never has.
     """
     group = named_group(_stream_of(db, args[2]), args[2], args[3])
     return [

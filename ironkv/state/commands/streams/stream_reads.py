@@ -1,7 +1,9 @@
-"""Reading streams: ranges of ids, new entries after an id (XREAD), and entries for a group (XREADGROUP).
+"""The commands that read streams: XLEN, XRANGE, XREVRANGE, XREAD and XREADGROUP.
 
-XREAD and XREADGROUP consist of three steps, so that a blocked client can repeat the last one: `parse_read`,
-`starting_ids` (for XREAD), and `new_entries` or `deliver`. The last step returns None if nothing is new.
+XREAD and XREADGROUP are split into separate functions, so that only the last one has to be repeated while a
+client is blocked. `parse_read` parses the request. For XREAD, `starting_ids` then resolves ids such as `$`,
+which must happen only once. Finally, `new_entries` (XREAD) or `deliver` (XREADGROUP) fetches the entries, and
+returns None if there are none yet.
 """
 
 from __future__ import annotations
@@ -223,9 +225,10 @@ def xread(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def starting_ids(db: Database, request: ReadRequest) -> list[Id]:
-    """Return the ids after which to read. Raises CommandError, ExpiryNotLogged.
+    """Return, for each stream of an XREAD, the id after which entries should be returned.
 
-    `$` stands for the present last id, and `+` for the one before the last entry.
+    `$` becomes the stream's current last id. `+` becomes the id just below that of the last entry, so that
+    this entry is returned. Raises CommandError and ExpiryNotLogged.
     """
     starts = []
     for key, text in zip(request.keys, request.ids, strict=True):
@@ -339,9 +342,11 @@ def _claim_and_deliver(
     idle_ms: int,
     now_ms: int,
 ) -> list[Reply]:
-    """Return idle pending entries, the longest idle first, and then new ones.
+    """Serve XREADGROUP with CLAIM: claim entries that are idle for `idle_ms`, and then deliver new ones.
 
-    Each has two more fields: the milliseconds since its last delivery, and the number of earlier deliveries.
+    The entries that have been idle longest come first. Each entry in the reply has two extra elements: the
+    milliseconds since its last delivery, and the number of its earlier deliveries. Both are 0 for a new
+    entry.
     """
     claimed: list[Reply] = []
     for id_ in islice(idle_entries(stream, group, now_ms - idle_ms), request.maximum):
@@ -358,9 +363,9 @@ def _claim_and_deliver(
 
 
 def idle_entries(stream: Stream, group: ConsumerGroup, delivered_ms: int) -> Iterator[Id]:
-    """Yield pending entries that were delivered up to this time, the longest idle first.
+    """Return the ids of a group's pending entries that were last delivered at or before `delivered_ms`.
 
-    Entries that are no longer in the stream are left out.
+    The oldest delivery comes first. Ids of entries that have been deleted from the stream are left out.
     """
     held = ((each.delivered_ms, id_) for id_, each in group.pending.items())
     idle = sorted(each for each in held if each[0] <= delivered_ms)

@@ -130,12 +130,10 @@ def _parse_cut(args: Args, index: int) -> tuple[Cut, int]:
 
 
 def parse_xadd(args: Args) -> tuple[Cut | None, bool, IdPattern | None, int]:
-    """Parse the arguments of XADD -> (cut, whether to make the stream, id, index of the first field).
+    """Parse the arguments of XADD. Raises CommandError.
 
-    The id is None for `*`. Raises CommandError.
-
-    [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [MAXLEN | MINID [= | ~] threshold [LIMIT count]]
-    * | id field value [field value ...]
+    The result has four elements: the trimming options or None; whether to create a missing stream, which is
+    False with NOMKSTREAM; the requested id, or None for `*`; and the index in `args` of the first field.
     """
     if len(args) % 2:
         if args[2] == b"*":
@@ -157,9 +155,10 @@ def parse_xadd(args: Args) -> tuple[Cut | None, bool, IdPattern | None, int]:
 
 
 def check_xadd(args: Args) -> None:
-    """Check the arguments of XADD, and the size of the entry. Raises CommandError.
+    """Check the syntax of an XADD, and that its entry has at most `ENTRY_MAX` bytes. Raises CommandError.
 
-    A script needs only `parse_xadd`, because all its effects together must be smaller than `ENTRY_MAX`.
+    An XADD in a script may skip the size check, because the limit for all writes of a script is already lower
+    than `ENTRY_MAX`.
     """
     if sum(map(len, args[parse_xadd(args)[3] :])) > ENTRY_MAX:
         raise CommandError("ERR Elements are too large to be stored")
@@ -291,9 +290,12 @@ def parse_xdelex(args: Args) -> EntryDeletion:
     check=parse_xdelex,
 )
 def xdelex(db: Database, args: Args, now_ms: int) -> Reply:
-    """Remove entries, and return for each id whether it was `DELETED`, `MISSING` or `KEPT`.
+    """Delete entries from a stream, with a choice of what happens to them in consumer groups.
 
     XDELEX key [KEEPREF | DELREF | ACKED] (IDS numids id [id ...])
+
+    The reply has a number for each id: 1 if the entry was deleted, -1 if it does not exist, and 2 if it was
+    kept, because ACKED was given and a group has not read or acknowledged it yet.
     """
     references, ids = parse_xdelex(args)
     stream = stream_at(db, args[1])

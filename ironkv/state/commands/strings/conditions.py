@@ -1,8 +1,11 @@
-"""Compare and set: conditions on the present value of a string (IFEQ …) for SET and DELEX; DELIFEQ, DIGEST.
+"""Compare-and-set for strings: the options IFEQ, IFNE, IFDEQ and IFDNE, and DELEX, DELIFEQ and DIGEST.
 
-So a client replaces or deletes only what it has read before, without WATCH and without a script. A lock, for
-example, is released only by its owner. The digest is XXH3 with 64 bits, as in Redis. It saves sending a large
-value again, but does not protect against attackers.
+With these, a client can replace or delete a string only if it still has the value that the client expects,
+without WATCH or a script. For example, `DELEX lock IFEQ token` releases a lock only if the caller still owns
+it.
+
+IFDEQ and IFDNE compare a digest instead of the value, so that a large value need not be sent again. The
+digest is the 64-bit XXH3 hash, as in Redis, which is not cryptographically secure.
 """
 
 from __future__ import annotations
@@ -33,9 +36,10 @@ def digest_of(value: bytes) -> bytes:
 
 
 def holds(option: bytes, operand: bytes, value: bytes) -> bool:
-    """Return whether the condition `option operand` is true for a value. Raises CommandError.
+    """Return whether the stored string `value` satisfies a condition such as `IFEQ operand`.
 
-    As in Redis, a malformed digest is an error only if there is a value to compare.
+    Raises CommandError for a malformed digest. As in Redis, that is checked only here, so it is not an error
+    if the key is missing.
     """
     if option in _BY_DIGEST:
         if len(operand) != DIGEST_SIZE:

@@ -1,7 +1,8 @@
-"""HyperLogLog: estimates the number of different elements.
+"""The HyperLogLog commands PFADD, PFCOUNT and PFMERGE.
 
-PFCOUNT only reads here. Redis stores the computed count in the string for later PFCOUNTs. IronKV computes it
-each time, unless the string already contains a valid count.
+In Redis, PFCOUNT caches its result in the header of the stored string. In IronKV, PFCOUNT is a pure read, so
+it cannot change the string. It uses a valid cached count if the header has one, and otherwise computes the
+count.
 """
 
 from __future__ import annotations
@@ -57,9 +58,10 @@ def pfcount(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _merged(db: Database, keys: list[bytes]) -> tuple[bytes, bool]:
-    """Return the highest registers of all keys, and whether one of the HyperLogLogs is dense.
+    """Return the registers of the union of the HyperLogLogs at `keys`, and whether any of them is dense.
 
-    The first invalid key determines the error. Raises CommandError, ExpiryNotLogged.
+    The registers are one byte each. Missing keys are ignored. Raises CommandError for the first key that is
+    not a valid HyperLogLog, and ExpiryNotLogged.
     """
     highest = 0
     has_dense = False

@@ -1,7 +1,7 @@
-"""INCREX: an increment with bounds and a time to live. One request is a rate limiter.
+"""INCREX: an increment with optional bounds and a TTL, with which one command can act as a rate limiter.
 
-Numbers are integers of 64 bits, or with BYFLOAT those of `long_double`. Both kinds follow the same steps, so
-`Arithmetic` holds what differs.
+The numbers are 64-bit integers, or with BYFLOAT the 80-bit floats of `long_double`. One handler serves both,
+and an `Arithmetic` object supplies the operations for each kind of number.
 """
 
 from __future__ import annotations
@@ -181,12 +181,13 @@ def parse_increx(args: Args) -> Increment:
     find_expiry=lambda args: parse_increx(args).expiry,
 )
 def increx(db: Database, args: Args, now_ms: int) -> Reply:
-    """Add a number within bounds, and return the new value and what was added.
+    """Increment a number within optional bounds, and return [the new value, the amount really added].
 
-    INCREX key [BYFLOAT increment | BYINT increment] [LBOUND lowerbound] [UBOUND upperbound] [SATURATE]
-    [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]
+    INCREX key [BYFLOAT increment | BYINT increment] [LBOUND lowerbound] [UBOUND upperbound] [SATURATE] [EX s
+    | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]
 
-    If the sum is out of bounds, nothing changes. With SATURATE, the new value is the bound.
+    If the result would be out of bounds, nothing changes, unless SATURATE is given, which sets the value to
+    the bound. With ENX, the expiry time is set only if the key has none.
     """
     numbers, amount, minimum, maximum, saturate, expiry, only_new, persist, words = parse_increx(args)
     deadline_ms = expiry.at(now_ms) if expiry else None

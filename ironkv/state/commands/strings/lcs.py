@@ -1,15 +1,17 @@
-"""LCS: the longest common subsequence of two strings.
+"""The command LCS, which finds the longest common subsequence of two strings.
 
-Redis fills a table of lengths, L(i, j) for the first i bytes of one string and the first j of the other. Then
-it walks back from the end of the table. Where several ways are equally good, the reply depends on the walk's
-rule, so the walk here visits the same cells.
+The standard algorithm, which Redis uses, fills a table L(i, j) with the length of the LCS of the first i
+bytes of one string and the first j bytes of the other. It then *walks* back from the last cell to recover the
+subsequence. If there are several of the same length, the reply depends on how the walk breaks ties, so the
+walk here makes the same choices as that of Redis.
 
-Neighbours in a row differ by 0 or 1. So a row is one big integer with a bit for each step up (Hyyrö 2004).
-A few additions and shifts replace a loop over the row. The table takes 1 bit per cell instead of 32. The
-largest table that Redis allows (some 11,000 by 11,000 bytes) takes tens of milliseconds.
+A loop over all cells would be too slow in Python, so this module uses a bit-parallel algorithm (Hyyrö 2004).
+Neighbouring cells in a row differ by 0 or 1, so a row is stored as one big integer, with a 1 bit wherever L
+increases. A few integer operations compute a whole row. The largest table that Redis allows, for two strings
+of about 11,000 bytes, takes tens of milliseconds.
 
-The table has a row for each byte of the shorter string, so that there are few rows. The walk back therefore
-has two forms, one for each string that may be the shorter.
+To keep the number of rows small, there is one row for each byte of the shorter string. So the walk has two
+versions, depending on which string is the shorter one.
 """
 
 from __future__ import annotations
@@ -102,10 +104,10 @@ def _ranges(matches: list[tuple[int, int]]) -> Iterator[tuple[int, int, int]]:
 
 
 def _rows(along: bytes, across: bytes, masks: dict[int, int]) -> Iterator[int]:
-    """Yield the table's row after each byte of `along`.
+    """Yield the rows of the table as integers, one for each byte of the string `along`.
 
-    Bit j is set if L grows from j to j + 1 bytes of `across`. `masks` gives the positions of each byte in
-    `across`.
+    Bit j of a row is set if L increases from j to j + 1 bytes of the other string, `across`. `masks` maps
+    each byte value to a bit mask of its positions in `across`.
     """
     full = (1 << len(across)) - 1
     flat = full  # the row's complement, so that the carry of the addition finds the next step
@@ -141,10 +143,11 @@ def walk(one: bytes, other: bytes) -> Iterator[tuple[int, int]]:
 
 
 def _walk_along_one(one: bytes, other: bytes) -> Iterator[tuple[int, int]]:
-    """Walk back with a row for every byte of `one`.
+    """Yield the matching positions (in `one`, in `other`) from last to first, if `one` is not longer.
 
-    If L steps up at j, then L(i, j-1) = L - 1 and L(i-1, j) = L. So the walk goes to i - 1. If L does not
-    step up, L(i, j-1) = L cannot be exceeded. Then the walk goes to j - 1 until the next step or match.
+    Where the two bytes differ, Redis moves to i - 1 if L(i-1, j) > L(i, j-1), and otherwise to j - 1. That
+    means moving to i - 1 exactly where the row increases at j. So within each row, this function can jump
+    directly to the nearest position that is either an increase or a match.
     """
     masks = _masks(other, set(one))
     rows = list(_rows(one, other, masks))
@@ -160,10 +163,11 @@ def _walk_along_one(one: bytes, other: bytes) -> Iterator[tuple[int, int]]:
 
 
 def _walk_along_other(one: bytes, other: bytes) -> Iterator[tuple[int, int]]:
-    """Walk back with a row for every byte of `other`.
+    """Yield the matching positions (in `one`, in `other`) from last to first, if `other` is shorter.
 
-    If L(i, j-1) = L, the walk goes to j - 1. Otherwise L(i, j-1) = L - 1 and L(i-1, j) must be L, so the walk
-    goes to i - 1. L(i, j-1) stays below L on that way, so it leads to the next match.
+    Where the two bytes differ, Redis moves to j - 1 as long as that does not reduce L. Otherwise it moves to
+    i - 1, and keeps doing so until the bytes match. So in that case, this function jumps directly to the
+    previous occurrence in `one` of the current byte of `other`.
     """
     masks = _masks(one, set(other))
     rows = [0, *_rows(other, one, masks)]

@@ -1,13 +1,13 @@
-"""The `long double` of x86-64 in integer arithmetic, for INCRBYFLOAT and HINCRBYFLOAT.
+"""Emulates the 80-bit `long double` of x86-64 with integers, for INCRBYFLOAT and HINCRBYFLOAT.
 
-Redis adds in the 80-bit format (64 bits of mantissa) and prints `%.17Lf` without trailing zeros. In Redis,
-3.0 + 1.1 gives 4.1, and clients expect the same here. No Python type has that precision on every platform,
-and replicas must agree to the last digit. Hence mantissa and exponent are integers. They are rounded to
-nearest, ties to even, as the x87 unit and glibc do.
+Redis adds these numbers with a mantissa of 64 bits, and prints the sum with `%.17Lf`, without trailing zeros.
+Clients expect the same digits from IronKV, and all replicas must agree on the last digit. No Python type has
+this precision on every platform. So a number is a pair of integers (mantissa, exponent), and results are
+rounded to nearest, ties to even, as the x87 unit and glibc do.
 
-A number can have 5,000 digits, also if the request is short: `1e4900`. Python converts between int and text
-in quadratic time, which would be half a millisecond. So a long text is read only as far as needed, and a long
-result is written with `decimal`, whose conversions take linear time.
+Even a short request such as `1e4900` can produce a number with 5,000 digits. Python converts between int and
+text in quadratic time, which would take half a millisecond here. So a long input is parsed only as far as the
+rounding requires, and a long result is formatted with `decimal`, which takes linear time.
 """
 
 from __future__ import annotations

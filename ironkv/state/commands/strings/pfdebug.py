@@ -25,9 +25,10 @@ See https://redis.io/docs/latest/commands/pfselftest/.
     "PFDEBUG", 3, Route.WRITE, "write denyoom admin @hyperloglog +heavy", keys=SECOND, key_flags="RW access"
 )
 def pfdebug(db: Database, args: Args, now_ms: int) -> Reply:
-    """Show or change the encoding of a HyperLogLog: PFDEBUG subcommand key.
+    """Inspect the internals of a HyperLogLog, or convert it: PFDEBUG subcommand key.
 
-    The subcommands are GETREG (which makes it dense), DECODE, ENCODING and TODENSE.
+    ENCODING returns `sparse` or `dense`, and DECODE lists the runs of a sparse value. TODENSE converts the
+    value to the dense format. GETREG does so too, and returns all registers.
     """
     value = db.string(args[2])
     if value is None:
