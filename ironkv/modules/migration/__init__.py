@@ -1,6 +1,7 @@
-"""Migration: takes over the data of Redis, from a running server or from its files, and writes it back.
+"""Migration from Redis: copies the data of a running server or of its files, and exports data back.
 
-Read DESIGN.md, then `state`, `commands`, `node`, `proxy` and `cli`. The core knows a source only as an
+The Redis server from which the cluster copies is called the *source*. Start with DESIGN.md, then read
+`state`, `commands`, `node`, `proxy` and `cli`. The rest of IronKV sees a migration only through the interface
 `Upstream`.
 """
 

@@ -1,9 +1,10 @@
-"""Sentinel poller: asks the Sentinels of a migration's source which server is the primary.
+"""Continuously asks Redis Sentinel which server is the primary, during a migration from that primary.
 
-The leader asks all the time, and not only when its link breaks. A former primary that is frozen or cut off
-keeps the link open, and the cluster would go on serving that server's old data.
+Asking only when the replication connection breaks would not be enough. A former primary that is frozen or
+partitioned keeps the connection open, and the cluster would go on serving its outdated data.
 
-Each Sentinel has a thread of its own, so one that hangs delays no other.
+Each Sentinel is polled by its own thread, so one that hangs does not delay the others. A Sentinel's answer,
+called its *view*, has the primary's address and the configuration epoch, which rises with each failover.
 """
 
 from __future__ import annotations
@@ -79,11 +80,12 @@ class SentinelPoller:
         return len(self.views()) >= majority_of(len(self._answers)) or None not in self._answers
 
     def primary(self, known_epoch: int) -> SentinelView | None:
-        """Return the view to follow, or None if no Sentinel is known to be ahead of `known_epoch`.
+        """Return the view that names the primary to follow, or None to stay with the known primary.
 
-        A view without a higher epoch may be that of a Sentinel which has missed a failover. Following it
-        would replace the data by that of the old primary. But epochs also begin again at 0 when an operator
-        sets up the Sentinels anew. So such a view counts if every single Sentinel has it.
+        A view is accepted if its epoch is higher than `known_epoch`. Any other view may come from a Sentinel
+        that has missed a failover, and following it would replace the data with that of the old primary. But
+        epochs restart at 0 when an operator rebuilds the Sentinels, so a view is also accepted if all
+        Sentinels agree on its address.
         """
         views = self.views()
         if not views:

@@ -1,8 +1,9 @@
-"""Questions to Redis Sentinel, for a migration: which server is the primary, and which view is the newest.
+"""Asks Redis Sentinel which server is the primary, and resolves conflicting answers.
 
-Sentinels learn of a failover at different times, and one that is cut off keeps naming the old primary. Each
-failover has a higher *configuration epoch* than the previous one. So the view with the highest epoch is the
-right one, however few Sentinels have it. The Sentinels use the same rule among themselves.
+Sentinels learn of a failover at different times, and one that is partitioned keeps naming the old primary.
+Each failover has a higher *configuration epoch* than the previous one. So the answer, or *view*, with the
+highest epoch is the right one, even if only one Sentinel has it. The Sentinels use the same rule among
+themselves.
 
 https://redis.io/docs/latest/operate/oss_and_stack/management/sentinel/#configuration-epochs
 """

@@ -1,10 +1,13 @@
-"""Source indexes: the definitions of a Redis server's search indexes, rebuilt from FT._LIST and FT.INFO.
+"""Reads the definitions of a Redis server's search indexes with FT._LIST and FT.INFO, for a migration.
 
-An RDB file holds the definitions in a layout that changes with most releases (`state.rdb.saved_indexes`).
-FT.INFO is stable, because libraries parse it. This module turns its RESP2 reply back into an FT.CREATE. The
-parser of that command then refuses by name whatever IronKV lacks, such as FILTER or GEOSHAPE.
+An RDB file has the definitions too, but in a format that changes with most releases
+(`state.rdb.saved_indexes`). FT.INFO is stable, because client libraries parse it. This file converts its
+RESP2 reply back into an FT.CREATE command. IronKV's parser for that command then rejects any unsupported
+feature, such as FILTER or GEOSHAPE, with an error that names the feature.
 
-FT.INFO does not show aliases, nor the options PHONETIC and TEMPORARY. The tools say so.
+FT.INFO does not show aliases, or the options PHONETIC and TEMPORARY. The migration tools tell the operator
+so.
+
 https://redis.io/docs/latest/commands/ft.info/
 """
 
@@ -70,9 +73,11 @@ class SourceIndexes(NamedTuple):
 
 
 def read_indexes(call: Callable[..., Reply]) -> SourceIndexes:
-    """Ask a server for its indexes. `call` runs a command, and raises ErrorReply.
+    """Return the search indexes of a Redis server, including why any of them cannot be copied.
 
-    Raises ErrorReply for errors that may pass, such as LOADING, or an index that is dropped meanwhile.
+    `call` sends one command to the server and returns the reply, or raises ErrorReply. Temporary errors
+    propagate as ErrorReply, so that the caller can retry: for example LOADING, or an index that was dropped
+    between two commands.
     """
     try:
         names = _plain(call(b"FT._LIST"))

@@ -1,15 +1,18 @@
-"""IRONKV FOLLOW: the cluster follows a Redis server to take over its data, as REPLICAOF does in Redis.
+"""IRONKV FOLLOW, which makes the cluster replicate a Redis server, as REPLICAOF does in Redis.
 
-The leader connects to the source (`ironkv.modules.migration.node`), and logs what it receives as effects:
+That server is the *source* of the migration. The leader connects to it (`ironkv.modules.migration.node`), and
+receives first all keys (the *transfer*, or full sync), and then the replication stream. The leader logs this
+data in *parts*, as internal commands called *effects*, which this file applies:
 
     ["SOURCE", kind, guard, value, …]
 
-An effect may reach the log late, for example after the migration was aborted and another begun. So the
-`guard` names what the effect belongs to: the number of the migration, or the token of the transfer. Keys and
-commands also name the position at which they begin. An effect that does not match the state changes nothing.
-So nothing is applied twice or out of order, whichever leader has logged it.
+An effect may reach the log late, for example after the migration was aborted and another was started. So
+`guard` says what the effect belongs to: it is the number of the migration, or the random token of the
+transfer. Effects with keys or commands also carry their starting position. An effect that does not match the
+current state is ignored. So nothing is applied twice or out of order, whichever leader has logged it.
 
-During a migration, only the source may write (`read_only`). See DESIGN.md.
+During a migration, clients cannot write (`read_only`). The migration ends with the *switch*, after which the
+cluster accepts writes itself. See DESIGN.md.
 """
 
 from __future__ import annotations
@@ -102,7 +105,7 @@ _WITHOUT_TRANSFER: Final = frozenset(
 
 
 class SwitchStep(Enum):
-    """Word after NO ONE with which `ironkv migrate` makes the switch, or undoes it."""
+    """Subcommand of IRONKV FOLLOW NO ONE, by which `ironkv migrate` performs or undoes the switch."""
 
     CANCEL = "CANCEL"
     """Let no earlier attempt commit any more. The reply is the next attempt's number, and the `Standing`."""
@@ -215,9 +218,10 @@ def _take_sentinels(words: list[str]) -> SourceSentinels | None:
 
 
 def seal_password(args: Args, secret: bytes) -> None:
-    """Seal the passwords of an IRONKV FOLLOW before it is logged or forwarded. Raises CommandError.
+    """Encrypt the passwords in an IRONKV FOLLOW request, in place, before it is logged or forwarded.
 
-    The passwords stay as they are if the cluster has no secret.
+    Each `AUTH user password` becomes `SEALED user ciphertext`. Nothing changes if the cluster has no
+    `secret`. Raises CommandError if the request is malformed.
     """
     wanted = parse_follow(args)
     logins: list[tuple[Following | SourceSentinels, int]] = [(wanted, 5 if wanted.tls else 4)]
@@ -311,10 +315,12 @@ def _check_empty(keyspace: Keyspace) -> None:
 
 
 def _take_step(keyspace: Keyspace, wanted: Following, now_ms: int) -> Reply:
-    """Apply a `SwitchStep`.
+    """Apply IRONKV FOLLOW NO ONE with CANCEL, PREPARE, COMMIT or RELEASE.
 
-    A COMMIT can outlive its tool, for example in the log of a leader that has lost its majority. Without the
-    number, it could take effect after the operator has let the source accept writes again.
+    CANCEL and PREPARE return a new attempt number, and COMMIT and RELEASE succeed only with the latest
+    number. This protects against a delayed COMMIT, for example one in the log of a leader that has lost its
+    majority. Without the number, that COMMIT could take effect after the operator has given up and made the
+    source writable again, and then both sides would accept writes.
     """
     switch = SWITCH.of(keyspace)
     if wanted.step in (SwitchStep.CANCEL, SwitchStep.PREPARE):
@@ -386,19 +392,19 @@ def _replaced_tables(keyspace: Keyspace) -> list[Table[Any]]:
 
 
 def has_own_libraries(keyspace: Keyspace) -> bool:
-    """Return whether this cluster decides about its own function libraries.
+    """Return whether a migration may copy the source's function libraries into this Raft group.
 
-    Shards other than the first do not. They get their libraries from the first shard, and ignore the
-    source's.
+    The result is True without shards, and on the first shard. All other shards get their libraries from the
+    first shard, and ignore those of the source.
     """
     return keyspace.slot_ownership is None or keyspace.slot_ownership.is_first
 
 
 def read_only(migration: Migration, find_handler: FindHandler, items: Sequence[Any]) -> FindHandler:
-    """Return the lookup of handlers that applies during a migration. It refuses the writes of clients.
+    """Return a replacement for `find_handler` that answers the writes of clients with READONLY.
 
-    This happens at apply and not only on arrival, because a write may already be in flight when the migration
-    begins.
+    It is used to apply log entries during a migration. Rejecting writes when they arrive would not be enough,
+    because a write may already be on its way through the log when the migration begins.
     """
 
     def find(name: bytes) -> Handler | None:
@@ -532,9 +538,9 @@ def _run(
 
 
 def _stops_at_foreign(db: Database, current: Migration, keys: Iterable[bytes]) -> bool:
-    """Stop the migration and return True if this shard does not own one of the keys.
+    """Stop the migration and return True if the source has sent a key that this shard does not own.
 
-    No command would ever see such a key, so the migration would seem to succeed while it loses data.
+    No command could ever read that key here, so continuing would lose data silently.
     """
     for key in keys:
         if db.index or not db.owned[slot_of(key)]:

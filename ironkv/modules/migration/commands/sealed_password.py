@@ -1,11 +1,15 @@
-"""Sealed password: the password of a migration's source, encrypted with `cluster.secret` for the log.
+"""Encrypts ("seals") the password of the Redis server being migrated, so that the Raft log can hold it.
 
-The log and snapshots are kept for long, and backups contain them. Every member can open the seal, so the next
-leader can continue the migration without an operator.
+The log and the snapshots are kept for a long time, and end up in backups, so they must not contain the plain
+password. The key is derived from `cluster.secret`. Every node knows that secret, so a new leader can continue
+the migration without asking the operator.
 
-    seal = tag, password XOR keystream    tag = HMAC of the password    keystream = SHAKE-256 of a key and tag
+    tag       = HMAC of the password
+    keystream = SHAKE-256 of an HMAC of the tag
+    sealed    = tag, followed by password XOR keystream
 
-The tag takes the place of a random number, as in SIV mode (RFC 5297), and shows whether the secret is right.
+As in SIV mode (RFC 5297), the tag serves as the nonce. It also shows whether decryption has used the right
+secret.
 """
 
 from __future__ import annotations

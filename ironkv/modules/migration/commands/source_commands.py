@@ -1,13 +1,14 @@
-"""Writes as Redis and Valkey send them to a replica, and as their append-only files hold them.
+"""Accepts write commands in the form in which Redis and Valkey replicate them, or write them to an AOF.
 
-Most of these writes are what a client may send, but some are not. The source rewrites commands before it
-passes them on, and the result may have options that IronKV would refuse from a client. This module handles
-those cases, for both the migration and the import of files. `normalized` checks a command once, before it is
-logged, and `apply` runs the result on every replica.
+Both the live migration and the import of files use this. Most replicated commands look like those of a
+client. But the Redis server (the *source*) rewrites some commands before it replicates them, and the result
+may have options that IronKV would reject from a client. `normalized` checks and repairs a command once,
+before it is logged, and `apply` runs the result on every replica.
 
-The source has already turned relative times into deadlines, random choices into their results, and scripts
-into their writes. It also sends a DEL or HDEL for whatever expires, so nothing may expire here meanwhile.
-JSON commands arrive as the client has sent them. Commands for search indexes arrive under internal names.
+The source has already turned relative TTLs into absolute times, random choices into their results, and
+scripts into their writes. It also sends a DEL or HDEL for everything that expires, so IronKV must not expire
+anything by itself during a migration. JSON commands arrive unchanged. Commands for search indexes arrive
+under internal names, such as `_FT.CREATE`.
 """
 
 from __future__ import annotations
@@ -60,9 +61,11 @@ _PUBLIC_NAMES: Final = {
 
 
 def find_command(args: Args) -> Command:
-    """Look up a command of the source, and give `args` the command's public name. Raises CommandError.
+    """Look up a replicated command in the command table. Raises CommandError if it is unknown.
 
-    Redis Open Source puts an underscore in front of each FT.* name, and Redis Enterprise does not.
+    Internal names of search commands in `args[0]` are replaced by the public ones, such as `FT._CREATEIFNX`
+    by `FT.CREATE`. Redis Open Source also prefixes these names with an underscore, while Redis Enterprise
+    does not.
     """
     name = args[0].upper()
     if name.startswith((b"FT.", b"_FT.")):
@@ -72,7 +75,7 @@ def find_command(args: Args) -> Command:
 
 
 def is_write(command: Command) -> bool:
-    """Return whether the source may send a command to change keys or libraries, without running any code."""
+    """Return whether a command is valid in a replication stream, and changes data without running Lua."""
     return command.wire_name in _FORMS or (
         command.route is WRITE
         and "admin" not in command.flags
@@ -87,9 +90,10 @@ def loads_library(command: Command) -> bool:
 
 
 def normalized(command: Command, args: Args) -> Args:
-    """Check a command of the source, and return the form in which it is logged. Raises CommandError.
+    """Validate a replicated command, and return it in the form in which IronKV logs it.
 
-    The command must be one for which `is_write` or `loads_library` is true.
+    Arguments that only Redis's replication produces are rewritten to equivalent ones. Raises CommandError if
+    the command is still invalid. Call this only if `is_write` or `loads_library` is true for the command.
     """
     args[0] = command.wire_name
     try:
@@ -135,10 +139,11 @@ def _checked(args: Args) -> Args:
 
 
 def _set(args: Args) -> Args:
-    """Drop a trailing IFEQ or IFNE that has lost its value.
+    """Repair a replicated SET that ends in IFEQ or IFNE without a value, by dropping that word.
 
-    The source removes the option GET by deleting every such word, even if it is the value in `IFEQ GET`. The
-    condition has held, or the command would not be in the stream.
+    Redis strips the option GET before replicating by deleting every argument that reads `GET`. So `SET k v
+    IFEQ GET` arrives as `SET k v IFEQ`. Dropping the condition is safe, because the command would not have
+    been replicated if the condition had failed.
     """
     if len(args) > 3 and args[-1].upper() in (b"IFEQ", b"IFNE"):
         args = args[:-1]
@@ -152,10 +157,10 @@ def _msetex(args: Args) -> Args:
 
 
 def _each_once(options: Args) -> Args:
-    """Return the options without repetitions.
+    """Return a command's options without duplicates, and with at most one expiry option.
 
-    Of several expiry options, only the last is kept. That is the one which the source has turned into a
-    deadline.
+    If there are several, such as `EX 10 PXAT 1700000000000`, the last one is kept. That is the one which the
+    source has converted to an absolute time.
     """
     flags: dict[bytes, None] = {}
     expiry: Args = []
@@ -169,10 +174,10 @@ def _each_once(options: Args) -> Args:
 
 
 def _store_count(db: Database, args: Args, now_ms: int) -> Reply:
-    """Apply `PFCOUNT key`, which the source sends when it has cached the count inside the HyperLogLog.
+    """Apply a replicated `PFCOUNT key`, which Redis sends when it has cached the count in the HyperLogLog.
 
-    IronKV's own PFCOUNT is a pure read. Here the cached count must be stored as well, because later commands
-    such as SET IFEQ and BITOP may depend on the exact bytes.
+    IronKV's own PFCOUNT never changes the value. But here the cached count must be stored too, because later
+    commands such as SET IFEQ and BITOP may depend on the value's exact bytes.
     """
     count = TABLE[b"PFCOUNT"].handler(db, args, now_ms)
     if len(args) == 2 and (value := db.string(args[1])) is not None:
@@ -186,17 +191,19 @@ def _store_count(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _georadiusbymember(args: Args) -> Args:
-    """Replace an invalid radius by a valid one.
+    """Repair a replicated GEORADIUSBYMEMBER that has an invalid radius, by substituting `0 m`.
 
-    If the key is missing, the source does not look at the radius. It only deletes the destination.
+    Redis accepts that command if the key does not exist: it never parses the radius, and only deletes the
+    STORE destination. A valid radius has the same effect here.
     """
     return _checked([*args[:3], b"0", b"m", *args[5:]])
 
 
 def _exact_trim(args: Args) -> Args:
-    """Remove LIMIT from an XADD or XTRIM that trims exactly.
+    """Repair a replicated XADD or XTRIM that combines exact trimming with LIMIT, by removing LIMIT.
 
-    The source replaces an approximate trim (`~`) by its exact result, but keeps LIMIT, which requires `~`.
+    Redis replicates approximate trimming (`MAXLEN ~ 1000`) as exact trimming to the resulting length. But it
+    keeps the option LIMIT, which is a syntax error without `~`.
     """
     options = parse_trimming(args, adding=args[0] == b"XADD")
     cut = options.cut
@@ -242,10 +249,10 @@ def _hsetex(args: Args) -> Args:
 
 
 def _hpexpireat(args: Args) -> Args:
-    """Accept Valkey's late deadlines, and its combinations of conditions.
+    """Repair an HPEXPIREAT from Valkey, which allows later expiry times and combined conditions.
 
-    `XX GT` means the same as GT, because a field without a deadline never passes GT. `XX LT` differs from LT,
-    so both words are kept, and `_expire_fields` handles them.
+    The time is clamped to IronKV's maximum. `XX GT` becomes GT, which means the same, because GT never
+    applies to a field without a TTL. `XX LT` has no equivalent, so both words are kept for `_expire_fields`.
     """
     options, fields = _split_at_fields(args)
     head = [*args[:2], _in_range(args[2])]
@@ -273,9 +280,10 @@ def _expire_fields(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _restore(db: Database, args: Args, now_ms: int) -> Reply:
-    """Apply RESTORE even if its deadline has passed by this node's clock.
+    """Apply a replicated RESTORE, and create the key even if its absolute expiry time has already passed.
 
-    A later command of the source may have extended or removed the deadline, and needs the key to exist.
+    The replication stream may be lagging. A later command in it may extend or remove the TTL, and needs the
+    key to exist.
     """
     is_absolute = any(word.upper() == b"ABSTTL" for word in args[4:])
     args = [*args[:3], payload.with_deadlines_in_range(args[3]), *args[4:]]
@@ -318,10 +326,11 @@ def _drop_index(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _known_index(db: Database, name: bytes) -> IndexDefinition:
-    """Return the index that the source has changed. Raises CommandError.
+    """Return the search index that a replicated FT.ALTER or FT.DROPINDEX names, or raise CommandError.
 
-    A replica of Redis ignores the drop of an unknown index. Here the name may be an alias that the transfer
-    has not brought, and its index would differ from the source's without a sign.
+    A Redis replica would ignore the drop of an unknown index. But here the name may be an alias that the
+    migration could not copy. Ignoring the command would then silently leave the real index different from the
+    source's.
     """
     definition = catalog_of(db).get(name)
     if definition is None:

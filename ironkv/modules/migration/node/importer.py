@@ -1,15 +1,18 @@
-"""Importer: keeps a link to the source open on the leader, logs what arrives, and reports the progress.
+"""Runs a live migration on the leader: replicates from Redis, logs the data, and reports progress.
 
-A *part* is a piece of the transfer or of the replication stream that becomes one log entry. The link's thread
-posts each part to the event loop, where the part joins `_waiting`. Once there is enough free memory, the part
-is submitted and moves to `_sent`. When its entry has been applied, `deliver` tells the link, which may then
-acknowledge the offset to the source.
+The *source* is the Redis server, and the *link* is the replication connection to it, which has its own thread
+(`source`). The source first sends all keys (the *transfer*, or full sync), and then its stream of writes. The
+link cuts both into *parts*, each of which becomes one log entry.
 
-After any failure, the importer closes the link and forgets the waiting parts. The next link starts from the
-position in the replicated state, so nothing is lost or applied twice.
+The link's thread passes each part to the event loop, which queues it in `_waiting`. Once there is enough free
+memory, the part is submitted to the log and moves to `_sent`. When the entry has been applied, `deliver`
+tells the link, which may then acknowledge that offset to the source.
 
-The importer also logs two facts about the source: the new primary after a failover (`sentinel_poller`), and
-that the source is lost or back. So every node, and the next leader, knows them.
+After any failure, the importer closes the link and discards the waiting parts. The next link resumes from the
+offset in the replicated state, so nothing is lost or applied twice.
+
+The importer also logs when Sentinel has failed the source over to a new primary (`sentinel_poller`), and when
+contact with the source is lost or regained. So all nodes know these facts, including the next leader.
 """
 
 from __future__ import annotations
@@ -217,9 +220,10 @@ class RedisImporter(Feature, ReplyReceiver):
         return link
 
     def _is_in_contact(self, state: Migration, now: float) -> bool:
-        """Return whether the source keeps the cluster up to date, or is on the way to that.
+        """Return whether the link is delivering current data, or is making progress with a transfer.
 
-        While the source prepares a new transfer, the old keys are still there. They do not become any newer.
+        There is one exception. If the cluster still holds a complete but old copy while the source prepares a
+        new transfer, the result is False, because clients would be reading keys that grow ever more stale.
         """
         link = self._link_of(state)
         if link is None or not link.is_alive(now):
@@ -251,11 +255,12 @@ class RedisImporter(Feature, ReplyReceiver):
     # -- Sentinels
 
     def _follow_sentinels(self, state: Migration, now: float) -> bool:
-        """Log a failover of the source. Return whether the state has the primary, as far as is known.
+        """Ask the source's Sentinels for the current primary, and log it if that has changed.
 
-        A new leader must hear the Sentinels before it connects. The address in the state may be that of a
-        former primary which has been restarted, and whose transfer would replace the keys by older ones.
-        Raises _CannotConnect.
+        Returns whether the leader may connect to the address in `state`: True without Sentinels, and False
+        while their first answers or a logged change are pending. A new leader must not connect before that.
+        The stored address may be a former primary that has restarted, and a full sync from it would replace
+        the keys with older ones. Raises _CannotConnect.
         """
         sentinels = state.sentinels
         wanted = sentinels, state.address, state.tls
@@ -345,10 +350,10 @@ class RedisImporter(Feature, ReplyReceiver):
             raise _CannotConnect(why) from None
 
     def reseal(self) -> None:
-        """Seal the passwords of the source with the new cluster secret, during a rotation of that secret.
+        """Re-encrypt the stored passwords for the source while `cluster.secret` is being rotated.
 
-        Otherwise they would become unreadable when the previous secret is removed. This waits until all
-        reachable nodes have the new secret, because any of them may be the next leader.
+        Otherwise the passwords would become unreadable when the previous secret is removed. This does nothing
+        until all reachable nodes have the new secret, because any of them may be the next leader.
         """
         group = self.group
         links = self.group.links
@@ -486,15 +491,15 @@ class RedisImporter(Feature, ReplyReceiver):
         return True
 
     def _memory_of(self, link: SourceLink, received: Received) -> int | None:
-        """Return the bytes that a part may add, if the machine has that much memory.
+        """Check that a part fits in the machine's free memory, and return how many bytes it may add.
 
-        Return None if the part has to wait, or if the migration has been stopped for a lack of memory or for
-        a JSON document above the limit. The source has already acknowledged these writes to its clients, so a
-        single one cannot be refused. And a part that exhausts the memory after it is logged would take down
-        every replica.
+        A part that exhausted the memory after it was logged would crash every replica. A single write cannot
+        be rejected either, because Redis has already acknowledged it. So if the part does not fit, or has a
+        JSON document above the size limit, this stops the whole migration and returns None.
 
-        For plain writes, a cheap upper bound is tried first. If it is too high, or if there are other writes,
-        the part runs on a draft, which shows its real size.
+        A cheap upper bound is tried first. If that bound is too high, or if the cost depends on existing
+        data, the part is run on a private copy of the keyspace to measure it. That requires all earlier parts
+        to be applied and no script to be running. Until then the result is also None, and the part must wait.
         """
         admission = self.server.admission
         state = MIGRATION.of(self.keyspace)
@@ -556,10 +561,11 @@ class RedisImporter(Feature, ReplyReceiver):
         return True
 
     def _with_effects(self, items: Sequence[Args | int]) -> list[Args | int]:
-        """Return the items, with each command that loads a library replaced by its effects.
+        """Return a part's commands, with FUNCTION LOAD and the like replaced by their results.
 
-        Loading a library runs Lua code, which only the leader does. So the leader runs the FUNCTION commands
-        on a draft, and logs the result. Raises CommandError if a library cannot be loaded.
+        Loading a function library runs Lua code, which followers never do. So the leader runs those commands
+        on a private copy of the state, and logs the resulting libraries instead. Raises CommandError if a
+        library cannot be loaded.
         """
         keyspace = self.keyspace
         draft = Draft(keyspace, keyspace.now_ms, keyspace.applied_index + 1)
@@ -640,9 +646,10 @@ class RedisImporter(Feature, ReplyReceiver):
         )
 
     def without_source_s(self) -> float:
-        """Return the seconds for which the cluster has been without its source; 0 if it is in contact.
+        """Return for how many seconds the cluster has had no contact with the source; 0 if it has contact.
 
-        Followers know of it only once the source counts as lost, after `LOST_AFTER_S`.
+        On a follower, the result stays 0 until the leader has logged the loss, which it does after
+        `LOST_AFTER_S`.
         """
         state = MIGRATION.of(self.keyspace)
         now = clock.boot_s()

@@ -1,11 +1,12 @@
-"""Read gate: refuses reads during a migration while the keys are incomplete or may be out of date.
+"""Rejects reads during a migration from Redis, while the keys are incomplete or may be out of date.
 
-    a transfer runs                          LOADING, because a key that is still missing would seem deleted
-    the source is lost, or it has stopped    MASTERDOWN, unless the client accepts stale reads (READONLY)
+- During a full sync, reads get LOADING, because a key that has not arrived yet would look deleted.
+- If the Redis server is unreachable or the migration has stopped, reads get MASTERDOWN, unless the client has
+  accepted stale reads with READONLY.
 
-A replica of Redis has the same two errors, the second one with `replica-serve-stale-data no`. Both conditions
-are replicated state, and a read that has waited for a current state passes the gates again. So all nodes
-decide in the same way. See DESIGN.md.
+A Redis replica gives the same two errors, the second with `replica-serve-stale-data no`. Both conditions are
+part of the replicated state, and a read is checked again after it has waited for the node to catch up. So all
+nodes give the same answer. See DESIGN.md.
 """
 
 from __future__ import annotations
@@ -35,9 +36,11 @@ class MigrationReadGate(Gate, Observer):
     """Gate in front of all clients, for as long as there is a migration."""
 
     def __init__(self, server: Server, transfer_begins: Callable[[], bool]) -> None:
-        """`transfer_begins` tells whether this node has logged the beginning of a transfer, or is about to.
+        """Create the gate, which is active whenever the state has a migration.
 
-        A script, or a read behind a write, runs later than the gate. It could find the keys deleted.
+        `transfer_begins` returns whether this node is about to start a full sync, which deletes all keys.
+        Reads are rejected from that moment on, before the deletion is applied. A script, or a read that is
+        pipelined after a write, runs some time after this check, and could otherwise find the keys gone.
         """
         self._clients = server.clients
         self._reads = server.reads
@@ -58,9 +61,10 @@ class MigrationReadGate(Gate, Observer):
         return command
 
     def _refuse(self, client: Client, command: Command, args: Args) -> bool:
-        """Refuse a read once the state is current. This is an `Executor`.
+        """Reject a read, but only after confirming that this node's state is current.
 
-        A follower may not have applied the switch yet. It must not refuse a client that comes after it.
+        A lagging follower may not know yet that the migration has finished. It must not reject a client that
+        connects after that. Returns False if the request must wait, and is then checked again.
         """
         if client.pending:
             return False

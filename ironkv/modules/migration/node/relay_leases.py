@@ -1,12 +1,16 @@
-"""Leases of the proxies that relay to the source: the leader grants them, and the switch outwaits them.
+"""The leader's side of the leases under which proxies pass requests to Redis during a migration.
 
-The promise is that no lease is valid when the cluster begins to accept writes. Three rules keep it:
+With `--relay-to`, a proxy *relays* its clients' requests to the Redis server (the *source*) until the
+*switch*, when the cluster starts to accept writes. A proxy that missed the switch would return stale data
+from Redis. So a proxy relays only while it has a one-second lease, which it renews with IRONKV RELAY.
 
-1. Only a leader with a current state grants a lease, so it knows of every switch that an earlier one logged.
-2. The leader logs a switch only after all leases have expired, and grants none until that entry is resolved.
-3. A new leader assumes that its predecessor has granted a lease at the last moment.
+Three rules guarantee that no lease is valid once the cluster accepts writes:
 
-See DESIGN.md, and `modules.migration.proxy` for the other side.
+- Only a leader with a confirmed, current state grants leases, so it knows of every earlier switch.
+- The leader logs a switch only after all leases have expired, and grants none while that entry is pending.
+- A new leader assumes that its predecessor granted a lease at the last possible moment.
+
+See DESIGN.md, and `modules.migration.proxy` for the proxy's side.
 """
 
 from __future__ import annotations
@@ -34,9 +38,12 @@ SHARE: Final = 0.9
 LATE_S: Final = 0.25
 """Seconds for which leases are still withheld after a waiting switch was due to continue."""
 PREPARED_S: Final = 2.0
-"""Seconds for which leases are withheld after PREPARE, so that no relayed write meets the source's fence."""
+"""Seconds without new leases after PREPARE, so that no relayed write reaches the source once it is fenced."""
 PREPARED_MAX_S: Final = 8.0
-"""The same while the tool stays connected. Clients give up after 15 s, and must still move before that."""
+"""Maximum seconds without new leases after PREPARE, if `ironkv migrate` is still connected.
+
+Waiting clients give up after 15 s, and must be moved to the cluster before that.
+"""
 SEEN_S: Final = 3.0
 """Seconds after its last question for which INFO counts a proxy."""
 
@@ -99,10 +106,13 @@ class RelayLeases(Feature):
 
     @serves("IRONKV|RELAY")
     def relay(self, client: Client, args: Args) -> Reply:
-        """IRONKV RELAY names: return [state, milliseconds of the lease or 0, reason for a refusal].
+        """IRONKV RELAY names: tell a proxy whether it may relay requests to its Redis server.
 
-        `names` are the addresses by which a proxy knows its source, separated by spaces. The command needs no
-        login, because a proxy has none. So the reply names no address, and no lease delays a switch for long.
+        `names` are the addresses by which the proxy knows that server, separated by spaces. The reply is
+        `[RelayState, lease in milliseconds or 0, reason if refused]`.
+
+        Proxies have no credentials, so anybody may send this command. That is why the reply reveals no
+        address, and why a lease cannot delay the switch for long.
         """
         driver = self.group.driver
         if not self.group.leading or driver.applied_term != driver.core.term:

@@ -1,18 +1,19 @@
-"""Connections from Redis Sentinel, which takes the leader of a migration for a replica of the source.
+"""Keeps Redis Sentinel from promoting or reconfiguring an IronKV node that is migrating from Redis.
 
-Sentinel finds the node in the source's list of replicas, and never forgets it. It logs in with the source's
-password, which is usually the cluster's password, too. From then on it may send these commands:
+During a migration, the leader appears in the Redis server's list of replicas. Sentinel finds it there, and
+never forgets it. Sentinel logs in with the Redis server's password, which is usually the cluster's password
+too, and may then send these commands:
 
-    INFO             Sentinel promotes any replica whose priority is not 0. It reads that priority only after
-                     `role:slave`. A node that reported `role:master` could be promoted without any command
-                     having an effect, and Sentinel would then send it the clients and the real replicas.
+    INFO             Sentinel promotes any replica whose priority is not 0, but reads the priority only after
+                     `role:slave`. So a node that reported `role:master` could be promoted even if it rejected
+                     all other commands, and Sentinel would send the clients and the real replicas to it.
     REPLICAOF        in one transaction with CONFIG REWRITE and a CLIENT KILL of all clients
-    SCRIPT KILL      after a PING has got BUSY
-    FAILOVER ABORT   from the Sentinel of Valkey
-    PUBLISH          of its own address, every two seconds
+    SCRIPT KILL      after PING has returned BUSY
+    FAILOVER ABORT   from Valkey's Sentinel
+    PUBLISH          to announce its own address, every two seconds
 
-So a connection from Sentinel gets an INFO of its own, and can change nothing, also after the migration.
-Sentinel gives itself away by the name of its connections, which it sets before any of these commands.
+So a connection from Sentinel gets a special reply to INFO, and is not allowed to change anything, even after
+the migration. Sentinel is recognized by its CLIENT SETNAME, which it sends before any of these commands.
 """
 
 from __future__ import annotations

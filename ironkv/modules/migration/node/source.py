@@ -1,17 +1,18 @@
-"""The link to the source of a migration: the replica's side of Redis replication, in a thread.
+"""The replication connection to Redis during a migration: the replica's side of PSYNC, in a thread.
 
-After the handshake, the link sends PSYNC. The source either continues its stream at the requested offset, or
-first transfers all keys as an RDB file. The transfer has one of two forms: `$length` announces the size of
-the file, and `$EOF:mark` announces 40 random bytes that will follow the file.
+This connection is the *link*, and the Redis server is the *source*. After the handshake, the link sends
+PSYNC. The source either continues its replication *stream* at the requested offset, or first sends all keys
+as an RDB file, which is called the *transfer*. The file begins either with `$length`, or with `$EOF:mark`,
+where the mark is 40 random bytes that are repeated after the file.
 
-The link cannot read the definitions of search indexes from the file, so it asks the source for them
-(`modules.migration.client.source_indexes`). They must be those at the offset of the transfer, which the
-source chooses some time after PSYNC. So the link asks before PSYNC, and again on a second connection after
-the reply. If the answers differ, it begins again.
+IronKV cannot read the definitions of search indexes from an RDB file, so the link asks the source for them
+(`modules.migration.client.source_indexes`). They must match the moment of the transfer, which the source
+chooses some time after PSYNC. So the link asks before PSYNC, and again on a second connection after the
+reply. If the answers differ, it starts over.
 
-The thread decodes what it receives, and passes it to the event loop in parts. At most `PARTS_MAX` parts are
-uncommitted at a time. If the cluster is slower than the source, the thread stops reading from the socket, so
-the backlog grows at the source and not in this node's memory.
+The thread decodes the data, and passes it to the event loop in *parts*, each of which becomes one log entry.
+At most `PARTS_MAX` parts are uncommitted at a time. If the cluster is slower than the source, the thread
+stops reading from the socket, so the backlog builds up at the source and not in this node's memory.
 
 https://redis.io/docs/latest/operate/oss_and_stack/management/replication/
 """
@@ -75,10 +76,10 @@ MARK_SIZE: Final = 40
 
 
 class Received(NamedTuple):
-    """A part of the transfer or the stream, which the link passes to the event loop.
+    """One part of the transfer or the stream, as the link's thread passes it to the event loop.
 
-    `EffectKind` describes the `values` of each `kind`. The importer adds the guard, and logs the part as an
-    effect.
+    `kind` says what the part holds, such as keys or commands, and `EffectKind` documents the `values` for
+    each kind. The importer tags the part with the migration or transfer to which it belongs, and logs it.
     """
 
     kind: EffectKind
@@ -219,14 +220,17 @@ class SourceLink:
         ended: Callable[[SourceLink, str, bool], None],
         document_bytes_max: int,
     ) -> None:
-        """Prepare a link that continues the migration from `state`.
+        """Prepare a link that continues the migration from `state`. Call `run` in a thread to start it.
 
-        `make_context` is None without TLS. It reads files, so it is called in the thread, and raises OSError.
+        - `make_context` returns the TLS context, or is None without TLS. It reads files, and may raise
+          OSError.
+        - `port` is this node's client port, which the source shows in its list of replicas.
+        - `token` will identify the new transfer, if the source requires one.
+        - `post` is called with each part.
+        - `ended` is called once at the end, with the reason, and with True if a retry would fail too.
+        - `document_bytes_max` is the size limit for JSON documents. A larger one stops the migration.
 
-        `post` is called with each part. `ended` is called once, with the reason for the end and whether a new
-        link would fail as well. Both are called in the thread. `port` is this node's client port, which the
-        source shows in its list of replicas. `token` identifies the new transfer, if one turns out to be
-        needed. A JSON document of more than `document_bytes_max` bytes in the transfer stops the migration.
+        All three callbacks run in the link's thread.
         """
         self.state = state
         self.token = state.token
@@ -384,10 +388,11 @@ class SourceLink:
                 wire.reply()
 
     def _give(self, received: Received) -> None:
-        """Post a part to the event loop. Block while `PARTS_MAX` parts are in flight. Raises Closed.
+        """Pass a part to the event loop, and block while `PARTS_MAX` parts are waiting to be applied.
 
-        A part that loads libraries travels alone. The leader runs its code on the applied state, so all
-        earlier parts must be applied first, and no later part may overtake it.
+        A part that loads function libraries must be the only one in flight, because the leader runs its Lua
+        code against the applied state. So for such a part, this also waits until all earlier parts, and then
+        the part itself, are applied. Raises Closed if the link is closed.
         """
         if received.has_code:
             self._wait_until_applied()
@@ -410,10 +415,11 @@ class SourceLink:
     # -- transfer
 
     def _keep_alive(self) -> None:
-        """Send an empty line every `ACK_S` during a transfer, as a replica of Redis does while it loads.
+        """Send the source an empty line every `ACK_S` while decoding the transfer, as Redis replicas do.
 
-        Once the source has sent everything, it waits only for `repl-timeout`. The megabytes that the sockets
-        hold at that point can take longer to decode, and the transfer would then be repeated for ever.
+        After sending the file, the source drops a replica that is silent for `repl-timeout`. Decoding the
+        megabytes that are still in the socket buffers can take longer than that, and the transfer would then
+        be repeated forever.
         """
         now = clock.boot_s()
         if self._is_decoding and self._socket is not None and now >= self._kept_alive_s + ACK_S:
@@ -422,9 +428,10 @@ class SourceLink:
                 self._socket.sendall(b"\n")
 
     def _confirm(self, indexes: SourceIndexes) -> None:
-        """Check that the source still has these indexes, and that the cluster can have them.
+        """Check that the source's search indexes are unchanged since before PSYNC, and can be copied.
 
-        Raises IndexesChanged or IndexesRefused. The cluster has not deleted its keys yet.
+        Raises IndexesChanged or IndexesRefused. This runs before the transfer deletes the cluster's keys, so
+        a failure loses nothing.
         """
         if not indexes.has_module or indexes.denial:
             return
@@ -497,10 +504,12 @@ class SourceLink:
         return database
 
     def _give_keys(self, keys: Iterable[file.RdbKey], too_large: LargeDocuments) -> int:
-        """Post all keys of the transfer in parts, and return their number. Raises Corrupt or Unusable.
+        """Pass all keys of the transfer to the event loop in parts, and return the number of keys.
 
-        `too_large` gets the documents that are skipped while `keys` is read. This adds those that exceed the
-        limit only once they are decoded.
+        `too_large` collects the JSON documents above the size limit: the RDB reader adds those that it skips,
+        and this method adds those that exceed the limit only after decoding. If there are any, the rest of
+        the file is read only to list them all, and Unusable is raised. Also raises Unusable for an oversized
+        key, and Corrupt.
         """
         total = 0  # keys in the parts that are posted; the next three describe the part that is being filled
         count = 0
@@ -548,9 +557,10 @@ class SourceLink:
     # -- stream
 
     def _follow(self, wire: Wire, stream: ReplicationStream) -> None:
-        """Receive the stream and acknowledge what is committed, until the link is closed.
+        """Receive the replication stream until the link is closed, and acknowledge the committed offset.
 
-        After a transfer that ends with a mark, the source sends nothing until it gets the first ACK.
+        The first REPLCONF ACK is sent immediately, because after a diskless transfer the source sends nothing
+        until it gets one.
         """
         self.heard_s = clock.boot_s()
         self._is_decoding = False
@@ -583,10 +593,12 @@ class SourceLink:
 
 
 def _index_commands(indexes: SourceIndexes, saved: SavedIndexes) -> list[Args]:
-    """Return the commands that create the indexes of a transfer. Raises IndexesChanged or IndexesRefused.
+    """Return the commands that create the source's search indexes and their aliases.
 
-    `saved` is what the file of the transfer has. It shows an index that existed only between the two
-    questions to the source, and it is the only place that has the aliases.
+    `indexes` is what the source has reported through FT.INFO, and `saved` is what its RDB file contains. The
+    aliases are only available from the file. If the file has a different number of indexes, one was created
+    or dropped around the start of the transfer, and IndexesChanged is raised. Raises IndexesRefused if the
+    file has indexes that the source would not list.
     """
     if saved.number and (indexes.denial or not indexes.has_module):
         why = indexes.denial or "it does not know FT._LIST"
@@ -618,10 +630,11 @@ def up_to(some: Callable[[int], bytes], size: int) -> Iterator[bytes]:
 
 
 def until_mark(some: Callable[[], bytes], mark: bytes) -> Iterator[bytes]:
-    """Yield the data up to the mark that ends a transfer.
+    """Yield the bytes of a diskless transfer from `some`, up to the `mark` that ends it.
 
-    The mark may be split between two reads, so the last bytes are always held back. It can only be at the
-    very end of what has arrived, because the source sends nothing more until it gets the first ACK.
+    The mark may be split between two reads, so the last bytes are always held back. Only the end of the
+    received data needs to be checked for the mark, because the source sends nothing after it until the
+    replica acknowledges the transfer.
     """
     held = b""
     while held[-len(mark) :] != mark:

@@ -1,8 +1,8 @@
-"""Replication stream: divides the source's commands into parts, each of which is applied as a whole.
+"""Parses Redis's replication stream, and cuts it into *parts*, each of which becomes one log entry.
 
-A part ends between two commands, and never inside a transaction, so that no reader sees half of one. Offsets
-count the bytes of the stream, as in Redis. `modules.migration.commands.source_commands` knows how the writes
-in the stream differ from those of a client.
+A part always ends between two commands, and never inside MULTI/EXEC, so that no reader sees half a
+transaction. As in Redis, offsets count the bytes of the stream. `modules.migration.commands.source_commands`
+handles the differences between replicated commands and those of a client.
 """
 
 from __future__ import annotations

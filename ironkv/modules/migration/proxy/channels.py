@@ -1,8 +1,9 @@
-"""Channels: the subscriptions of a relayed client, as far as counting its replies needs them.
+"""Tracks a client's subscriptions while the proxy relays its requests to Redis during a migration.
 
-SUBSCRIBE and its relatives get one confirmation for each channel, and an UNSUBSCRIBE without arguments gets
-one for each channel that the client has. In RESP2, a message looks like the reply to LRANGE, and only the
-subscriptions tell the two apart.
+The proxy must know when each request has been answered, and pub/sub makes that hard. SUBSCRIBE and its
+relatives get one confirmation per channel, and UNSUBSCRIBE without arguments gets one per subscribed channel.
+In RESP2, a published message also looks just like a reply to LRANGE, so the proxy must know whether the
+client is subscribed.
 """
 
 from __future__ import annotations

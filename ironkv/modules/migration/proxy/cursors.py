@@ -1,8 +1,10 @@
-"""Cursors: a scan that is under way at the switch begins again at the cluster.
+"""Marks the SCAN cursors of Redis, so that a scan that spans the end of a migration restarts safely.
 
-The cluster walks in another order, so it would skip elements if it took a cursor of the source for its own.
-A scan may continue on any connection and through any proxy, so the cursor itself must show where it is from.
-The relay therefore sets some high bits. Redis and Valkey ignore all bits beyond the size of their hash table.
+During a migration, the proxy relays requests to Redis, and later sends them to IronKV. IronKV iterates in a
+different order, so continuing from a Redis cursor would skip elements. A scan may continue on any connection
+and through any proxy, so the cursor itself must show where it came from. The proxy therefore sets some high
+bits in each cursor from Redis. Redis and Valkey ignore those bits, which are beyond the size of any hash
+table, while IronKV recognizes them and starts the scan again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Relay: keeps the `Route` of a proxy up to date, and tells the clients when it changes."""
+"""Decides whether a proxy with `--relay-to` sends requests to Redis or to the cluster, during a migration.
+
+The proxy keeps asking the cluster's leader with IRONKV RELAY. Until the *switch*, when the cluster takes
+over, the leader answers with a short lease that allows relaying to the Redis server (the *source*). This file
+stores each answer in the `Route`, and wakes the clients when their destination changes.
+"""
 
 from __future__ import annotations
 
@@ -121,9 +126,11 @@ class Relay(Frontend, LinkOwner):
     # -- the leader
 
     def _accepts_leader(self, leader: KnownLeader) -> bool:
-        """Return whether clients may use a leader. One of the first shard must have shown the record.
+        """Return whether the proxy may send its clients' requests to this leader.
 
-        Otherwise the requests that wait during an outage would run on a cluster that was wiped meanwhile.
+        Each new leader of the cluster (with shards: of the first shard) must first confirm that the switch
+        has happened. Otherwise, if the cluster was wiped during an outage, the waiting requests would run on
+        an empty cluster.
         """
         return leader is self._switched_leader or leader is not self._proxy.shards.first.tracker.leader
 

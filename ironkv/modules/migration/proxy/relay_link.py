@@ -1,9 +1,10 @@
-"""Relay link: one client's connection to the source, which knows how many replies the source owes.
+"""One client's connection from the proxy to Redis (the *source*), while the proxy relays a migration.
 
-As at a node, one request group is in flight at a time, and a request stays in the queue until it has its
-reply. A blocking command is a request group of its own, so nothing waits behind it at the source. Whenever no
-reply is owed, the queue therefore holds only requests that have not run, and the connection state is
-complete.
+To move the client to IronKV later without losing or repeating a request, the proxy must know exactly which
+requests Redis has run. So it sends one *request group*, a run of pipelined requests, at a time. It counts the
+replies that are still *owed*, and keeps each request in the client's queue until its reply arrives. A
+blocking command is always a group of its own, so no request waits behind it at Redis. Whenever no reply is
+owed, the queue holds only requests that have not run, and the proxy knows the connection's full state.
 """
 
 from __future__ import annotations
@@ -119,9 +120,11 @@ class RelayLink(LinkOwner):
         self.connection.write(encode(group))
 
     def _closes_in_place_of(self, args: Args) -> bool:
-        """Return whether a request is a blocking command that must not wait any more.
+        """Return whether to close the client's connection instead of sending a command that would block.
 
-        Its client has left (`ironkv.refusals`), or will repeat it at the next proxy (`ironkv.planned_close`).
+        That applies if the client has disconnected, because BLPOP could otherwise take an element that nobody
+        receives (`ironkv.refusals`). It also applies if the proxy is about to close the connection anyway,
+        and the client can safely repeat the command at another proxy (`ironkv.planned_close`).
         """
         command = find(args)
         if self._state.transaction is not None or not (command.blocks and may_wait(command, args)):
@@ -131,9 +134,13 @@ class RelayLink(LinkOwner):
         return self._socket.has_input_ended()
 
     def _prepare_alone(self, args: Args) -> Args:
-        """Return what to send for a request that is sent alone, so that its replies can be counted.
+        """Return what to send to Redis for a request that needs special handling, such as BLPOP.
 
-        `GroupSender` refuses and changes the same requests, so clients meet no new refusal after the switch.
+        The proxy must be able to count the replies. So CLIENT REPLY OFF is sent as ON, and the proxy drops
+        the replies itself. A blocking command gets a short timeout. A request that the proxy does not
+        support, such as SUBSCRIBE inside MULTI, is replaced by an invalid command, and the proxy supplies the
+        error text. `GroupSender` rejects the same requests on the way to IronKV, so clients get no new errors
+        after the migration.
         """
         command = find(args)
         if command.direct_only:

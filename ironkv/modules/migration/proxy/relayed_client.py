@@ -1,11 +1,13 @@
-"""Relayed client: a connection that the source serves, until it moves to the cluster.
+"""A client of the proxy whose requests go to Redis (the *source*) until a migration switches to IronKV.
 
-It has the socket, the queue and the connection state of an ordinary client. At the switch, it waits until the
-source owes no reply, and gives all three to a `ProxyClient`, which continues as after a failover. Closing the
-connection instead could cut a pipeline, and libraries then repeat the whole pipeline.
+A relayed client has the same socket, request queue and connection state as an ordinary client of the proxy.
+At the switch, it waits until Redis has answered all requests that were sent. It then hands those three
+objects to a `ProxyClient`, which continues at the cluster as it would after a failover. Simply closing the
+connection could cut a pipeline in half, and client libraries then repeat the whole pipeline.
 
-Only requests need the lease. Replies always pass, so even a proxy that wakes up after the switch delivers the
-replies to the writes that the source has executed.
+Sending a request to Redis requires a valid lease from the cluster's leader, but passing on a reply does not.
+So even a proxy that was paused until after the switch still delivers the replies to the writes that Redis has
+executed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Route: where the clients of a relaying proxy belong, as far as the proxy knows. This file does no I/O."""
+"""Decides where a proxy with `--relay-to` sends requests during a migration: to Redis, or to the cluster.
+
+The proxy repeatedly asks the cluster's leader (a *question*, IRONKV RELAY). Until the *switch*, when the
+cluster takes over, each answer carries a short lease that allows relaying to Redis (the *source*). This file
+only keeps track of the answers, and does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -73,9 +78,13 @@ class Route:
             self.expires_at = self._asked_at + lease_s  # the answer may have been under way for any time
 
     def may_pass(self, questions: int, now: float) -> bool:
-        """Return whether some bytes are known to have been sent before the cluster accepted writes.
+        """Return whether a request that the proxy has already read may be sent to Redis.
 
-        `questions` is the value of that attribute when the bytes were read, and `now` a time after that. Such
-        bytes may reach the source however late: they are concurrent with all writes of the cluster.
+        It may if the client provably sent it before the switch. The request is then concurrent with all
+        writes to the cluster, so it does not matter how late it reaches Redis. Either of two facts proves
+        this: a question that was asked after the request was read got a lease, or the lease is still valid on
+        a clock that can be trusted.
+
+        `questions` is the value of `self.questions` when the request was read, and `now` is any later time.
         """
         return questions < self._granted or (self._trusts_clock and now < self.expires_at)

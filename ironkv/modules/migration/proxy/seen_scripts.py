@@ -1,11 +1,13 @@
-"""Seen scripts: the relay loads its clients' scripts into the cluster before their connections move.
+"""Copies the Lua scripts of a proxy's clients to IronKV, before a migration moves their connections there.
 
-Redis does not replicate its script cache. A library that has sent a script once relies on it for as long as
-the connection lasts: ioredis then sends only EVALSHA, and cannot recover from NOSCRIPT inside a transaction.
+Redis does not replicate its script cache. But a client library that has sent a script once assumes that it
+stays cached for as long as the connection lasts. ioredis then sends only EVALSHA, and cannot recover from
+NOSCRIPT inside a transaction. Neither can redis-py, which checks with SCRIPT EXISTS before each transaction.
+So while the proxy relays requests to Redis, it remembers the scripts that it sees.
 
-Neither can redis-py, which asks SCRIPT EXISTS before each transaction. The source has usually had the script
-since before the relay began, and cannot show its text. So SCRIPT EXISTS denies the scripts that the relay has
-not seen, and the library loads them again.
+Usually Redis has had a script since before the proxy was started, and no command returns a script's text. So
+the proxy makes SCRIPT EXISTS report every script that it has not seen as missing. The library then loads the
+script again, through the proxy.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Sliced wait: a blocking command waits at the source for only a second at a time.
+"""Runs a blocking command such as BLPOP at Redis in one-second *slices*, so that it can move to IronKV.
 
-The command may move to the cluster only once the source has confirmed that it took nothing. CLIENT UNBLOCK
-needs a permission that applications often lack, and closing the connection could discard an element that was
-just popped. But every user gets a null after a timeout. So the relay sends the command with a short timeout,
-and repeats it until the client's own timeout has passed.
+During a migration, the proxy relays requests to Redis (the *source*), and later moves its clients to the
+cluster. A blocked command may only move once Redis has confirmed that the command has taken nothing. CLIENT
+UNBLOCK needs a permission that applications often lack, and closing the connection could discard an element
+that was just popped. But a timeout gives that confirmation to any user, as a null reply. So the proxy sends
+the command with a short timeout, and repeats it until the client's own timeout has passed.
 """
 
 from __future__ import annotations
@@ -58,7 +59,10 @@ class SlicedWait:
         return with_less_time(self._command, self._args, 0, limit_ms=max(2, round(left_ms)))
 
     def take(self, wire: bytes, now: float) -> bool:
-        """Take the reply to `next_request`. Return False if that reply is the client's."""
+        """Handle Redis's reply to `next_request`. Return True if the proxy must send another request.
+
+        False means that the reply is final, and goes to the client.
+        """
         if not self._is_sliced:
             return False
         if self.open_ends and wire[0] != ERROR:

@@ -1,1 +1,1 @@
-"""The table with the source, and the position in its stream."""
+"""Replicated state of a migration from Redis: its progress (`migration`) and its cutover (`switch`)."""

@@ -1,7 +1,8 @@
-"""State of a migration: the Redis server that the cluster follows, and the position in its stream.
+"""Replicated state of a migration: the Redis server that the cluster replicates, and the replication offset.
 
-The log entry that holds commands of the source also moves the position past them. So every replica knows
-exactly which part of the stream its data contains, and the next leader continues there.
+That server is the *source*. It first sends all its keys (the *transfer*, a full sync in Redis's terms), and
+then its replication stream. Each log entry that holds commands from the stream also advances the offset. So
+every node knows exactly how much of the stream its data includes, and a new leader resumes from there.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Record of the switch, from which the tool and the relaying proxies learn whether it has happened."""
+"""Replicated record of the *switch*, the cutover at the end of a migration from Redis.
+
+At the switch, the cluster stops replicating the Redis server (the *source*), and starts to accept writes
+itself. `ironkv migrate` reads this record to find out whether an interrupted switch has happened. So do
+proxies that *relay* their clients' requests to the source until the switch.
+"""
 
 from __future__ import annotations
 
@@ -30,10 +35,11 @@ class RelayState(bytes, Enum):
 
 
 def source_names(addresses: Iterable[tuple[str, int]], master_name: str = "") -> tuple[str, ...]:
-    """Return the names of a source: the address of its server, or `address/master` for each Sentinel.
+    """Return the names that identify a migration's source, for comparing it with another source.
 
-    Two sources are the same if they have a name in common. The master's name alone would not do, because
-    `mymaster` may be both the source of a rehearsal and that of production.
+    A plain server has one name, such as `redis1:6379`. A source behind Sentinel has one name for each
+    Sentinel, such as `sentinel1:26379/mymaster`. Two sources are the same if they have a name in common. The
+    master name alone would be ambiguous, because a test system and production may both use `mymaster`.
     """
     suffix = f"/{master_name}" if master_name else ""
     return tuple(format_address(host.lower(), port) + suffix for host, port in addresses)
@@ -50,9 +56,12 @@ class Switch(NamedTuple):
     """What the log says about the switch."""
 
     attempt: int = 0
-    """Number of the only attempt that may still commit. Raising it cancels those that are on their way."""
+    """Number of the only attempt at switching that may still commit. Raising it cancels all earlier ones."""
     names: tuple[str, ...] = ()
-    """The names of the source from the switch on, until its release or the next migration by replication."""
+    """The `source_names` of the server from which the cluster has taken over; empty before the switch.
+
+    They are deleted when the switch is undone, or when another migration by replication begins.
+    """
 
 
 class SwitchTable(Table[Switch]):
