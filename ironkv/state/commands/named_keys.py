@@ -1,4 +1,4 @@
-"""Named keys: the keys of requests and of logged commands, which need not be well-formed."""
+"""Helpers that find the keys of requests and of logged commands, even if these are malformed."""
 
 from __future__ import annotations
 

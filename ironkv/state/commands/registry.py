@@ -1,6 +1,7 @@
-"""Command registry: imports every file with commands, and holds the handlers of writes by name.
+"""Imports every module that defines commands, so that the command table is complete.
 
-Applying an entry looks up one handler per command here.
+It also builds `WRITE_HANDLERS`, in which the state machine looks up the handler for each command of a log
+entry.
 """
 
 from __future__ import annotations

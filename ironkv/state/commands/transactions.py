@@ -36,7 +36,7 @@ TOO_LARGE: Final = "ERR the transaction is larger than client-query-buffer-limit
 
 
 class Unlogged:
-    """Command of a transaction that changes nothing. Only the node that has the client knows of it."""
+    """A command of a transaction that is not logged, such as a read. Only the client's node runs it."""
 
     __slots__ = ()
 
@@ -59,9 +59,10 @@ class Unlogged:
 
     @abstractmethod
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
-        """Return its reply at this point of the transaction. A read may raise ExpiryNotLogged.
+        """Run the command at its place in the transaction, and return its reply.
 
-        A transaction with a script runs with a `context`.
+        `context` is given if the transaction contains a script. A read raises ExpiryNotLogged if it depends
+        on a key whose expiry the log does not show yet.
         """
 
 
@@ -70,7 +71,11 @@ Part: TypeAlias = Args | int | Unlogged
 
 
 def aborted(reason: ReplyError) -> ReplyError:
-    """Return the reply to an EXEC that is refused as a whole. It says the same about a retry as `reason`."""
+    """Return the EXECABORT error for a transaction that is rejected as a whole because of `reason`.
+
+    If `reason` is a temporary error, such as a full disk, the result has the same class, so that callers can
+    still tell that a retry may succeed.
+    """
     if str(reason).startswith(ABORTED):
         return reason
     kind = next((each for each in (OutOfSpace, NotAvailable) if isinstance(reason, each)), CommandError)

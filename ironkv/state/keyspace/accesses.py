@@ -113,7 +113,7 @@ class _Records:
                     del records[key]
 
     def scores(self, slot: int, keys: Iterable[bytes]) -> list[int]:
-        """Return a number for each of these keys of a slot. The lowest belongs to the best key to evict."""
+        """Return an eviction score for each of these keys of a slot. A lower score is evicted first."""
         return [*map(self._of(slot).get, keys, repeat(self._missing))]
 
     def _of(self, slot: int) -> dict[bytes, int]:

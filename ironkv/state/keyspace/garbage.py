@@ -176,7 +176,11 @@ class Garbage:
 
 
 def _free_part_of_last(objects: list[Any]) -> int:
-    """Free some of the last object of a stack, and push the objects found in it. Return the items taken."""
+    """Do one step of freeing the object on top of the stack `objects`. Return how many items it handled.
+
+    A large list, dict or set loses `TAKEN_ITEMS` entries, and any other object is popped. Containers among
+    the removed items are pushed onto the stack, so that later steps free them.
+    """
     if _references_to_last(objects) > _UNSHARED:  # G1
         objects.pop()
         return 0

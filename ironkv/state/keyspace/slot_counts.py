@@ -29,7 +29,10 @@ T = TypeVar("T")
 
 
 def in_block(by_slot: Sequence[T], block: int) -> Iterator[T]:
-    """Return the items for the slots of a block. Unlike a slice, this works on the lists of a draft."""
+    """Return the items of the per-slot list `by_slot` that belong to a block.
+
+    This does not use a slice, because the lazily copied lists on which scripts work do not support slices.
+    """
     return map(by_slot.__getitem__, range(SLOTS)[BLOCKS[block]])
 
 

@@ -115,9 +115,10 @@ class Tables:
     # have arrived, too.
 
     def load(self, fields: TableFields) -> None:
-        """Replace all contents by those that `to_fields` has described.
+        """Replace the contents of all tables with those from a snapshot. This is the reverse of `to_fields`.
 
-        Raises FatalError if they are from a newer version, and the errors of `Table.from_fields`.
+        Raises FatalError if the snapshot needs a newer version of IronKV. Raises ValueError, TypeError or
+        LookupError if it is malformed.
         """
         # A level that is too high explains all other errors, so it is checked first.
         Tables.feature_level.from_fields(dict(fields))

@@ -102,7 +102,7 @@ class Table(ABC, Generic[T]):
         return ()
 
     def as_view(self, contents: T) -> object:
-        """Return the object for `view`, or None if the core may behave as without this table."""
+        """Return the object that the core reads as `view`, or None if the feature is not in use."""
         return contents
 
     def check_swap(self, contents: T, databases: Container[int]) -> None:

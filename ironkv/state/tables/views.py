@@ -37,7 +37,11 @@ class SlotOwnership(Protocol):
 
     @property
     def served(self) -> bytes:
-        """One byte for each slot: 1 if commands may use its keys. A slot that is leaving is only owned."""
+        """One byte for each slot: 1 if commands may use its keys.
+
+        This differs from `owned` for a slot that is frozen while it moves to another shard: that slot is
+        still owned, but not served.
+        """
 
     @property
     def version(self) -> int:

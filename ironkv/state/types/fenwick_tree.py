@@ -16,7 +16,11 @@ from ironkv.state.types.overlay import layered_list
 
 
 class FenwickTree:
-    """Prefix sums of block sizes: `_tree[i]` (from 1) sums the `i & -i` sizes that end with block i - 1."""
+    """The sizes of a sequence of blocks, stored so that prefix sums and updates take O(log n).
+
+    In the usual layout of a Fenwick tree, `_tree[i]` is the total size of the blocks from `i - (i & -i)` to
+    `i - 1`. `_tree[0]` is unused.
+    """
 
     __slots__ = ("_top", "_tree")
 

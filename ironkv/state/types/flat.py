@@ -89,7 +89,11 @@ class FlatTable:
             self.as_dict()
 
     def _find(self, name: bytes) -> int | None:
-        """Return the position of the NAME in front of a name, or -1. Return None if the dict must answer."""
+        """Search the string for a member or field, and return the offset of its separator; -1 if missing.
+
+        Return None if the caller must use the dict instead: if the dict already exists, if there were too
+        many searches, or if `name` contains a separator byte.
+        """
         if self._dict is not None:
             return None
         last_name, position = self._found
@@ -117,7 +121,11 @@ class FlatTable:
         return type(self)(self._data, self._length) if self._data else self.copy()
 
     def copy(self) -> dict[bytes, Any]:
-        """Return an equal dict. This counts as a search, so that a hot key is not parsed again and again."""
+        """Return the contents as a new dict.
+
+        Each call counts towards `SEARCHES_MAX`, so that a hot key soon keeps a dict instead of being parsed
+        for every call.
+        """
         self._searches_left -= 1
         if self._dict is None and self._searches_left >= 0:
             return self._parsed()

@@ -1,20 +1,23 @@
-"""HyperLogLogs: estimate the number of different elements to about 0.81 %, in Redis's string format.
+"""HyperLogLog, which estimates the number of distinct elements with a standard error of 0.81 %.
 
-    0   HYLL
-    4   1 byte: DENSE or SPARSE; then 3 unused bytes
-    8   64 bits, little-endian: the last computed cardinality; the highest bit says that it is out of date
-    16  the registers, 2^14 of 6 bits
+The value is a string in the same format as in Redis. These are its byte offsets:
 
-The lower 14 bits of an element's hash select a register. The register holds the longest run of zeros, plus
-one, with which the other 50 bits of any element began. The dense format packs the registers one after the
-other, each from the lowest free bit on. The sparse format stores runs in as few bytes as possible:
+    0   the letters HYLL
+    4   the encoding, DENSE or SPARSE, followed by 3 unused bytes
+    8   the cached cardinality (64 bits, little-endian); if the highest bit is set, it is out of date
+    16  the 16,384 registers of 6 bits each
+
+The lowest 14 bits of an element's hash select a register. The register holds the maximum, over its elements,
+of one plus the number of trailing zeros in the other 50 bits. The dense encoding packs all registers one
+after the other. The sparse encoding stores *runs* of equal registers, with these bit patterns:
 
     00xxxxxx            x + 1 registers that are 0
     01xxxxxx yyyyyyyy   xy + 1 registers that are 0
     1vvvvvxx            x + 1 registers that are v + 1
 
-How runs are split depends on the order of the elements. It follows Redis exactly, because dumps and replicas
-are compared by their bytes. The estimate is that of Otmar Ertl, https://arxiv.org/abs/1702.01284.
+How the runs are split depends on the order in which elements were added. This module follows Redis exactly,
+because dumps and replicas are compared byte by byte. The estimator is that of Otmar Ertl,
+https://arxiv.org/abs/1702.01284.
 """
 
 from __future__ import annotations

@@ -38,9 +38,10 @@ def node_count(keys: Sequence[int]) -> int:
 
 @interruptible
 def _branchings(shared: list[int]) -> Iterator[tuple[int, int]]:
-    """Yield the depths of every branching and of the one above it.
+    """Yield (its depth, the depth of the previous branching on its path) for each branching of the tree.
 
-    `shared` holds the numbers of bytes that neighbouring keys share.
+    `shared[i]` is the length in bytes of the common prefix of the keys i and i + 1. For the topmost
+    branching, the second depth is `_ROOT`.
     """
     open_: list[int] = []
     for depth in [*shared, _ROOT]:

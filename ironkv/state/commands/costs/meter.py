@@ -1,4 +1,4 @@
-"""Meter: the limits of one request, and the sum of the replies to the reads of a transaction."""
+"""The cost limits of one request, and the limit on the total size of a transaction's replies."""
 
 from __future__ import annotations
 

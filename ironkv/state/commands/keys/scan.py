@@ -117,7 +117,7 @@ def scan(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def routed_scan(db: Database, args: Args, now_ms: int) -> Reply:
-    """Run SCAN for a proxy, on the slots from that of the cursor up to the first one of another shard."""
+    """Run a SCAN that comes from the proxy. Stop before the first slot that this shard does not serve."""
     sharding = db.keyspace.slot_ownership
     if sharding is None:
         return scan(db, args, now_ms)

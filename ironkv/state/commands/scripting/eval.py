@@ -94,7 +94,10 @@ def script_of(text: bytes) -> Script:
 
 @cached_by_text
 def _script_with_id(_id: int, text: bytes) -> Script:
-    """Parse a text of the script cache. With its `id` in the key, a hit need not compare two long texts."""
+    """Parse a script from the replicated script cache, like `script_of`. Pass `id(text)` as `_id`.
+
+    With the id in the cache key, a cache hit compares the texts by identity instead of byte by byte.
+    """
     return script_of(text)
 
 

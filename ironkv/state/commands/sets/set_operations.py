@@ -68,7 +68,7 @@ def _left(sets: Sets) -> list[bytes]:
 
 
 def _difference(sets: Sets) -> Set:
-    """Return the result of `_left` as a set, built as in Redis, because the encoding depends on the steps."""
+    """Return the members that only the first set has as a new `Set`, with the same encoding as in Redis."""
     first, *rest = sets
     others = [other for other in rest if other is not None]
     if first is None or first in others or _looks_everything_up(first, others):

@@ -59,7 +59,7 @@ def sadd(db: Database, args: Args, now_ms: int) -> Reply:
 
 @noop_when("SADD", minimum=3)
 def adding_members(db: Database, requests: Sequence[Args]) -> list[Reply]:
-    """Answer the leading requests that would only add existing members."""
+    """Return the replies for SADD requests without new members, up to the first other request."""
     key = requests[0][1]
     set_ = find_set(db, requests[0][1])
     for count, args in enumerate(requests):

@@ -110,7 +110,7 @@ def delex(db: Database, args: Args, now_ms: int) -> Reply:
 
 @noop_when("DELEX", minimum=2)
 def deleting_nothing(db: Database, requests: Sequence[Args]) -> list[Reply]:
-    """Answer the leading requests whose condition is false."""
+    """Return the replies for DELEX requests that delete nothing, up to the first other request."""
     return [0 for _ in takewhile(lambda args: not _may_delete(db, args), requests)]
 
 
@@ -129,5 +129,5 @@ def delifeq(db: Database, args: Args, now_ms: int) -> Reply:
 
 @noop_when("DELIFEQ", minimum=3)
 def finding_other_values(db: Database, requests: Sequence[Args]) -> list[Reply]:
-    """Answer the leading requests that would delete nothing."""
+    """Return the replies for DELIFEQ requests that delete nothing, up to the first other request."""
     return [0 for _ in takewhile(lambda args: db.string(args[1]) != args[2], requests)]

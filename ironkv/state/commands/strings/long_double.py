@@ -106,7 +106,7 @@ def _scaled(number: int, exponent: int) -> tuple[int, int] | None:
 
 
 def _from_many_digits(digits: bytes, exponent: int) -> tuple[int, int] | None:
-    """Do the same for a number with more than `_LEADING_DIGITS` digits."""
+    """Return `digits` * 10**exponent like `_scaled`, for more than `_LEADING_DIGITS` digits."""
     leading = int(digits[:_LEADING_DIGITS])
     scale = exponent + len(digits) - _LEADING_DIGITS
     below = _scaled(leading, scale)
@@ -179,9 +179,9 @@ def _rounded_sum(exact: int, exponent: int) -> tuple[int, int] | None:
 
 
 def _rounded(number: int, divisor: int) -> tuple[int, int] | None:
-    """Return number / divisor, rounded to nearest, or None if it is too large.
+    """Return `number / divisor` as the nearest (mantissa, exponent), or None if it overflows.
 
-    Both arguments are positive; `number` may be 0.
+    `number` must not be negative, and `divisor` must be positive.
     """
     shift = MANTISSA_BITS - number.bit_length() + divisor.bit_length()
     # After the shift, number / divisor has 64 or 65 bits. The mantissa needs 64, a subnormal fewer.

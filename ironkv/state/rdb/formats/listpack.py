@@ -69,9 +69,10 @@ def skip_and_count(source: ByteSource) -> int:
 
 
 def _element(blob: bytes, at: int) -> tuple[bytes, int]:
-    """Return the element at `at`, and its end index. A truncated element ends beyond the data.
+    """Decode the element at offset `at`, and return it with the offset of its trailer.
 
-    `at` must be before the last byte.
+    `at` must be before the last byte of `blob`. If the element is truncated, the returned offset lies beyond
+    the end of `blob`, which the caller must detect.
     """
     first = blob[at]
     if first < 0x80:  # an unsigned integer of 7 bits

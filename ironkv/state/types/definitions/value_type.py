@@ -221,7 +221,7 @@ class ValueType(ABC):
         return map(moved_size, batches)
 
     def with_moved(self, value: Value | None, stored_name: bytes, encoding: bytes, items: list[Any]) -> Value:
-        """Return what has arrived of a moving value, given the next items. `value` is None for the first."""
+        """Add the next items to a value that is arriving from another shard. `value` is None at first."""
         if value is None:
             return self.structures[stored_name].from_pieces(encoding, items)
         return self.extended(value, items)
