@@ -169,12 +169,12 @@ def persist(db: Database, args: Args, now_ms: int) -> Reply:
     return 1
 
 
-def _about_deadline(db: Database, key: bytes, publish_event: Callable[[int], int]) -> int:
-    """Return `publish_event(deadline)`, or NO_KEY or NO_DEADLINE."""
+def _about_deadline(db: Database, key: bytes, convert: Callable[[int], int]) -> int:
+    """Return `convert(deadline)`, or NO_KEY or NO_DEADLINE."""
     if db.peek(key) is None:
         return NO_KEY
     deadline_ms = db.deadline(key)
-    return NO_DEADLINE if deadline_ms is None else publish_event(deadline_ms)
+    return NO_DEADLINE if deadline_ms is None else convert(deadline_ms)
 
 
 def _seconds(milliseconds: int) -> int:
