@@ -560,7 +560,7 @@ def _bytes_integer(data: bytes, is_little: bool, is_signed: bool) -> float:
 
 
 def _float_bytes(code: bytes, number: float) -> bytes:
-    """Return a number in a format of `struct`.
+    """Encode a number as a float or a double, with the `struct` format `code`, such as `<f`.
 
     A number that is too large for a float becomes infinite, as in C.
     """

@@ -109,7 +109,7 @@ class Transaction(Item):
         self.queued = queued
         """The queued requests, for the next leader; None after WATCH, which no other leader knows of."""
         self.expires_at_ms = 0
-        """Earliest expiry time of a watched key in ms, or 0. EXEC aborts if its entry is not earlier."""
+        """Earliest expiry time of a watched key in ms, or 0. From that time on, EXEC is aborted."""
         self.watched: Collection[bytes] = ()
         """Keys that were watched. An eviction that frees memory for the transaction must spare them."""
 

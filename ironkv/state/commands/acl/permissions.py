@@ -100,9 +100,9 @@ class Rules:
         return bool(known)
 
     def _look_up(self, command: Command, args: Args) -> bool:
-        """Return whether the last rule that matches the command allows it.
+        """Return whether this selector allows a command. The last rule that matches the command decides.
 
-        The result is cached unless it depends on the arguments.
+        The result is cached by command, unless a rule such as `+select|0` makes it depend on the arguments.
         """
         begins = (f"+{command.lower_name}|".encode(), f"-{command.lower_name}|".encode())
         allowed = self._selector.all_commands
