@@ -58,10 +58,11 @@ A command that `runs_on_leader` or `runs_lua` also takes the keyword `context` (
 """
 
 NoopCheck: TypeAlias = Callable[[Any, Sequence[Args]], list[Reply]]
-"""(Database, requests) -> the replies to the leading requests that would change nothing.
+"""Finds writes that would change nothing, such as SETNX of an existing key, so that they skip the log.
 
-The requests have passed `Command.check`. The function may raise CommandError and ExpiryNotLogged, as a read
-does.
+It takes (database, requests), and returns the replies to the requests before the first one that may change
+something. The requests have passed `Command.check`. Like a read, it may raise CommandError and
+ExpiryNotLogged.
 """
 
 Check: TypeAlias = Callable[[Args], Any]
@@ -77,9 +78,10 @@ Key: TypeAlias = tuple[int, bytes]
 """A key with the index of its database."""
 
 Filled: TypeAlias = dict[Key, int]
-"""Keys that a write fills if it succeeds, each with the number of elements that it certainly adds.
+"""The keys to which a write adds elements if it succeeds, each with the minimum number that it adds.
 
-With a higher number, a blocked client's attempt could find nothing, and a later client could overtake it.
+The number must not be too high. Otherwise the pop of a blocked client could find nothing, and a later client
+could overtake that client.
 """
 
 Fills: TypeAlias = Callable[[Args, int, Collection[Key]], Filled]
@@ -305,7 +307,7 @@ class Command(Traits):
         self.secrets_from = secrets_from
         """Index of the first argument that no log or MONITOR may show, 0 if there is none."""
         self.shard_refusal = shard_refusal
-        """What its handler refuses on a shard. The proxy and the preflight check ask this, too."""
+        """Returns the error for a request that a sharded cluster does not allow, or None."""
         self.subcommands: dict[bytes, Command] = {}
         self.lower_name = name.lower()
         """Name as in error messages and COMMAND INFO: `get`, `client|list`."""
@@ -341,11 +343,11 @@ class Command(Traits):
         self.allocates: Allocation | None = None
         """WRITE: returns the memory that a dry run would notice too late or never (`costs.allocations`)."""
         self.takes_memory = self.adds_data or (names_keys and not (self.deletes or self.never_grows))
-        """WRITE: whether a request is charged for memory, and so is refused at the end of the margin.
+        """WRITE: whether a request counts towards the memory limit, and is rejected far above `maxmemory`.
 
-        Redis never refuses some of these writes. But RENAME, for example, can give each key a name of a
-        megabyte. Writes without keys are exempt, because operators need them on a full node, such as SHARDS
-        MOVE. They change only tables, which stay small (`tables.size_limits`).
+        This includes some writes that Redis never rejects, because RENAME, for example, can give each key a
+        name of a megabyte. Writes without keys, such as SHARDS MOVE, are exempt, because operators need them
+        on a full node. They change only state outside the keys, which stays small (`tables.size_limits`).
         """
         self.enlarges = self.takes_memory and not _PACKED_CATEGORIES.isdisjoint(self.acl_categories)
         """WRITE: whether it may make a collection too large to be packed (`costs.model.UNPACKED_BYTES`)."""

@@ -48,7 +48,7 @@ BYTES_MAX: Final = 8192
 UNPACKED_MAX: Final = 1024
 """Maximum keys that stay unpacked after a write, so that further writes find their structures."""
 UNPACKED_FLAT_MAX: Final = 256
-"""The same after a write to a flat value, whose structure may take four times as much memory."""
+"""Lower limit than `UNPACKED_MAX` for flat values, which can take four times the memory when unpacked."""
 UNPACKED_NAME_MAX: Final = 4096
 """Maximum bytes in the name of a key that stays unpacked."""
 PACKED_AT_ONCE: Final = 64
@@ -93,7 +93,7 @@ _IMAGE_HEADS: Final = {
     for form in _BY_NAMES.values()
     if form.encoding is not INTSET and form.structure is not SortedSet
 }
-"""The same in the image of a slot, for the forms whose items are all strings."""
+"""Bytes in front of the array of items in a snapshot, for the forms whose items are all strings."""
 _SHORT_STRING: Final = 255
 """Maximum bytes of a MessagePack string whose header has two bytes."""
 _ARRAY_16: Final = 0xDC
