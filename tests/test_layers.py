@@ -41,9 +41,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "histogram": set(),
     "interruption": set(),
     "message_pack": set(),
-    "planned_close": set(),
-    "refusals": {"errors", "state.commands"},
-    "retry_limit": {"errors"},
+    "request_rules": {"errors", "state.commands"},
     "version": {"__version__"},
     "system": {"errors"},
     "resp": {"errors"},
@@ -88,12 +86,12 @@ MAY_IMPORT: dict[str, set[str]] = {
         "system.clock", "system.flush", "system.pacing", "system.progress", "version",
     },
     "server": {
-        "config.settings", "errors", "histogram", "interruption", "planned_close", "refusals", "replication",
+        "config.settings", "errors", "histogram", "interruption", "request_rules", "replication",
         "resp", "state", "system.clock", "system.hangup", "system.keepalive", "system.open_files",
         "system.tls",
     },
     "features": {
-        "config", "errors", "histogram", "interruption", "message_pack", "raft", "refusals", "retry_limit",
+        "config", "errors", "histogram", "interruption", "message_pack", "raft", "request_rules",
         "replication", "resp", "server", "state", "storage", "system", "version",
     },
     "node.http": {
@@ -101,11 +99,11 @@ MAY_IMPORT: dict[str, set[str]] = {
         "system",
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
-    "admin.client": {"message_pack", "retry_limit", "state.slot_ranges", "system.tls"},
+    "admin.client": {"message_pack", "request_rules.retry_limit", "state.slot_ranges", "system.tls"},
     "admin.diagnosis": {"config.parameters", "storage.disk_space", "system"},
     "admin.local": {"admin.client", "system"},
     "proxy": {
-        "errors", "message_pack", "planned_close", "refusals", "retry_limit", "resp", "state.commands",
+        "errors", "message_pack", "request_rules", "resp", "state.commands",
         "state.slot_ranges", "state.slots", "state.tables", "system", "version",
     },
     "cli": {
@@ -116,7 +114,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "pytest_plugin": {"testing"},
 }  # fmt: skip
 
-_TOOLS = {*MAY_IMPORT["cli"], "__version__", "cli", "raft.log", "retry_limit"}
+_TOOLS = {*MAY_IMPORT["cli"], "__version__", "cli", "raft.log", "request_rules.retry_limit"}
 KIND_MAY_IMPORT: dict[str, set[str]] = {
     "": set(),
     "state": {
@@ -133,6 +131,21 @@ KIND_MAY_IMPORT: dict[str, set[str]] = {
     "node": {*MAY_IMPORT["features"], "admin.client", "exit_status", "features", "node"},
 }  # fmt: skip
 """What each kind of folder in a module may import from the core. It may import the kinds above it, too."""
+SUBPACKAGE_MAY_IMPORT: dict[str, set[str]] = {
+    "replication.peers": set(),
+    "replication.disk": {"replication.peers"},
+    "replication.reads": {"replication.peers"},
+    "replication.writes": {"replication.peers", "replication.disk"},
+    "replication.members": {"replication.peers", "replication.writes", "replication.reads"},
+    "replication.leadership": {"replication.peers", "replication.members"},
+    "replication.divergence": {"replication.peers", "replication.disk", "replication.writes"},
+    "proxy.cluster": set(),
+    "proxy.client": {"proxy.cluster", "proxy.client.routing", "proxy.client.pubsub"},
+    "proxy.client.routing": {"proxy.cluster", "proxy.client"},
+    "proxy.client.pubsub": {"proxy.cluster", "proxy.client"},
+    "proxy.program": {"proxy.cluster", "proxy.client"},
+}
+"""The other subpackages of `replication` and `proxy` that each one may import, even for types."""
 MAY_NAME_MODULE = {
     "proxy": "modules.shards.state.shard_map",
     "testing": "modules.shards.client",
@@ -142,7 +155,7 @@ MAY_NAME_MODULE = {
 MAY_USE_WORD = {("admin.client.shard_status", "SHARDS"), ("testing.sharded", "SHARDS")}
 """The only files outside a module that use one of its commands. They send it as clients."""
 
-PACKAGES_MAX = 15
+PACKAGES_MAX = 16
 """Maximum packages at the top."""
 
 CYCLE_MAX = 3
@@ -160,7 +173,7 @@ PURE = (
     "interruption",
     "message_pack",
     "raft",
-    "refusals",
+    "request_rules.refusals",
     "resp",
     "state.machine.entry_codec",
     "state.rdb",
@@ -281,6 +294,32 @@ def test_imports_point_one_way() -> None:
             f"{name_of(path)} imports {name}, and may not"
             for name in imports(path)
             if name.startswith("ironkv.") and not f"{name}.".startswith(allowed)
+        ]
+    assert not wrong
+
+
+def subpackage_of(name: str) -> str:
+    """Return the innermost subpackage of `replication` or `proxy` that has a name; empty if there is none."""
+    within = name.removeprefix("ironkv.") + "."
+    return max((each for each in SUBPACKAGE_MAY_IMPORT if within.startswith(f"{each}.")), key=len, default="")
+
+
+def test_each_subpackage_has_a_rule() -> None:
+    folders = [path for top in ("replication", "proxy") for path in (PACKAGE / top).glob("*/**/__init__.py")]
+    assert {name_of(path).removeprefix("ironkv.") for path in folders} == set(SUBPACKAGE_MAY_IMPORT)
+
+
+def test_subpackages_import_only_what_their_rule_allows() -> None:
+    wrong = []
+    for path in modules():
+        own = subpackage_of(name_of(path))
+        if not own:
+            continue
+        allowed = {"", own, *SUBPACKAGE_MAY_IMPORT[own]}
+        wrong += [
+            f"{name_of(path)} imports {name}, and may not"
+            for name in imports(path, typing=True)
+            if subpackage_of(name) not in allowed
         ]
     assert not wrong
 

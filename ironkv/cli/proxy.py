@@ -201,10 +201,10 @@ def run(options: argparse.Namespace) -> int:
     # Late, because the help of `ironkv` need not wait for the command table.
     import uvloop
 
-    from ironkv.proxy import socket_handover
+    from ironkv.proxy.cluster.link import NodeAddress
     from ironkv.proxy.core import ProxyOptions
-    from ironkv.proxy.link import NodeAddress
-    from ironkv.proxy.process import ProxyPorts, serve
+    from ironkv.proxy.program import socket_handover
+    from ironkv.proxy.program.process import ProxyPorts, serve
 
     nodes = _nodes(options)
     if not (options.port or options.tls_port or options.unixsocket):

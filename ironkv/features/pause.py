@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from ironkv.errors import CommandError, NotInteger
 from ironkv.features.transactions.queue import TransactionQueue
-from ironkv.replication.feature_level import FeatureLevel
 from ironkv.replication.group import Group
-from ironkv.replication.transfer import DRAIN_MS
+from ironkv.replication.leadership.requested_transfer import DRAIN_MS
+from ironkv.replication.members.feature_level import FeatureLevel
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves

@@ -27,8 +27,8 @@ from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.transactions.watched_keys import Watch, Watching
 from ironkv.raft.log import size_of
 from ironkv.raft.messages import Entry
-from ironkv.replication.item_keys import may_have_touched
-from ironkv.replication.lineage import Lineage
+from ironkv.replication.members.lineage import Lineage
+from ironkv.replication.writes.item_keys import may_have_touched
 from ironkv.resp.proxy_notices import BLOCKED_NOTICE, FINAL_NOTICE, RETRY_CODES
 from ironkv.resp.replies import OK, Reply, Status
 from ironkv.server.client import Client
@@ -94,7 +94,7 @@ class ProxiedClients(Feature):
         - RESUMED: the client has had earlier connections, so WAIT must also cover the writes that it sent
           there.
         - WATCHING: the client had watched keys that could not be carried over, so its next EXEC must fail.
-        - NOTICES: the proxy understands the extra messages of `ironkv.retry_limit`. An older proxy would
+        - NOTICES: the proxy understands the extra messages of `retry_limit`. An older proxy would
           mistake them for replies, so the node rejects the command without this option.
         - MAP: the version of the shard map that the proxy uses.
         """
@@ -186,7 +186,7 @@ def _tell_blocked(client: Client) -> None:
     """Tell the proxy that its client's command, such as BLPOP, has begun to block.
 
     The proxy retries a request after only a few leader failures, in case the request itself crashes the
-    leaders (`ironkv.retry_limit`). A command that is merely waiting cannot cause a crash. So after this
+    leaders (`retry_limit`). A command that is merely waiting cannot cause a crash. So after this
     notice, the proxy does not count a failure of this leader against the request.
     """
     if client.state(Attached) is not None:

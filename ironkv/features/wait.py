@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.features.proxied_clients import Attached
-from ironkv.refusals import WAIT_GRACE_S
 from ironkv.replication.driver import Driver
+from ironkv.request_rules.refusals import WAIT_GRACE_S
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves

@@ -9,7 +9,7 @@ redirect its own clients to them.
 
 Only the operator knows which of the two it is, and says so with `ironkv members add`. The members then call
 a node that was moved, but nobody calls a copy (docs/decisions/0071-copies.md). If no member can call because
-all have moved, the operator says so with `ironkv relocate` (`replication.relocation`).
+all have moved, the operator says so with `ironkv relocate` (`replication.members.relocation`).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Final
 
 from ironkv.raft.configuration import Address
 from ironkv.replication.group import Group
-from ironkv.replication.relocation import HOW_TO_RELOCATE
+from ironkv.replication.members.relocation import HOW_TO_RELOCATE
 from ironkv.storage.directory import replacing
 from ironkv.system.systemd import sd_notify
 

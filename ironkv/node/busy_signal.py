@@ -15,7 +15,7 @@ from ironkv.features.memory.machine_memory import free_for_query
 from ironkv.features.pubsub.exchange import MessageExchange
 from ironkv.features.scripts.runner import Runner, TakesLong
 from ironkv.interruption import interrupt, reader_of
-from ironkv.replication.batch import RUNNING
+from ironkv.replication.writes.batch import RUNNING
 from ironkv.server.read_timer import ReadInterrupted, ReadOutOfMemory
 from ironkv.server.server import Server
 from ironkv.state.commands.admin.process_memory import process_memory

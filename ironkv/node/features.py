@@ -72,12 +72,12 @@ from ironkv.features.tracking.tracking import Tracking
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.wait import Waits
-from ironkv.replication.comparison import ReplicaComparison
-from ironkv.replication.feature_level import FeatureLevel
-from ironkv.replication.lineage import Lineage
-from ironkv.replication.priority import Priority
-from ironkv.replication.rollbacks import Rollbacks
-from ironkv.replication.stuck_writes import StuckWrites
+from ironkv.replication.divergence.comparison import ReplicaComparison
+from ironkv.replication.divergence.rollbacks import Rollbacks
+from ironkv.replication.leadership.automatic_transfer import Priority
+from ironkv.replication.members.feature_level import FeatureLevel
+from ironkv.replication.members.lineage import Lineage
+from ironkv.replication.writes.stuck_writes import StuckWrites
 from ironkv.server.loading import LoadingGate
 from ironkv.server.server import Server
 

@@ -87,7 +87,7 @@ class _Resignation:
 
 
 async def _close_clients(server: Server, features: Features) -> None:
-    """Close the connections of applications by the rule of `ironkv.planned_close`."""
+    """Close the connections of applications by the rule of `request_rules.planned_close`."""
     group = server.group
     connections = [each for each in server.clients.by_id.values() if isinstance(each, Connection)]
     # A proxy resumes its requests itself, and could mistake the early close of one link for a CLIENT KILL.

@@ -21,9 +21,9 @@ from ironkv.node.join import first_configuration
 from ironkv.node.module_part import ModulePart, ModuleParts, merged
 from ironkv.node.ports import NodePorts, cluster_secret
 from ironkv.node.stall_watch import STOP_SIGNALS, StallWatch
+from ironkv.replication.disk.recovery import recover
 from ironkv.replication.group import Group
 from ironkv.replication.peers.probes import CpuTimer
-from ironkv.replication.recovery import recover
 from ironkv.replication.scheduler import Scheduler
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.listener import Listener

@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final, Protocol
 
-from ironkv import planned_close
-from ironkv.proxy.known_shards import KnownShards
-from ironkv.proxy.leader_tracker import KnownLeader
-from ironkv.proxy.link import NodeAddress, ProxyNetwork
-from ironkv.proxy.link_queue import LinkQueues
+from ironkv.proxy.cluster.known_shards import KnownShards
+from ironkv.proxy.cluster.leader_tracker import KnownLeader
+from ironkv.proxy.cluster.link import NodeAddress, ProxyNetwork
+from ironkv.proxy.cluster.link_queue import LinkQueues
+from ironkv.request_rules import planned_close
 from ironkv.system.cpu_meter import CpuMeter
 from ironkv.system.log_output import log_status
 from ironkv.version import full_version
@@ -73,7 +73,7 @@ class ProxyOptions:
 
 @dataclass(slots=True)
 class ProxyStatistics:
-    """Counters since the start. Each field is the name of a metric, which `proxy.http.COUNTERS` describes."""
+    """Counters since the start. Each field is the name of a metric, which `http.COUNTERS` describes."""
 
     connections: int = 0
     rejected_connections: int = 0
@@ -88,7 +88,7 @@ class ProxyStatistics:
 
 
 class ServedClient(Protocol):
-    """What the core and other clients need of a `proxy.client.ProxyClient`."""
+    """What the core and other clients need of a `proxy.client.client.ProxyClient`."""
 
     @property
     def address(self) -> str:
@@ -176,7 +176,7 @@ class ProxyCore:
         self._tick()
 
     def drain(self) -> None:
-        """Close each client between two pipelines (`ironkv.planned_close`)."""
+        """Close each client between two pipelines (`request_rules.planned_close`)."""
         self.is_draining = True
         for client in [*self.clients]:
             self.guard(client, client.finish)

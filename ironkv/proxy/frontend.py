@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
-from ironkv.proxy.client import MakeSocket, ProxyClient
+from ironkv.proxy.client.client import MakeSocket, ProxyClient
+from ironkv.proxy.cluster.link import ProxyNetwork
 from ironkv.proxy.core import ProxyCore
-from ironkv.proxy.link import ProxyNetwork
 from ironkv.system.certificates import ContextSource
 
 

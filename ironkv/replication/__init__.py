@@ -6,21 +6,21 @@ Guarantees
     read, the state contains every acknowledged write. All replicas apply the same writes with the same code.
 
 Reading order
-    group                     the interface for the layers above; `events` lists what they can observe
-    batch                     the writes that become one log entry (see also `state.machine.items`)
-    proposals, preparation    how writes are collected and become an entry
-    driver, environment       connect the Raft core to the disk and the peers
-    peers/                    the connections between nodes
-    in_flight                 applies a committed entry, and delivers the replies
-    read_index, ticks, barriers   reads that must wait for a majority, an expiry or an entry
-    catch_up, confirmations   whether this node may have missed a change of ACL users
-    recovery, persistence     how a node loads its state at startup, and when it takes snapshots
-    undo_point                keeps the data from before a FLUSHALL or FLUSHDB, so that it can be restored
-    scrubbing                 finds and repairs corruption in the files of a running node
-    disk_monitor, full_disks  what happens when this node, or a majority, runs out of disk space
-    write_pacing              makes writes wait for a snapshot to free disk space, instead of failing
-    priority, stall_meter     transfer leadership to a preferred node, or away from a leader that stalls
-    membership, comparison    add and remove members, and detect replicas whose data differs
-    address_book, relocation  the addresses of the members, and how a whole cluster moves to new addresses
-    skip_check                detects logs that differ because `ironkv skip` was not run on every node
+    group              the interface for the layers above; `events` lists what they can observe
+    writes/            how writes become a log entry, and get their replies once it is applied
+    driver             connects the Raft core to the disk and the peers, which `driver_protocols` describes
+    reads/             how a read waits until this node's data is current
+    disk/              recovery at startup, snapshots, corruption and full disks
+    peers/             the connections between nodes, and the messages on them
+    members/           the members of the cluster, their addresses and their versions
+    leadership/        when a leader hands over, and what clients are told about the leader
+    divergence/        detects replicas whose data or log differs from that of the others
+
+The other files at the top connect these components. `wiring` passes the driver's calls to them, and
+`peer_events` the messages from other nodes. `raft_core` builds the Raft core from the recovered state.
+`scheduler` and `cron` run timers and threads, `nonfatal_failures` records background work that has failed,
+and `stats` has the counters for INFO.
+
+Any subpackage may import the files at the top. The subpackages import each other in one direction only, and
+each `__init__.py` says which ones it may import. `tests/test_layers.py` checks that.
 """

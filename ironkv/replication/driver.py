@@ -36,11 +36,11 @@ from ironkv.raft.messages import (
     VoteReply,
     WriteId,
 )
-from ironkv.replication.driver_env import DriverEnv, DriverTransport
+from ironkv.replication.driver_protocols import DriverEnv, DriverTransport
+from ironkv.replication.leadership.requested_transfer import RequestedTransfer
 from ironkv.replication.peers.probes import LEADER_LIMIT_S
-from ironkv.replication.proposals import Proposals
-from ironkv.replication.read_index import ReadIndexQueue
-from ironkv.replication.transfer import RequestedTransfer
+from ironkv.replication.reads.read_index import ReadIndexQueue
+from ironkv.replication.writes.proposals import Proposals
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.system.clock import FAR_AHEAD_MS, SLOW_RATE, ClusterClock, seconds_to_lose
 

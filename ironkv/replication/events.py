@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Generic, ParamSpec
 
-from ironkv.replication.batch import Batch
 from ironkv.replication.peers import wire
+from ironkv.replication.writes.batch import Batch
 from ironkv.state.commands.table import Args
 
 P = ParamSpec("P")

@@ -16,29 +16,29 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.errors import LOADING, NotAvailable, OutOfSpace
 from ironkv.raft.configuration import Configuration
-from ironkv.replication.address_book import AddressBook
-from ironkv.replication.batch import Decision, ReplyReceiver
-from ironkv.replication.channel import Channel
 from ironkv.replication.cron import Cron
+from ironkv.replication.disk.full_disks import FullDisks
+from ironkv.replication.disk.persistence import Persistence
+from ironkv.replication.divergence.skip_check import SkipCheck
 from ironkv.replication.driver import Driver
-from ironkv.replication.environment import Environment
 from ironkv.replication.events import GroupEvents
-from ironkv.replication.full_disks import FullDisks
-from ironkv.replication.membership import Membership
-from ironkv.replication.membership_record import MembershipRecord
-from ironkv.replication.no_leader_warning import NoLeaderWarning
+from ironkv.replication.leadership.no_leader_warning import NoLeaderWarning
+from ironkv.replication.leadership.redirects import Redirects
+from ironkv.replication.leadership.stall_meter import StallMeter
+from ironkv.replication.members.address_book import AddressBook
+from ironkv.replication.members.membership import Membership
+from ironkv.replication.members.membership_record import MembershipRecord
+from ironkv.replication.members.relocation import Relocation
 from ironkv.replication.peer_events import PeerEvents
+from ironkv.replication.peers.channel import Channel
 from ironkv.replication.peers.links import Links
-from ironkv.replication.persistence import Persistence
-from ironkv.replication.proposals import Proposals
 from ironkv.replication.raft_core import build_core
-from ironkv.replication.read_index import PatientReader, ReadIndexQueue, mode_of
-from ironkv.replication.redirects import Redirects
-from ironkv.replication.relocation import Relocation
+from ironkv.replication.reads.read_index import PatientReader, ReadIndexQueue, mode_of
 from ironkv.replication.scheduler import Scheduler
-from ironkv.replication.skip_check import SkipCheck
-from ironkv.replication.stall_meter import StallMeter
-from ironkv.replication.write_pacing import WritePacing
+from ironkv.replication.wiring import Environment
+from ironkv.replication.writes.batch import Decision, ReplyReceiver
+from ironkv.replication.writes.proposals import Proposals
+from ironkv.replication.writes.write_pacing import WritePacing
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.table import Args
 from ironkv.state.machine.items import Deferred, Item
@@ -68,7 +68,7 @@ RELOCATION_INTERVAL_S: Final = 0.2
 
 
 class Group:
-    """The replicated state machine. `replication.recovery` loads its state, and then `start` follows."""
+    """The replicated state machine. `replication.disk.recovery` loads its state, and then `start` follows."""
 
     driver: Driver
     """Driver of the Raft core. Like `membership`, it exists from `start` on."""
@@ -220,7 +220,7 @@ class Group:
 
     @property
     def is_suspect(self) -> bool:
-        """Whether the state may differ from that of the other replicas (`replication.comparison`)."""
+        """Whether the state may differ from that of the other replicas (`divergence.comparison`)."""
         return self.machine.suspect_index > 0
 
     def is_replay(self, index: int) -> bool:

@@ -11,7 +11,7 @@ from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
-    from ironkv.replication.persistence import Persistence
+    from ironkv.replication.disk.persistence import Persistence
 
 FOUNDING_WAIT_MS: Final = 800.0
 """Time in ms in which an empty node founds no cluster.

@@ -5,7 +5,7 @@ Work runs in one of two ways (docs/decisions/0026-faults-of-a-node.md):
     guarded     It applies entries, drives the Raft core or writes to the disk. An exception leaves the
                 replicated state in doubt, so the process exits.
     contained   Everything else. It changes the replicated state only by submitting items, so an exception
-                becomes an obstacle (`replication.obstacles`), and the node continues.
+                becomes an obstacle (`replication.nonfatal_failures`), and the node continues.
 
 Only the package `replication` runs guarded work. A `FatalError` makes the process exit in both cases.
 """
@@ -22,7 +22,7 @@ from functools import partial
 from typing import Any, NoReturn, TypeVar
 
 from ironkv.errors import FatalError
-from ironkv.replication.obstacles import Obstacles
+from ironkv.replication.nonfatal_failures import Obstacles
 from ironkv.storage.io_thread import IoThread
 from ironkv.system import clock
 

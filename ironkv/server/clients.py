@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from ironkv import planned_close
 from ironkv.errors import ReplyError
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
+from ironkv.request_rules import planned_close
 from ironkv.server.command_stats import CommandStats
 from ironkv.server.states import Gate
 from ironkv.server.statistics import Statistics

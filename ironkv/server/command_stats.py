@@ -23,8 +23,8 @@ from typing import Final
 
 from ironkv.errors import ReplyError
 from ironkv.histogram import SMALL
-from ironkv.replication.batch import Batch, ReplyReceiver
 from ironkv.replication.group import Group
+from ironkv.replication.writes.batch import Batch, ReplyReceiver
 from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.state.commands.admin.latency import Latencies
 from ironkv.state.commands.admin.slowlog import (

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from ironkv.errors import LOADING, WAITING, NotAvailable
-from ironkv.replication.catch_up import CatchUp
+from ironkv.replication.reads.startup_catch_up import CatchUp
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict

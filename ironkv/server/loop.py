@@ -26,7 +26,7 @@ from typing import TypeAlias
 
 from ironkv.errors import CommandError, ReplyError, internal_error, reply_for
 from ironkv.interruption import is_interruptible, runs_reads
-from ironkv.planned_close import PIECE_BYTES
+from ironkv.request_rules.planned_close import PIECE_BYTES
 from ironkv.resp.replies import COLLECTIONS, PreEncoded, Reply
 from ironkv.server.backpressure import CHUNK_MAX, Backpressure
 from ironkv.server.budget import Budget

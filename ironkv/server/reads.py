@@ -23,8 +23,8 @@ from typing import Any, Final
 
 from ironkv.errors import CommandError, internal_error
 from ironkv.interruption import runs_reads
-from ironkv.replication.batch import CONFIRMING, ReplyReceiver
-from ironkv.replication.ticks import Ticks
+from ironkv.replication.reads.ticks import Ticks
+from ironkv.replication.writes.batch import CONFIRMING, ReplyReceiver
 from ironkv.resp.replies import COLLECTIONS, NULL_ARRAY, PreEncoded, Reply
 from ironkv.server.admission import Admission
 from ironkv.server.budget import Budget

@@ -8,14 +8,14 @@ from types import FrameType
 from typing import Any, TypeAlias
 
 from ironkv.config.settings import LIVE
-from ironkv.replication.barriers import Barriers
-from ironkv.replication.catch_up import CatchUp
-from ironkv.replication.confirmations import Confirmations
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
-from ironkv.replication.presence import Presence
-from ironkv.replication.ticks import Ticks
-from ironkv.replication.transferred_terms import TransferredTerms
+from ironkv.replication.leadership.transferred_terms import TransferredTerms
+from ironkv.replication.members.member_health import Presence
+from ironkv.replication.reads.freshness_checks import Confirmations
+from ironkv.replication.reads.startup_catch_up import CatchUp
+from ironkv.replication.reads.ticks import Ticks
+from ironkv.replication.writes.barriers import Barriers
 from ironkv.server.admission import Admission
 from ironkv.server.backpressure import Backpressure
 from ironkv.server.clients import Clients

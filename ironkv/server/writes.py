@@ -22,8 +22,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError
-from ironkv.replication.barriers import Barriers
-from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.writes.barriers import Barriers
+from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp import replies
 from ironkv.resp.replies import Reply
 from ironkv.server.admission import Admission, Invalid, Undecided

@@ -14,9 +14,9 @@ DIR/origins    JSON: the points from which the cluster was restored (`storage.or
 DIR/skips      the entries and items that `ironkv skip` has removed (`storage.skips`); optional
 DIR/last-backup  empty; its time is that of the last backup of the cluster; optional
 DIR/default-maxmemory  the default that the data has fitted (`features.memory.default_limit`); optional
-DIR/undo-point  JSON: the flush that can still be undone (`replication.undo_point`); optional
+DIR/undo-point  JSON: the flush that can still be undone (`replication.disk.undo_point`); optional
 DIR/recent     JSON: starts and leaders of the last ten minutes (`features.health.recent`); optional
-DIR/refetch    the entry at which the state has differed from others (`replication.state_refetch`); optional
+DIR/refetch    the entry at which the state has differed from others (`disk.state_refetch`); optional
 DIR/stopped    JSON: why a node of a shard has stopped serving (`modules.shards.node.histories`); optional
 DIR/snapshots/ LMDB environment of the snapshots
 """

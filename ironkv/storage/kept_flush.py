@@ -1,4 +1,4 @@
-"""The file in which a node records the flush that it can still undo (`replication.undo_point`)."""
+"""The file in which a node records the flush that it can still undo (`replication.disk.undo_point`)."""
 
 from __future__ import annotations
 

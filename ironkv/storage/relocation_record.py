@@ -3,7 +3,7 @@
 DIR/relocation   JSON: `own`, the new address of this node, and `old`, the addresses that its log had then
 
 `ironkv relocate` writes the file, and the node removes it once the log has the new addresses
-(`replication.relocation`).
+(`replication.members.relocation`).
 """
 
 from __future__ import annotations

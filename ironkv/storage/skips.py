@@ -3,7 +3,7 @@
 A skip rewrites one entry, and keeps its index and its term. So Raft sees the same log, and so does the
 uploader of an archive, which may have the original entry already. A restore would then bring the write back.
 Each node therefore records its skips, the uploader copies the records to the archive, and every reader of the
-archive repeats them (`after_skips`). The nodes also compare their records (`replication.skip_check`).
+archive repeats them (`after_skips`). The nodes also compare their records (`divergence.skip_check`).
 """
 
 from __future__ import annotations

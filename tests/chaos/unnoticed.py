@@ -6,7 +6,7 @@ lost connection ends the run. Their history must be linearizable, which also sho
 once.
 
 One error is allowed, because faults may follow each other closely: a request that was under way during two
-faults of leaders may be refused (`ironkv.retry_limit`). Its client sends it again, so the history also shows
+faults of leaders may be refused (`retry_limit`). Its client sends it again, so the history also shows
 that it had not happened.
 """
 
@@ -31,7 +31,7 @@ from typing import Any, Final
 import hiredis
 
 from ironkv.admin.client.connection import ErrorReply, encode
-from ironkv.retry_limit import NOT_REPEATED
+from ironkv.request_rules.retry_limit import NOT_REPEATED
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.testing import wait_for
 from tests import leader_loss

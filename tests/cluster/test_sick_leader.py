@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.client.connection import Client, info
-from ironkv.replication.priority import STABLE_MS
+from ironkv.replication.leadership.automatic_transfer import STABLE_MS
 from ironkv.testing import Cluster, Node
 from tests.cluster.conftest import VERY_CALM
 from tests.write_load import WriteLoad

@@ -9,7 +9,7 @@ import pytest
 
 from ironkv.errors import CommandError
 from ironkv.features import connection_restore, proxied_clients
-from ironkv.proxy.restoring import restore_request
+from ironkv.proxy.client.link_setup import restore_request
 from ironkv.server.loading import LoadingGate
 from ironkv.state.commands.table import every
 from tests.node.virtual import Maker, VirtualNode

@@ -27,8 +27,7 @@ from ironkv.raft.messages import (
     Vote,
     VoteReply,
 )
-from ironkv.replication import messages
-from ironkv.replication.peers import wire
+from ironkv.replication.peers import messages, wire
 from ironkv.state.commands.cluster.raft import check_request
 from ironkv.storage.snapshots import transfer
 from ironkv.storage.snapshots.store import Manifest

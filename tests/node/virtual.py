@@ -35,9 +35,9 @@ from ironkv.features.memory.cycles import CycleCollector
 from ironkv.features.memory.huge_pages import HugePages
 from ironkv.node.node import Node
 from ironkv.raft.messages import Message, Persist, Role
+from ironkv.replication.disk.recovery import recover
 from ironkv.replication.driver import Driver
 from ironkv.replication.peers import wire
-from ironkv.replication.recovery import recover
 from ironkv.replication.scheduler import Scheduler
 from ironkv.server.budget import Budget
 from ironkv.server.connection import Connection

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.proxy.client import ProxyClient
+from ironkv.proxy.client.client import ProxyClient
 from ironkv.proxy.requests import PLAIN, WHOLE_TRANSACTIONS, plan_group
 from tests.node.virtual import Cluster
 from tests.proxy.virtual import Application, VirtualProxy

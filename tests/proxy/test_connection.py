@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from ironkv.errors import OutOfSpace
-from ironkv.proxy.client_socket import ClientSocket
+from ironkv.proxy.client.client_socket import ClientSocket
 from tests.node.exceptions import Planted
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import FIRST_PORT, Application, VirtualProxy

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.proxy import link
+from ironkv.proxy.cluster import link
 from tests.node.virtual import Cluster
 from tests.proxy.sockets import End
 from tests.proxy.virtual import Application, VirtualProxy

@@ -7,11 +7,11 @@ import contextlib
 import gc
 import socket
 
-from ironkv.proxy.client import ProxyClient
+from ironkv.proxy.client.client import ProxyClient
+from ironkv.proxy.cluster.link import NodeAddress
 from ironkv.proxy.core import ProxyOptions
-from ironkv.proxy.departed_clients import DEPARTED_MIN
-from ironkv.proxy.link import NodeAddress
-from ironkv.proxy.process import ProxyPorts, _ProxyProcess
+from ironkv.proxy.program.departed_clients import DEPARTED_MIN
+from ironkv.proxy.program.process import ProxyPorts, _ProxyProcess
 from tests.replication.peers.test_links import run, until
 
 

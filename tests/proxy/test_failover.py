@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.proxy import link
+from ironkv.proxy.cluster import link
 from tests.node.exceptions import PlantedMemoryError
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy

@@ -9,8 +9,8 @@ from unittest import mock
 import pytest
 
 from ironkv.errors import CommandError
-from ironkv.proxy.known_shards import KnownShards
-from ironkv.proxy.link import NodeAddress
+from ironkv.proxy.cluster.known_shards import KnownShards
+from ironkv.proxy.cluster.link import NodeAddress
 from ironkv.state.machine.state_machine import StateMachine
 from tests.node.virtual import Cluster
 from tests.proxy.virtual import VirtualProxy

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ironkv.admin.client import connection
-from ironkv.proxy.link import encode
+from ironkv.proxy.cluster.link import encode
 
 
 def test_requests_of_any_size_are_encoded() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.proxy import client_socket
+from ironkv.proxy.client import client_socket
 from tests.node.virtual import Cluster
 from tests.proxy.virtual import Application, VirtualProxy
 

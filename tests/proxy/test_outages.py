@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from ironkv.proxy.backend import Backend
-from ironkv.proxy.responder import Responder
+from ironkv.proxy.client.backend import Backend
+from ironkv.proxy.client.responder import Responder
 from tests.node.virtual import Client, Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
 

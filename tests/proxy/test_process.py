@@ -24,10 +24,10 @@ from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import encode
 from ironkv.cli.__main__ import main
 from ironkv.modules.shards import client as shards
-from ironkv.proxy.client_socket import INPUT_MAX
-from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink
-from ironkv.proxy.link_queue import URGENT_MAX, LinkQueues, Urgency
-from ironkv.proxy.process import _SocketNetwork
+from ironkv.proxy.client.client_socket import INPUT_MAX
+from ironkv.proxy.cluster.link import LinkOwner, NodeAddress, NodeLink
+from ironkv.proxy.cluster.link_queue import URGENT_MAX, LinkQueues, Urgency
+from ironkv.proxy.program.process import _SocketNetwork
 from ironkv.server.client import QUEUE_BYTES
 from ironkv.system import tls
 from ironkv.testing import TIMEOUT, Cluster, Sections, Server, free_ports, surroundings, wait_for
@@ -126,7 +126,7 @@ def test_a_crowd_of_clients_takes_turns_with_its_tls_handshakes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If they all began at once, they would all end late, and time out together."""
-    monkeypatch.setattr("ironkv.proxy.process.CONNECT_S", TIMEOUT)
+    monkeypatch.setattr("ironkv.proxy.program.process.CONNECT_S", TIMEOUT)
     authority = Authority(tmp_path / "authority")
     made = 0
     accepted = 0
@@ -169,7 +169,7 @@ def test_a_crowd_of_clients_takes_turns_with_its_tls_handshakes(
 def test_a_lookup_may_take_longer_than_a_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     dns = NameServer(monkeypatch, node=["127.0.0.1"])
     dns.delay_s = 0.3
-    monkeypatch.setattr("ironkv.proxy.process.CONNECT_S", 0.2)
+    monkeypatch.setattr("ironkv.proxy.program.process.CONNECT_S", 0.2)
 
     async def connect(address: NodeAddress) -> NodeLink:
         network = _SocketNetwork(None, "")

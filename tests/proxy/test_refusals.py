@@ -1,4 +1,4 @@
-"""The rules of `ironkv.refusals`: each command, with each reason, on each way to the leader."""
+"""The rules of `request_rules.refusals`: each command, with each reason, on each way to the leader."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from ironkv.errors import LOADING, UNKNOWN, CommandError, NotAvailable, OutcomeUnknown, ReplyError
 from ironkv.features.limits.rate_limits import LIMITED
 from ironkv.features.scripts.scripts import WantsDebugger
-from ironkv.refusals import Consequence, consequence_of, is_relied_on, may_wait
+from ironkv.request_rules.refusals import Consequence, consequence_of, is_relied_on, may_wait
 from ironkv.server.client import Client as NodeClient
 from ironkv.state.commands.table import Args, Command, RejectedName, every, find
 from ironkv.state.slots import slot_of

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ironkv.proxy.reply_counter import ReplyCounter
+from ironkv.proxy.client.reply_counter import ReplyCounter
 from tests.resp.test_spans import REPLIES
 
 

@@ -20,7 +20,7 @@ import pytest
 from ironkv import exit_status
 from ironkv.admin.client.connection import Client, info
 from ironkv.admin.local.cluster import TIMEOUT
-from ironkv.proxy import socket_handover
+from ironkv.proxy.program import socket_handover
 from ironkv.testing import Server, free_ports, surroundings, wait_for
 from ironkv.version import full_version
 from tests.health.observers import tool

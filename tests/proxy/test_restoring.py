@@ -14,7 +14,8 @@ from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.features.connection_restore import ConnectionRestore, Restoring
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.features.scripts.busy import BusyScript
-from ironkv.proxy import link_queue, restoring
+from ironkv.proxy.client import link_setup
+from ironkv.proxy.cluster import link_queue
 from ironkv.server.client import Client
 from ironkv.state.commands.table import TABLE, Args
 from tests.node.virtual import Cluster, VirtualNode
@@ -531,7 +532,7 @@ def slow_down_subscribing(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *se
         return False
 
     monkeypatch.setattr(ConnectionRestore, "_run_one", run_slowly)
-    monkeypatch.setattr(restoring, "PART_BYTES", 1)
+    monkeypatch.setattr(link_setup, "PART_BYTES", 1)
 
 
 CHANNELS = [f"task-{number}" for number in range(12)]
@@ -597,11 +598,11 @@ def test_a_change_does_not_wait_for_a_link_that_is_being_restored(
     assert app.take() == [[b"message", b"new", b"x"]]
 
 
-@pytest.mark.parametrize("part_bytes", [1, restoring.PART_BYTES])
+@pytest.mark.parametrize("part_bytes", [1, link_setup.PART_BYTES])
 def test_subscriptions_of_several_users_get_new_links(
     cluster: Cluster, proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch, part_bytes: int
 ) -> None:
-    monkeypatch.setattr(restoring, "PART_BYTES", part_bytes)
+    monkeypatch.setattr(link_setup, "PART_BYTES", part_bytes)
     app.ask("ACL SETUSER ann on >p &a* +subscribe", "ACL SETUSER bob on >p &b +subscribe")
     app.ask("HELLO 3 AUTH ann p", "SUBSCRIBE a a2", "AUTH bob p", "SUBSCRIBE b")
     proxy.fail_over()

@@ -1,4 +1,4 @@
-"""The proxy does not send a request that costs two leaders to a third (`ironkv.retry_limit`)."""
+"""The proxy does not send a request that costs two leaders to a third (`request_rules.retry_limit`)."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from ironkv.proxy import replies
+from ironkv.request_rules.retry_limit import NOT_READ, NOT_REPEATED
 from ironkv.resp.proxy_notices import RETRY_CODES
-from ironkv.retry_limit import NOT_READ, NOT_REPEATED
 from tests.node.marks import MARK, Marks
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
@@ -78,7 +78,7 @@ def test_exec_is_refused_long_after_its_commands_were_queued(
 ) -> None:
     [client_id] = app.ask("CLIENT ID")
     app.ask("MULTI", "INCR k", f"SET k {MARK}")
-    with caplog.at_level(logging.WARNING, "ironkv.retry_limit"):
+    with caplog.at_level(logging.WARNING, "ironkv.request_rules.retry_limit"):
         app.send("EXEC").send("INCR k")
         marks.run(3_000)
     assert (app.take(), len(marks.hit_terms)) == ([ABORTED, 1], 2)

@@ -11,8 +11,8 @@ from ironkv.admin.client.connection import encode
 from ironkv.features.proxied_clients import FIRST_ID
 from ironkv.modules.shards.machine.effects import SharedUpdate
 from ironkv.modules.shards.node.messages import Envelope, MapNews, PartOffer
-from ironkv.proxy.router import route
-from ironkv.retry_limit import NOT_REPEATED
+from ironkv.proxy.client.routing.router import route
+from ironkv.request_rules.retry_limit import NOT_REPEATED
 from ironkv.server.client import Client
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.slots import slot_of
@@ -320,7 +320,7 @@ def test_a_request_that_waits_for_a_leader_is_not_routed_at_each_tick(
     stage = Stage(made)
     stage.proxy.crash(stage.second, stage.second.leader().id)
     counted = Mock(wraps=route)
-    monkeypatch.setattr("ironkv.proxy.dispatcher.route", counted)
+    monkeypatch.setattr("ironkv.proxy.client.dispatcher.route", counted)
     assert stage.ask("MGET {a}1 {a}2") == []
     assert counted.call_count == 1
 

@@ -8,9 +8,10 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
-from ironkv.proxy import link, subscription_links
-from ironkv.proxy.client_socket import OUTPUT_MAX
-from ironkv.proxy.subscription_link import SubscriptionLink
+from ironkv.proxy.client.client_socket import OUTPUT_MAX
+from ironkv.proxy.client.pubsub import subscription_links
+from ironkv.proxy.client.pubsub.subscription_link import SubscriptionLink
+from ironkv.proxy.cluster import link
 from ironkv.state.keyspace.observers import Cause
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy

@@ -10,9 +10,9 @@ from typing import Any
 import hiredis
 
 from ironkv.admin.client.connection import encode
-from ironkv.proxy.client import ProxyClient
+from ironkv.proxy.client.client import ProxyClient
+from ironkv.proxy.cluster.link import NodeAddress, NodeLink
 from ironkv.proxy.core import ProxyCore, ProxyOptions
-from ironkv.proxy.link import NodeAddress, NodeLink
 from ironkv.server.connection import Connection
 from ironkv.system.failures import FailureLog
 from tests.node.virtual import Cluster, Error, VirtualNode

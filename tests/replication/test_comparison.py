@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.replication.comparison import MISSED_MAX
+from ironkv.replication.divergence.comparison import MISSED_MAX
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.slots import slot_of
 from ironkv.storage.snapshots.encoder import CaptureEncoder

@@ -7,7 +7,7 @@ from importlib.resources import files
 
 import pytest
 
-from ironkv.replication.environment import Environment
+from ironkv.replication.wiring import Environment
 from ironkv.state.commands.table import TABLE, WRITE
 from tests.node.virtual import Cluster, Maker
 from tests.replication.test_time import HOUR, YEAR, off_by, right_now

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ironkv.errors import FatalError
-from ironkv.replication.comparison import SUSPECT_MS
+from ironkv.replication.divergence.comparison import SUSPECT_MS
 from ironkv.state.commands.scripting.redis_call import Context
 from tests import versions
 from tests.features.scripts.test_scripts import run, send_script
@@ -214,7 +214,7 @@ def test_failed_effect_stops_a_node_while_members_run_other_releases(make_cluste
 
     def as_another_release(peer: str, content: list[Any]) -> None:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("ironkv.replication.comparison.VERSION", b"99.0.0")
+            patch.setattr("ironkv.replication.divergence.comparison.VERSION", b"99.0.0")
             received(peer, content)
 
     cluster.nodes["node3"].group.events.snapshot_part.callbacks = (as_another_release,)

@@ -5,8 +5,7 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from ironkv.replication import channel, messages
-from ironkv.replication.peers import wire
+from ironkv.replication.peers import channel, messages, wire
 from tests.node.virtual import Cluster
 
 SIZE = 100

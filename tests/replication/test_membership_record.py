@@ -9,7 +9,7 @@ import pytest
 
 from ironkv.config.settings import Settings, validate
 from ironkv.raft.configuration import Configuration
-from ironkv.replication.membership_record import MembershipRecord
+from ironkv.replication.members.membership_record import MembershipRecord
 
 
 def settings(path: Path, *names: str, cluster: str = "c", join: str = "", enabled: bool = True) -> Settings:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.replication import priority
+from ironkv.replication.leadership import automatic_transfer
 from tests.node.virtual import Cluster, Maker
 
 STABLE_MS = 1_500.0
@@ -15,10 +15,10 @@ SOON_MS = STABLE_MS + 1_000
 @pytest.fixture
 def cluster(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     """Return a cluster that node2 leads, although node1 has just become the preferred one."""
-    monkeypatch.setattr(priority, "STABLE_MS", STABLE_MS)
+    monkeypatch.setattr(automatic_transfer, "STABLE_MS", STABLE_MS)
     made = make_cluster().boot()
     with monkeypatch.context() as patch:
-        patch.setattr(priority, "FORGIVEN_MS", 0.0)  # the first leader has not failed
+        patch.setattr(automatic_transfer, "FORGIVEN_MS", 0.0)  # the first leader has not failed
         made.elect("node2")
     prefer(made, "node1", 2)
     return made

@@ -16,10 +16,10 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from ironkv.errors import NotAvailable, OutcomeUnknown
 from ironkv.raft.config import Overloaded
 from ironkv.raft.messages import Entry, EntryKind
-from ironkv.replication import proposals as proposals_module
-from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.events import GroupEvents
-from ironkv.replication.proposals import ENTRY_COMMANDS, Proposals
+from ironkv.replication.writes import proposals as proposals_module
+from ironkv.replication.writes.batch import ReplyReceiver
+from ironkv.replication.writes.proposals import ENTRY_COMMANDS, Proposals
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.machine import entry_codec as codec

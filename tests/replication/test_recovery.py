@@ -19,8 +19,8 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import FatalError
 from ironkv.node.node import Node
 from ironkv.raft.messages import Role
-from ironkv.replication.persistence import RECEIVING
-from ironkv.replication.recovery import Recovery
+from ironkv.replication.disk.persistence import RECEIVING
+from ironkv.replication.disk.recovery import Recovery
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage.snapshots.transfer import OFFER
 from ironkv.testing import free_ports
@@ -424,7 +424,7 @@ def test_node_can_be_stopped_while_it_loads(make_cluster: Maker, monkeypatch: py
     cluster.crash("node1")
     settings.server.bind, settings.server.port = "127.0.0.1", free_ports(1)[0]
     monkeypatch.undo()  # the real clocks
-    monkeypatch.setattr("ironkv.replication.recovery.SLICE_S", -1.0)  # yields after the first step
+    monkeypatch.setattr("ironkv.replication.disk.recovery.SLICE_S", -1.0)  # yields after the first step
     node = Node(settings)
     commit = node.group.persistence.journal.commit
 

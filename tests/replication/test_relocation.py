@@ -11,7 +11,7 @@ from ironkv.cli.offline.relocate import declare
 from ironkv.config.settings import Settings
 from ironkv.node.address_check import AddressCheck
 from ironkv.raft.configuration import Address, Configuration
-from ironkv.replication.address_book import AddressBook
+from ironkv.replication.members.address_book import AddressBook
 from tests.node.virtual import Maker
 
 OLD = "10.0.0.1"

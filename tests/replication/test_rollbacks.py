@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from ironkv.raft.messages import Append, AppendReply
-from ironkv.replication import messages
+from ironkv.replication.peers import messages
 from tests.node.virtual import Cluster, VirtualNode
 
 

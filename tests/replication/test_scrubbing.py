@@ -12,7 +12,7 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.errors import DamagedEntry
-from ironkv.replication import persistence
+from ironkv.replication.disk import persistence
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage import codec
 from ironkv.storage.snapshots import store

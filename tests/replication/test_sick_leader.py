@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.replication import priority
+from ironkv.replication.leadership import automatic_transfer
 from ironkv.storage import disk_space
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
@@ -17,11 +17,11 @@ IDLE = (0.02, 0.0)
 @pytest.fixture
 def cluster(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     """Return a cluster that node1 leads. Its nodes use little CPU time."""
-    monkeypatch.setattr(priority, "STABLE_MS", STABLE_MS)
+    monkeypatch.setattr(automatic_transfer, "STABLE_MS", STABLE_MS)
     made = make_cluster(on_follower_write="forward")
     made.clock.thread_shares = IDLE
     with monkeypatch.context() as patch:
-        patch.setattr(priority, "FORGIVEN_MS", 0.0)  # the first leader has not failed
+        patch.setattr(automatic_transfer, "FORGIVEN_MS", 0.0)  # the first leader has not failed
         made.boot().elect("node1")
     return made
 
@@ -214,7 +214,7 @@ def test_new_data_waits_for_a_successor_that_has_led_briefly_twice(
 def test_failures_of_long_ago_do_not_delay_a_handover(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(priority, "FORGOTTEN_MS", 2_000.0)
+    monkeypatch.setattr(automatic_transfer, "FORGOTTEN_MS", 2_000.0)
     pass_leadership_around(cluster, rounds=3)
     cluster.advance(2_500)
     assert stall(cluster, ["node1"], SOON_MS) != "node1"

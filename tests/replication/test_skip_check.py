@@ -1,4 +1,4 @@
-"""Nodes that hold different forms of an entry never both serve (`replication.skip_check`)."""
+"""Nodes that hold different forms of an entry never both serve (`replication.divergence.skip_check`)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from ironkv.errors import FatalError
-from ironkv.replication.skip_check import SkipCheck
+from ironkv.replication.divergence.skip_check import SkipCheck
 from ironkv.storage.codec import checksum_of
 from ironkv.storage.journal import Journal
 from ironkv.storage.skips import FILE, Skip, lines_of, read_skips, record_skip

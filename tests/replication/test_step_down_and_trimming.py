@@ -12,9 +12,9 @@ from ironkv.config.settings import SnapshotSection
 from ironkv.errors import FatalError
 from ironkv.raft.config import Overloaded
 from ironkv.raft.messages import Entry, EntryKind
+from ironkv.replication.disk.persistence import Persistence
 from ironkv.replication.events import GroupEvents
-from ironkv.replication.persistence import Persistence
-from ironkv.replication.proposals import Proposals
+from ironkv.replication.writes.proposals import Proposals
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.machine import entry_codec
 from ironkv.storage.snapshots.policy import SnapshotPolicy

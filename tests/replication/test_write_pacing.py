@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.replication import disk_monitor, write_pacing
+from ironkv.replication.disk import disk_monitor
+from ironkv.replication.writes import write_pacing
 from ironkv.storage import disk_space
 from ironkv.storage.io_thread import Done
 from ironkv.storage.snapshots import encoder
@@ -102,7 +103,7 @@ def write_at_once(leader: VirtualNode, clients: int) -> tuple[list[Any], float]:
 @pytest.fixture
 def small_portions(monkeypatch: pytest.MonkeyPatch) -> None:
     """Scale entries and portions down like the disk."""
-    monkeypatch.setattr("ironkv.replication.proposals.ENTRY_BYTES", 30_000)
+    monkeypatch.setattr("ironkv.replication.writes.proposals.ENTRY_BYTES", 30_000)
     monkeypatch.setattr(write_pacing, "PORTION_BYTES", 30_000)
 
 
@@ -157,7 +158,7 @@ def test_a_stuck_snapshot_ends_in_a_refusal_and_holds_no_write_for_long(make_clu
 def test_writes_that_need_an_entry_each_wait_only_once(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ironkv.replication.proposals.ENTRY_COMMANDS", 1)
+    monkeypatch.setattr("ironkv.replication.writes.proposals.ENTRY_COMMANDS", 1)
     leader = make_cluster(1).boot().elect()
     monkeypatch.setattr(leader.persistence, "allowance", lambda: 0)
     monkeypatch.setattr(disk_monitor, "FIRST_SHARE", 1e-9)  # so that the allowance always counts

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from ironkv.replication.batch import Batch
+from ironkv.replication.writes.batch import Batch
 from ironkv.server.command_stats import CommandStats
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.table import TABLE

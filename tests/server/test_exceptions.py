@@ -15,8 +15,8 @@ import ironkv
 from ironkv.errors import FatalError
 from ironkv.features.forwarding import forwarder
 from ironkv.features.memory import machine_memory
-from ironkv.replication import channel
-from ironkv.replication.obstacles import CURRENT_S
+from ironkv.replication.nonfatal_failures import CURRENT_S
+from ironkv.replication.peers import channel
 from ironkv.resp import replies
 from ironkv.state.commands.table import TABLE
 from ironkv.state.machine import entry_codec

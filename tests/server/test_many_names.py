@@ -16,7 +16,7 @@ from ironkv.features.blocking import blocking
 from ironkv.features.memory import machine_memory
 from ironkv.features.pubsub import pattern_index
 from ironkv.features.tracking.mode import TrackingMode, joined
-from ironkv.replication import proposals
+from ironkv.replication.writes import proposals
 from ironkv.server.admission import ENTRY_WORK_NS
 from ironkv.state.commands.patterns import CACHED_BYTES, matcher
 from ironkv.state.machine import entry_codec

@@ -59,7 +59,7 @@ def test_value_that_a_transaction_makes_large_is_not_small(client: Client) -> No
 def test_value_that_an_earlier_entry_makes_large_is_not_small(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ironkv.replication.proposals.ENTRY_COMMANDS", 1)
+    monkeypatch.setattr("ironkv.replication.writes.proposals.ENTRY_COMMANDS", 1)
     assert tried_among(client, "SETBIT k 30000000 1", "SETBIT k 1 1", "SETBIT k 2 1") == 3
 
 

@@ -12,9 +12,9 @@ import pytest
 import ironkv
 from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY
 from ironkv.features.memory import eviction, machine_memory
-from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
-from ironkv.replication.proposals import Proposals
+from ironkv.replication.writes.batch import ReplyReceiver
+from ironkv.replication.writes.proposals import Proposals
 from ironkv.server import admission
 from ironkv.server.admission import Need
 from ironkv.state.commands.costs.model import Cost
@@ -35,8 +35,8 @@ SUBMITTERS = {
     "features/blocking/blocking.py": "submits admitted requests again, with their estimate",
     "features/scripts/scripts.py": "submits read-only scripts, which have no effects",
     "features/memory/eviction.py": "never refused: at most NAMES_BYTES and one key",
-    "replication/comparison.py": "never refused: an empty item",
-    "replication/feature_level.py": "never refused: one number",
+    "replication/divergence/comparison.py": "never refused: an empty item",
+    "replication/members/feature_level.py": "never refused: one number",
 }
 """Modules that use these methods, and why their items are bounded. All others use `Admission.submit`."""
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ironkv.replication.read_index import mode_of
+from ironkv.replication.reads.read_index import mode_of
 from ironkv.system import clock
 from ironkv.system.clock import ClusterClock
 

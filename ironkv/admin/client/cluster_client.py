@@ -9,7 +9,7 @@ Every tool that needs a leader uses this client. A call goes through these steps
    with step 2.
 
 A command may itself be the reason why a leader dies. Sending it to one leader after the other would take the
-whole cluster down, so `CommandAttempts` stops at the second lost leader (`ironkv.retry_limit`).
+whole cluster down, so `CommandAttempts` stops at the second lost leader (`request_rules.retry_limit`).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Final, Self, TypeAlias
 from ironkv.admin.client.access import Access, StillLoading, Unreachable
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, InvalidReply, Reply, mapped, maps
 from ironkv.admin.client.outcomes import GIVEN_UP, Outcome, has_cost_two_leaders, outcome_of
-from ironkv.retry_limit import NO_TERMS, is_exhausted
+from ironkv.request_rules.retry_limit import NO_TERMS, is_exhausted
 
 PATIENCE_S: Final = 60.0
 """Default seconds for which a call waits for a leader."""

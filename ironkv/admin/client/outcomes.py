@@ -16,7 +16,7 @@ from typing import Final
 
 from ironkv.admin.client.access import Unreachable
 from ironkv.admin.client.connection import ErrorReply, InvalidReply
-from ironkv.retry_limit import NOT_REPEATED
+from ironkv.request_rules.retry_limit import NOT_REPEATED
 
 GIVEN_UP: Final = (
     "UNKNOWN two leaders were lost while this command was running, perhaps because of it: "
@@ -68,7 +68,7 @@ def is_redirect(error: ErrorReply) -> bool:
 
 
 def has_cost_two_leaders(error: ErrorReply) -> bool:
-    """Return whether a node or a tool has given up a command by the rule of `ironkv.retry_limit`."""
+    """Return whether a node or a tool has given up a command by the rule of `request_rules.retry_limit`."""
     return str(error) in (GIVEN_UP, str(NOT_REPEATED))
 
 

@@ -3,7 +3,7 @@
 The addresses of the members are stored in the Raft log, and changing them needs a leader. If most nodes move
 at the same time, no leader can be elected at the old addresses. A node does not simply trust the new
 addresses in its settings, because the node might be a copy of a cluster that is still running. With this
-command, the operator confirms that the old nodes are gone. `replication.relocation` does the rest at the next
+command, the operator confirms that the old nodes are gone. `members.relocation` does the rest at the next
 start.
 """
 

@@ -19,8 +19,8 @@ from ironkv.features.acl.stale_logins import StaleLogins
 from ironkv.features.admin.host_info import fingerprint
 from ironkv.features.pubsub.subscriptions import SubscriptionKind, Subscriptions
 from ironkv.features.tracking.tracked_client import TrackedClient
-from ironkv.refusals import depends_on_reason
 from ironkv.replication.events import Event
+from ironkv.request_rules.refusals import depends_on_reason
 from ironkv.resp.quoting import decode_text
 from ironkv.server.client import Client
 from ironkv.server.client_line import line_of

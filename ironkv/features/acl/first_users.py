@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ironkv.errors import CommandError
-from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.admission import Need

@@ -1,7 +1,7 @@
 """Stale denials: keeps a node that lags from denying what the cluster has allowed.
 
 A client sends `AUTH app secret` and `SET k v` in one pipeline to a node that has not applied the new user
-yet. WRONGPASS is an error of Redis, so the connection would stay open (`ironkv.refusals`), and the SET would
+yet. WRONGPASS is an error of Redis, so the connection would stay open (`refusals`), and the SET would
 run as the default user. A SELECT that a stale rule denies would likewise leave the SET in the wrong database.
 
 So such a denial waits for a ReadIndex round, and the request is then checked again. A node that knows of no

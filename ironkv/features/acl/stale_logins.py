@@ -3,7 +3,7 @@
 As in Redis, a connection outlives a change of its user's password. That is only safe if the login came first.
 But a node that lags accepts a password whose revocation the cluster has already acknowledged, and the
 connection would keep the rights of its user for good. So a login is provisional until the node has applied
-all that was acknowledged before the login (`replication.confirmations`). Until then, the login is checked
+all that was acknowledged before the login (`reads.freshness_checks`). Until then, the login is checked
 again at each change of users. Only a leader with a lease knows at once that its users are current.
 
 A node forwards no request of a provisional login. But an older login may belong to a user that was deleted
@@ -26,7 +26,7 @@ from typing import Final
 
 from ironkv.features.monitor import Monitoring
 from ironkv.features.tracking.tracked_client import TrackedClient
-from ironkv.replication.confirmations import Confirmations
+from ironkv.replication.reads.freshness_checks import Confirmations
 from ironkv.resp.quoting import decode_text
 from ironkv.server.client import Client
 from ironkv.server.console_client import ConsoleClient

@@ -20,7 +20,7 @@ LINES_MAX: Final = 10
 
 
 class FlushLog(Observer):
-    """Observer that logs the flushes which remove keys, and reports them to `replication.undo_point`."""
+    """Observer that logs the flushes which remove keys, and reports them to `replication.disk.undo_point`."""
 
     def __init__(self, group: Group) -> None:
         self._group = group

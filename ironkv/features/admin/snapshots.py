@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from ironkv.errors import OUT_OF_MEMORY, CommandError, CommandSyntaxError
 from ironkv.features.health.last_backup import LastBackup
-from ironkv.replication.comparison import ReplicaComparison
-from ironkv.replication.lineage import Lineage
+from ironkv.replication.divergence.comparison import ReplicaComparison
+from ironkv.replication.members.lineage import Lineage
 from ironkv.resp.replies import Reply, Status
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves

@@ -25,7 +25,7 @@ from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.audit.audit_file import STANDARD_OUTPUT, AuditFile
 from ironkv.features.scripts.runner import Runner
 from ironkv.features.transactions.queue import TransactionQueue
-from ironkv.replication import messages
+from ironkv.replication.peers import messages
 from ironkv.resp.spans import items_of
 from ironkv.server.client import Client, Encoded
 from ironkv.server.feature import Feature

@@ -44,7 +44,7 @@ from ironkv.features.blocking.pacing import SHORT_PATIENCE_MS, Pacing
 from ironkv.features.blocking.waiter import MOVES_ELEMENT, Waiter
 from ironkv.features.blocking.waiter_queue import Interest, WaiterQueue
 from ironkv.features.limits.client_memory import ClientMemory
-from ironkv.refusals import is_abandoned
+from ironkv.request_rules.refusals import is_abandoned
 from ironkv.resp.replies import NULL_ARRAY, Reply, size_of
 from ironkv.server.client import Client
 from ironkv.server.dry_runs import AwaitingHeadroom

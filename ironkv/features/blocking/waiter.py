@@ -12,8 +12,8 @@ from typing import Final, Protocol
 
 from ironkv.features.blocking.waiter_queue import Interest, WaiterQueue
 from ironkv.interruption import interruptible
-from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
+from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.state.commands.blocking import same_request

@@ -15,9 +15,9 @@ import hashlib
 from msgspec import Struct
 
 from ironkv.features.cluster.status import is_master, raft_status
-from ironkv.replication.address_book import ClientPorts
 from ironkv.replication.group import Group
-from ironkv.replication.presence import Health
+from ironkv.replication.members.address_book import ClientPorts
+from ironkv.replication.members.member_health import Health
 from ironkv.server.client import Client
 from ironkv.server.server import Server
 from ironkv.state.slot_ranges import ALL_SLOTS, Ranges

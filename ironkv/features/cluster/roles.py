@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ironkv.features.cluster.status import MemberStatus, RaftStatus, is_master, is_transferring, raft_status
-from ironkv.replication.presence import Health
+from ironkv.replication.members.member_health import Health
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves

@@ -19,9 +19,9 @@ from msgspec.structs import replace
 
 from ironkv.features.cluster.peers import Peer, ShardView, node_id, own_view
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
-from ironkv.replication import messages
-from ironkv.replication.messages import Message
-from ironkv.replication.presence import BEAT_S, Health
+from ironkv.replication.members.member_health import BEAT_S, Health
+from ironkv.replication.peers import messages
+from ironkv.replication.peers.messages import Message
 from ironkv.server.client import Client
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature

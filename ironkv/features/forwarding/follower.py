@@ -44,8 +44,8 @@ from ironkv.features.transactions.parts import LocalCommand, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.transactions.watched_keys import Watching
+from ironkv.request_rules.retry_limit import NO_TERMS, Terms
 from ironkv.resp.replies import NULL_ARRAY
-from ironkv.retry_limit import NO_TERMS, Terms
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
@@ -85,7 +85,7 @@ class _SendsToLeader(Feature):
         if client.pending:
             return False
         # The proxy and other nodes retry their requests themselves, at up to two leaders
-        # (`ironkv.retry_limit`). If this node retried them, too, a request that crashes leaders could reach
+        # (`retry_limit`). If this node retried them, too, a request that crashes leaders could reach
         # more than two.
         if client.is_proxied:
             return self.server.writes.redirect(client, command, args)

@@ -3,7 +3,7 @@
 The leader collects writes in *batches*, each of which becomes one log entry. A write or a transaction in a
 batch is an *item*. Suppose that a client has sent `INCR a` to the leader, and the leader is replaced before
 the batch with that INCR is committed. The former leader later learns from the log what has become of the
-batch (`replication.in_flight`):
+batch (`replication.writes.in_flight`):
 
 - The batch was committed after all. The node applies it as usual, and so has the reply. That is why the
   leader's own clients need no session.
@@ -13,7 +13,7 @@ batch (`replication.in_flight`):
 Until the INCR is answered, the client's later requests wait, so that they cannot overtake it.
 
 A request is not retried after two leaders have failed while running it, because it may be the cause
-(`ironkv.retry_limit`). The former leader counts as the first of these two.
+(`request_rules.retry_limit`). The former leader counts as the first of these two.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.features.forwarding.grouping import REQUESTS_MAX
 from ironkv.features.forwarding.requests import ForwardedCommand, ForwardedRequest, ForwardedTransaction
 from ironkv.features.tracking.tracked_client import CachedRead, ForwardedReads, TrackedClient
-from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
+from ironkv.replication.writes.batch import TAKEN, Batch, ReplyReceiver
+from ironkv.request_rules.retry_limit import NO_TERMS, Terms
 from ironkv.resp.replies import NULL_ARRAY
-from ironkv.retry_limit import NO_TERMS, Terms
 from ironkv.server.client import Client, ReplyMode
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.server import Server

@@ -27,11 +27,11 @@ from ironkv.features.forwarding.requests import (
     QueuedReplies,
 )
 from ironkv.features.tracking.tracked_client import ForwardedReads
-from ironkv.refusals import may_wait
-from ironkv.replication import messages
-from ironkv.replication.messages import Message
+from ironkv.replication.peers import messages
+from ironkv.replication.peers.messages import Message
+from ironkv.request_rules.refusals import may_wait
+from ironkv.request_rules.retry_limit import NO_TERMS, Terms
 from ironkv.resp.replies import Reply
-from ironkv.retry_limit import NO_TERMS, Terms
 from ironkv.server.client import Client
 from ironkv.server.states import State
 from ironkv.state.commands.table import Args, Command
@@ -70,7 +70,7 @@ class RequestGroup:
     If a leader is lost while this is true, the group may have been the cause (`tried_in`).
     """
     tried_in: Terms = NO_TERMS
-    """Terms in which a leader was running the request group, and did not answer (`ironkv.retry_limit`)."""
+    """Terms in which a leader was running the request group, and did not answer (`retry_limit`)."""
     deposed_at_ms: float | None = None
     """Monotonic time at which the node with the request group ceased to be the known leader of `term`."""
     unblocked: tuple[Reply] | None = None

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.replication import messages
 from ironkv.replication.group import Group
+from ironkv.replication.peers import messages
 from ironkv.state.tables.sessions import Ticket
 
 WITHOUT_MS: Final = 1_000.0

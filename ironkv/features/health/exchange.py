@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.features.admin.info import SECTIONS, Info
 from ironkv.features.cluster.status import raft_status
-from ironkv.replication import messages
-from ironkv.replication.messages import Message
+from ironkv.replication.peers import messages
+from ironkv.replication.peers.messages import Message
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server

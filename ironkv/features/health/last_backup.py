@@ -11,8 +11,8 @@ import contextlib
 import os
 from typing import Final
 
-from ironkv.replication import messages
-from ironkv.replication.messages import Message
+from ironkv.replication.peers import messages
+from ironkv.replication.peers.messages import Message
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 

@@ -25,8 +25,8 @@ from ironkv.server.statistics import REFUSAL_CODES
 from ironkv.system.cpu_meter import CpuMeter
 
 if TYPE_CHECKING:
-    from ironkv.replication.comparison import ReplicaComparison
-    from ironkv.replication.rollbacks import Rollbacks
+    from ironkv.replication.divergence.comparison import ReplicaComparison
+    from ironkv.replication.divergence.rollbacks import Rollbacks
 
 log = logging.getLogger(__name__)
 

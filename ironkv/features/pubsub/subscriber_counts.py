@@ -24,7 +24,7 @@ from ironkv.features.pubsub.pattern_index import PatternIndex
 from ironkv.features.pubsub.subscriptions import Subscriber, SubscriptionKind
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
-from ironkv.replication.messages import COUNTED, RECOUNT, SUBSCRIBERS, Message
+from ironkv.replication.peers.messages import COUNTED, RECOUNT, SUBSCRIBERS, Message
 from ironkv.state.commands.patterns import compile_ns
 
 BEAT_S: Final = 0.5

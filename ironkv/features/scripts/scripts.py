@@ -131,7 +131,7 @@ class Scripts(Feature):
 
         The caller must ensure that all earlier requests of the client are answered, and that this node's data
         is current. On a follower, the log must also have advanced to the time of the read, so that it is
-        decided which keys have expired (`replication.ticks`).
+        decided which keys have expired (`replication.reads.ticks`).
         """
         call = self.on_draft(client, command, original)
         keyspace = self.keyspace

@@ -26,7 +26,7 @@ from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.features.prefix_map import PrefixMap
 from ironkv.features.tracking.mode import TrackingMode, joined, parse_mode
 from ironkv.features.tracking.tracked_client import TrackedClient, memory_of_prefixes
-from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp.keyspace_events import UNTOUCHED
 from ironkv.resp.replies import OK, Members, Reply
 from ironkv.server.client import Client

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.refusals import is_relied_on
+from ironkv.request_rules.refusals import is_relied_on
 from ironkv.server.client import Client
 from ironkv.server.states import Executor, Gate, Verdict
 from ironkv.state.commands.table import LOCAL, WRITE, Args, Command, Route

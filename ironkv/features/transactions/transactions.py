@@ -24,10 +24,10 @@ from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.transactions.parts import NOT_INSIDE, LocalCommand, Read, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.watched_keys import KEY_BYTES, Watch, WatchedKeys, Watching
-from ironkv.refusals import Consequence, consequence_of
-from ironkv.replication.batch import Decision, ReplyReceiver
 from ironkv.replication.events import Event
-from ironkv.replication.item_keys import may_touch
+from ironkv.replication.writes.batch import Decision, ReplyReceiver
+from ironkv.replication.writes.item_keys import may_touch
+from ironkv.request_rules.refusals import Consequence, consequence_of
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply, Status
 from ironkv.server.client import Client, Encoded
 from ironkv.server.dry_runs import AwaitingHeadroom
@@ -199,7 +199,7 @@ class Transactions(Feature):
     def _draw_consequence(
         self, client: Client, command: Command | None, error: bytes, queue: TransactionQueue | None
     ) -> None:
-        """Keep the client's later requests from running in a wrong state (`ironkv.refusals`)."""
+        """Keep the client's later requests from running in a wrong state (`request_rules.refusals`)."""
         is_cluster_client = client.in_cluster_mode and not client.is_proxied
         consequence = consequence_of(command, error, queue, is_cluster_client=is_cluster_client)
         if consequence is Consequence.FAIL_TRANSACTION:

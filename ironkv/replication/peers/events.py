@@ -38,7 +38,7 @@ class LinkEvents:
         """Handle messages that a peer's clients published, in the peer's order, each at most once."""
 
     def on_membership_request(self, peer: str, request: wire.MembershipRequest) -> None:
-        """Handle a membership command that another node passes on (`replication.membership`)."""
+        """Handle a membership command that another node passes on (`replication.members.membership`)."""
 
     def on_membership_reply(self, peer: str, reply: wire.MembershipReply) -> None:
         """Handle the result of a membership command that this node passed on."""

@@ -175,7 +175,7 @@ class MembershipReply(NamedTuple):
 
 
 class Forwarded(NamedTuple):
-    """Messages of `replication.messages`, not yet checked."""
+    """Messages of `replication.peers.messages`, not yet checked."""
 
     messages: list[Any]
 

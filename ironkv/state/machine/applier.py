@@ -3,7 +3,7 @@
 An entry is a list of *items*, most of which are write commands (see `items`). The leader, the followers, the
 replay after a restart and the offline tools all apply them with this class, through `StateMachine`. The
 leader also uses the class on a *draft*, which is a private copy-on-write view of the keyspace, for dry runs
-and for the writes that precede a script (`replication.preparation`). If any of these had a separate
+and for the writes that precede a script (`replication.writes.preparation`). If any of these had a separate
 implementation, replicas could diverge silently.
 
 The result must depend only on the keyspace and the entry, never on the settings of a node. The same rule

@@ -15,7 +15,7 @@ reply, and which request to send to the next leader if the batch cannot be logge
                   resulting writes then replaces it.
 
 Every item except an int gets exactly one reply, so replies are matched to clients by their position. Each
-item is added to a batch together with its estimated cost (`replication.proposals`).
+item is added to a batch together with its estimated cost (`replication.writes.proposals`).
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ assigned a level, and takes effect only once the cluster has reached that level.
 
 This version of IronKV supports the levels from `OLDEST` to `LEVEL`. The cluster's current level is part of
 the replicated state (`Keyspace.feature_level`). The leader raises it with a log entry, once all members
-support a higher one (`replication.feature_level`). docs/decisions/0058-oldest-supported-version.md explains
+support a higher one (`members.feature_level`). docs/decisions/0058-oldest-supported-version.md explains
 which old data can still be loaded.
 """
 

@@ -1,4 +1,4 @@
-"""State hasher: computes the digest that replicas compare with each other (`replication.comparison`).
+"""State hasher: computes the digest that replicas compare with each other (`divergence.comparison`).
 
 A *check* encodes the whole state as a snapshot would, but keeps only the digest. Each check has its own
 capture, so a check and a snapshot can run at the same time. A busy node is taking a snapshot most of the

@@ -67,8 +67,8 @@ LATEST: Final = 1 << 63
 OFFER, FETCH, RECORDS, DIGEST, DIFFERS, WANT, SUSPECT, CONFIRMED, SKIPS = range(9)
 """Kinds of the messages that `TransferEnv.send_snapshot_part` sends.
 
-DIGEST, DIFFERS, SUSPECT and CONFIRMED belong to `replication.comparison`, and SKIPS to
-`replication.skip_check`.
+DIGEST, DIFFERS, SUSPECT and CONFIRMED belong to `replication.divergence.comparison`, and SKIPS to
+`replication.divergence.skip_check`.
 """
 
 

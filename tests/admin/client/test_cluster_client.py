@@ -8,13 +8,14 @@ from typing import Any
 
 import pytest
 
-from ironkv import errors, retry_limit
+from ironkv import errors
 from ironkv.admin.client import cluster_client
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.cli.__main__ import main
+from ironkv.request_rules import retry_limit
 from ironkv.state.rdb import file
 from ironkv.testing import Server, wait_for
 

@@ -8,11 +8,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from ironkv import errors, retry_limit
+from ironkv import errors
 from ironkv.admin.client.access import Unreachable
 from ironkv.admin.client.connection import ErrorReply, InvalidReply
 from ironkv.admin.client.outcomes import GIVEN_UP, Outcome, outcome_of
 from ironkv.modules.migration.state.migration import READ_ONLY
+from ironkv.request_rules import retry_limit
 from tests.test_layers import PACKAGE, modules, tree_of
 
 CODE = re.compile(r"-?(NOTLEADER|MOVED|READONLY|CLUSTERDOWN|TRYAGAIN|LOADING|BUSY|UNKNOWN) ?")

@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from ironkv.replication.persistence import RECEIVING
+from ironkv.replication.disk.persistence import RECEIVING
 from ironkv.storage.snapshots import encoder
 from ironkv.storage.snapshots.store import Manifest
 from tests.node.virtual import Cluster, Maker, VirtualNode

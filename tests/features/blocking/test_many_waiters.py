@@ -13,7 +13,7 @@ from ironkv.features.blocking import pacing
 from ironkv.features.blocking.blocking import Blocking
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.blocking.waiter_queue import WaiterQueue
-from ironkv.replication import proposals
+from ironkv.replication.writes import proposals
 from tests.node.virtual import Client, Maker, VirtualNode
 from tests.profiles import scaled
 

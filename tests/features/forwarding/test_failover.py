@@ -11,7 +11,7 @@ from ironkv.admin.client.connection import encode
 from ironkv.errors import UNKNOWN
 from ironkv.features.forwarding.forwarder import LINK_LOST
 from ironkv.features.sessions import sessions
-from ironkv.replication import proposals
+from ironkv.replication.writes import proposals
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from tests.node.virtual import Client, Cluster, Maker
 

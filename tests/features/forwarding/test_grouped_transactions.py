@@ -14,8 +14,9 @@ from ironkv.features.forwarding import leader
 from ironkv.features.forwarding.forwarder import LINK_LOST
 from ironkv.features.forwarding.requests import Selection
 from ironkv.features.sessions import sessions
-from ironkv.replication import messages, proposals
-from ironkv.replication.messages import Message
+from ironkv.replication.peers import messages
+from ironkv.replication.peers.messages import Message
+from ironkv.replication.writes import proposals
 from ironkv.server import backpressure
 from ironkv.state.commands.table import find
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace

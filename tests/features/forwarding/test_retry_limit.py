@@ -1,4 +1,4 @@
-"""A request that costs two leaders is not sent to a third (`ironkv.retry_limit`)."""
+"""A request that costs two leaders is not sent to a third (`request_rules.retry_limit`)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.retry_limit import NOT_READ, NOT_REPEATED
+from ironkv.request_rules.retry_limit import NOT_READ, NOT_REPEATED
 from tests.node.marks import MARK, Marks
 from tests.node.virtual import Client, Cluster, Maker
 
@@ -85,9 +85,11 @@ def test_log_names_the_command_and_the_client(
     cluster: Cluster, marks: Marks, caplog: pytest.LogCaptureFixture
 ) -> None:
     client = cluster.nodes[SENDER].client().send("MULTI", f"SET k {MARK}", "EXEC")
-    with caplog.at_level(logging.WARNING, "ironkv.retry_limit"):
+    with caplog.at_level(logging.WARNING, "ironkv.request_rules.retry_limit"):
         marks.run(2_500)
-    (line,) = [record.getMessage() for record in caplog.records if record.name == "ironkv.retry_limit"]
+    (line,) = [
+        record.getMessage() for record in caplog.records if record.name == "ironkv.request_rules.retry_limit"
+    ]
     assert f"set of client id={client.connection.id} addr=127.0.0.1:5555 user=default" in line
     assert MARK not in line
 

@@ -25,8 +25,8 @@ from ironkv.modules.archive.store.source import NodeError, Source
 from ironkv.modules.shards.node.shard_links import ShardLinks
 from ironkv.node.http.peer_client import PeerClient
 from ironkv.node.join import join
-from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink
-from ironkv.proxy.process import _SocketNetwork
+from ironkv.proxy.cluster.link import LinkOwner, NodeAddress, NodeLink
+from ironkv.proxy.program.process import _SocketNetwork
 from ironkv.replication.peers import wire
 from ironkv.system import tls
 from ironkv.testing import Server, free_ports

@@ -59,10 +59,10 @@ OF_SHARDS: Final[Table] = {
     "modules.shards.node.importer.SWEEP_KEYS": (2, 8),
     "modules.shards.node.gate.HOLD_MS": (0.0, 30.0),
     "modules.shards.node.stopped_links.CLOSE_AFTER_S": (0.0, 0.05),
-    "proxy.link_keeper.USERS_SPREAD_S": (0.0, 0.1, 1.0),
-    "proxy.client_socket.OUTPUT_MAX": (1, 100),
-    "proxy.known_shards.ASK_AGAIN_S": (0.0, 0.1),
-    "proxy.leader_tracker.POLL_EVERY_S": (0.02,),
+    "proxy.client.link_keeper.USERS_SPREAD_S": (0.0, 0.1, 1.0),
+    "proxy.client.client_socket.OUTPUT_MAX": (1, 100),
+    "proxy.cluster.known_shards.ASK_AGAIN_S": (0.0, 0.1),
+    "proxy.cluster.leader_tracker.POLL_EVERY_S": (0.02,),
     "modules.shards.node.directory.FANOUT": (1, 3),
     "modules.shards.node.directory.HEARTBEAT_MS": (100.0, 200.0),
     "modules.shards.node.directory.URGENT_MS": (10.0, 40.0),
@@ -118,7 +118,7 @@ class Thresholds(Knobs):
         self.constants |= self._draw(OF_SHARDS, 0.65)
         self.constants |= self._draw(OF_SCANS, 0.2)
         if seed in WITHOUT_NEW_USERS:
-            self.constants.pop("proxy.link_keeper.USERS_SPREAD_S", None)
+            self.constants.pop("proxy.client.link_keeper.USERS_SPREAD_S", None)
         # Otherwise no journal would be trimmed, and no snapshot sent, while a move lasts.
         self.constants |= {
             "storage.snapshots.policy.MARK_BYTES": 1,

@@ -12,9 +12,9 @@ import hiredis
 
 from ironkv.errors import FatalError
 from ironkv.raft.messages import Message, Persist
-from ironkv.replication.environment import Environment
+from ironkv.replication.disk.recovery import recover
 from ironkv.replication.peers import wire
-from ironkv.replication.recovery import recover
+from ironkv.replication.wiring import Environment
 from ironkv.server.connection import Connection
 from ironkv.state.tables import feature_level
 from ironkv.storage import codec

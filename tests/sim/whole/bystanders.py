@@ -207,7 +207,7 @@ class Actor(Caller):
         if word == "<setting>":
             return [each.encode() for each in shlex.split(self._chance.choice(SETTINGS))]
         if word == "<large>":
-            is_cheap = not {"server.client.OUT_SLICE", "replication.channel.FRAME_BYTES"} & {
+            is_cheap = not {"server.client.OUT_SLICE", "replication.peers.channel.FRAME_BYTES"} & {
                 *self.cluster.knobs.constants
             }
             sizes = (

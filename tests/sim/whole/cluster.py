@@ -22,7 +22,7 @@ from unittest import mock
 from ironkv.config.settings import Settings, validate
 from ironkv.features.memory import free_memory, machine_memory, pressure
 from ironkv.raft.configuration import Configuration
-from ironkv.replication.disk_monitor import UNPACED, DiskMonitor
+from ironkv.replication.disk.disk_monitor import UNPACED, DiskMonitor
 from tests import versions
 from tests.node.exceptions import Unexpected, no_countdown
 from tests.sim.checks import Violation, must
@@ -233,7 +233,7 @@ class Cluster:
         self.priorities = {name: ranking.randrange(3) * has_priorities for name in self.names}
         """`raft.priority` during the storm. The checks after it need a leader that stays."""
         if has_priorities:
-            self.knobs.constants.setdefault("replication.priority.STABLE_MS", 1.0)
+            self.knobs.constants.setdefault("replication.leadership.automatic_transfer.STABLE_MS", 1.0)
         may_index = (
             not (self.is_serial or self.is_tight or self.is_feed_history) and seed not in seeds.UNINDEXED
         )

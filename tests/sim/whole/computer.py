@@ -15,9 +15,9 @@ from ironkv.errors import FatalError
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import Message, Role
-from ironkv.replication.environment import Environment
+from ironkv.replication.disk.recovery import recover
 from ironkv.replication.peers import wire
-from ironkv.replication.recovery import recover
+from ironkv.replication.wiring import Environment
 from ironkv.state.tables import feature_level
 from ironkv.storage import codec
 from tests import versions

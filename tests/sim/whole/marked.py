@@ -1,7 +1,7 @@
 """Marked requests: they crash or stall whichever node runs them (`tests.node.marks`).
 
 Each is sent on a connection of its own: to the leader, to a follower or to the proxy. Its client may wait for
-the replies, close its sending side, or leave. These are the checks (`ironkv.retry_limit`):
+the replies, close its sending side, or leave. These are the checks (`request_rules.retry_limit`):
 
     - A marked request hits at most two leaders, apart from those that hand over.
     - A read gets no further attempt once its sender knows that the client has ended its input.
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import hiredis
 
-from ironkv.proxy.client import ProxyClient
+from ironkv.proxy.client.client import ProxyClient
 from ironkv.server.client import Client
 from tests.node.marks import MARK, watch_marks
 from tests.node.virtual import Error

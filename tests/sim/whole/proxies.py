@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Any
 
 import hiredis
 
-from ironkv.proxy.client import ProxyClient
-from ironkv.proxy.client_socket import ClientSocket
+from ironkv.proxy.client.client import ProxyClient
+from ironkv.proxy.client.client_socket import ClientSocket
+from ironkv.proxy.cluster.link import NodeAddress, NodeLink
 from ironkv.proxy.core import ProxyCore, ProxyOptions
-from ironkv.proxy.link import NodeAddress, NodeLink
 from ironkv.proxy.replies import is_not_served
 from ironkv.server.connection import Connection
 from ironkv.state.commands.table import TABLE

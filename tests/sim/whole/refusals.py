@@ -1,4 +1,4 @@
-"""Refusals: the check that a client is told of two lost leaders only where `ironkv.retry_limit` allows it.
+"""Refusals: the check that a client is told of two lost leaders only where `retry_limit` allows it.
 
 The checks of each client then show that the request has not happened, as after any CLUSTERDOWN.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from ironkv.retry_limit import NOT_REPEATED
+from ironkv.request_rules.retry_limit import NOT_REPEATED
 from tests.node.virtual import Error
 from tests.sim.checks import must
 

@@ -39,7 +39,7 @@ from ironkv.modules.search.state.indexer import (
     new_contents,
 )
 from ironkv.modules.search.state.indexes import DocumentType, IndexDefinition
-from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp.replies import Reply, encode
 from ironkv.server.reads import Reads
 from ironkv.state.commands.costs.model import FREE

@@ -1,4 +1,4 @@
-"""Connections for forwarded requests (`replication.channel`): all frames in order, until they break.
+"""Connections for forwarded requests (`replication.peers.channel`): all frames in order, until they break.
 
 Each node sends on a connection of its own, as in `replication.peers.links`. A lost frame breaks that
 connection, as a partition or a crash does, while the one in the other direction may go on. The two ends

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 
 from ironkv.features.pubsub.subscriptions import SubscriptionKind
-from ironkv.proxy.client import ProxyClient
+from ironkv.proxy.client.client import ProxyClient
+from ironkv.proxy.client.pubsub.subscription_links import SubscriptionLinks
 from ironkv.proxy.core import ProxyCore
-from ironkv.proxy.subscription_links import SubscriptionLinks
 from ironkv.resp.positions import Position
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined

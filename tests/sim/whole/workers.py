@@ -1,7 +1,7 @@
 """Workers: clients that wait in a blocking command, and close their connections at a drawn time.
 
 A worker leaves as with TCP: its node or proxy sees only the end of the input, and a later reply resets the
-connection. These are the checks (`ironkv.refusals`):
+connection. These are the checks (`request_rules.refusals`):
 
     - No node or proxy begins or repeats a blocking command once the end of the input has arrived there,
       whether or not it has read that far.
@@ -21,8 +21,8 @@ from ironkv.features.blocking.blocking import Blocking
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
 from ironkv.features.forwarding.forwarder import Forwarder
-from ironkv.proxy.client import ProxyClient
-from ironkv.proxy.group_sender import GroupSender
+from ironkv.proxy.client.client import ProxyClient
+from ironkv.proxy.client.group_sender import GroupSender
 from tests.sim.checks import must
 from tests.sim.whole.callers import encode
 

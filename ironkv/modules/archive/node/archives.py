@@ -13,7 +13,7 @@ from ironkv.modules.archive.node.evidence import EvidenceKeeper
 from ironkv.modules.archive.node.marks import MARKS_MAX, ArchiveMarks
 from ironkv.modules.shards.node.unjoined import Unjoined
 from ironkv.modules.shards.state.sharding import SHARDING
-from ironkv.replication.lineage import Lineage
+from ironkv.replication.members.lineage import Lineage
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves

@@ -12,9 +12,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from ironkv.replication import messages
 from ironkv.replication.group import Group
-from ironkv.replication.lineage import Lineage
+from ironkv.replication.members.lineage import Lineage
+from ironkv.replication.peers import messages
 from ironkv.storage.archive_evidence import FILE, Evidence
 from ironkv.storage.archive_marks import load_by_name
 

@@ -23,8 +23,8 @@ import msgspec
 from ironkv.errors import DamagedEntry
 from ironkv.message_pack import pack_fast
 from ironkv.raft.messages import BATCH, Entry
-from ironkv.replication import messages
 from ironkv.replication.group import Group
+from ironkv.replication.peers import messages
 from ironkv.state.machine import entry_codec
 from ironkv.storage.archive_marks import FILE, NOTHING, Mark, needed_entries, read_marks
 from ironkv.storage.snapshots.transfer import LATEST

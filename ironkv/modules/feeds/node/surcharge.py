@@ -12,7 +12,7 @@ from typing import Any
 from ironkv.modules.feeds.commands.change_feeds import parse_rule
 from ironkv.modules.feeds.commands.estimates import bound_of_records, costs_on_draft
 from ironkv.modules.feeds.state.change_feeds import FEEDS, ChangeFeed, ChangeFeeds
-from ironkv.replication.batch import Batch
+from ironkv.replication.writes.batch import Batch
 from ironkv.server.admission import ENTRY_WORK_NS
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server

@@ -19,10 +19,10 @@ from ironkv.modules.migration.client.sentinels import ANSWER_S
 from ironkv.modules.migration.state.switch import source_names
 
 if TYPE_CHECKING:
-    from ironkv.proxy.client import MakeSocket
+    from ironkv.proxy.client.client import MakeSocket
+    from ironkv.proxy.cluster.link import ProxyNetwork
     from ironkv.proxy.core import ProxyCore
     from ironkv.proxy.frontend import Frontend, MakeFrontend
-    from ironkv.proxy.link import ProxyNetwork
     from ironkv.system.certificates import ContextSource
 
 
@@ -43,7 +43,7 @@ def frontend(options: argparse.Namespace) -> MakeFrontend | None:
         return None
     # Late, because the help of `ironkv` need not wait for the command table.
     from ironkv.modules.migration.proxy.relay import Relay, RelaySource
-    from ironkv.proxy.link import NodeAddress
+    from ironkv.proxy.cluster.link import NodeAddress
 
     if url.user or url.password is not None or getattr(url, "database", None) is not None:
         raise WrongUsage(

@@ -45,9 +45,9 @@ from ironkv.modules.migration.node.read_gate import MigrationReadGate
 from ironkv.modules.migration.node.relay_leases import RelayLeases
 from ironkv.modules.migration.node.source import Received, SourceLink
 from ironkv.modules.migration.state.migration import MIGRATION, Migration, Phase, SourceSentinels
-from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import ITEM_MAX, STORAGE_INTERVAL_S
-from ironkv.replication.lineage import Lineage
+from ironkv.replication.members.lineage import Lineage
+from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp.replies import Reply
 from ironkv.server.admission import Need
 from ironkv.server.client import Client

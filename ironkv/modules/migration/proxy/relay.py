@@ -17,12 +17,12 @@ from ironkv.modules.migration.proxy.relayed_client import RelayContext, RelayedC
 from ironkv.modules.migration.proxy.route import Destination, Route
 from ironkv.modules.migration.proxy.seen_scripts import SeenScripts
 from ironkv.modules.migration.state.switch import RelayState
-from ironkv.proxy.client import MakeSocket
+from ironkv.proxy.client.client import MakeSocket
+from ironkv.proxy.cluster.leader_tracker import POLL_EVERY_S, SILENT_S, KnownLeader, next_timeout_s
+from ironkv.proxy.cluster.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork
+from ironkv.proxy.cluster.link_queue import LinkQueues
 from ironkv.proxy.core import TICK_S, ProxyCore
 from ironkv.proxy.frontend import Frontend
-from ironkv.proxy.leader_tracker import POLL_EVERY_S, SILENT_S, KnownLeader, next_timeout_s
-from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork
-from ironkv.proxy.link_queue import LinkQueues
 from ironkv.proxy.replies import decode, text_of
 from ironkv.system import clock
 

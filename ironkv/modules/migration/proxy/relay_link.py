@@ -18,16 +18,16 @@ from ironkv.modules.migration.proxy.cursors import is_scan, with_foreign_cursor
 from ironkv.modules.migration.proxy.seen_scripts import SeenScripts
 from ironkv.modules.migration.proxy.sliced_wait import SlicedWait
 from ironkv.proxy import replies
-from ironkv.proxy.client import TOO_MANY_CLIENTS
-from ironkv.proxy.client_socket import ClientSocket
-from ironkv.proxy.connection_state import ConnectionState
-from ironkv.proxy.link import LinkOwner, NodeAddress, encode
-from ironkv.proxy.link_queue import LinkQueues, Urgency
+from ironkv.proxy.client.client import TOO_MANY_CLIENTS
+from ironkv.proxy.client.client_socket import ClientSocket
+from ironkv.proxy.client.connection_state import ConnectionState
+from ironkv.proxy.client.reply_counter import ReplyCounter
+from ironkv.proxy.client.request_queue import RequestQueue
+from ironkv.proxy.cluster.link import LinkOwner, NodeAddress, encode
+from ironkv.proxy.cluster.link_queue import LinkQueues, Urgency
 from ironkv.proxy.replies import ERROR, OK, PUSH
-from ironkv.proxy.reply_counter import ReplyCounter
-from ironkv.proxy.request_queue import RequestQueue
 from ironkv.proxy.requests import INVALID, PLAIN, Handling, command_of, plan_group
-from ironkv.refusals import may_wait
+from ironkv.request_rules.refusals import may_wait
 from ironkv.state.commands.scripting.eval import asks_to_debug
 from ironkv.state.commands.table import Args, Command, find
 
@@ -123,8 +123,8 @@ class RelayLink(LinkOwner):
         """Return whether to close the client's connection instead of sending a command that would block.
 
         That applies if the client has disconnected, because BLPOP could otherwise take an element that nobody
-        receives (`ironkv.refusals`). It also applies if the proxy is about to close the connection anyway,
-        and the client can safely repeat the command at another proxy (`ironkv.planned_close`).
+        receives (`refusals`). It also applies if the proxy is about to close the connection anyway,
+        and the client can safely repeat the command at another proxy (`request_rules.planned_close`).
         """
         command = find(args)
         if self._state.transaction is not None or not (command.blocks and may_wait(command, args)):

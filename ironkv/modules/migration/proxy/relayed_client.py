@@ -19,11 +19,11 @@ from ironkv.modules.migration.proxy.relay_link import RelayLink, master_down, re
 from ironkv.modules.migration.proxy.route import Destination, Route
 from ironkv.modules.migration.proxy.seen_scripts import SeenScripts
 from ironkv.proxy import replies
-from ironkv.proxy.client import TOO_MANY_CLIENTS, MakeSocket, ProxyClient
-from ironkv.proxy.connection_state import ConnectionState
+from ironkv.proxy.client.client import TOO_MANY_CLIENTS, MakeSocket, ProxyClient
+from ironkv.proxy.client.connection_state import ConnectionState
+from ironkv.proxy.client.request_queue import RequestQueue
+from ironkv.proxy.cluster.link_queue import LinkQueues
 from ironkv.proxy.core import ProxyCore
-from ironkv.proxy.link_queue import LinkQueues
-from ironkv.proxy.request_queue import RequestQueue
 from ironkv.resp.parser import SINGLE
 
 DEPOSED_S: Final = 1.5

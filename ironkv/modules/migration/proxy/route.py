@@ -11,7 +11,7 @@ from enum import Enum
 from math import inf
 
 from ironkv.modules.migration.state.switch import RelayState
-from ironkv.proxy.link import NodeAddress
+from ironkv.proxy.cluster.link import NodeAddress
 
 
 class Destination(Enum):

@@ -15,10 +15,10 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
-from ironkv.proxy.connection_state import ConnectionState
-from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork, encode
+from ironkv.proxy.client.connection_state import ConnectionState
+from ironkv.proxy.client.link_setup import is_passing
+from ironkv.proxy.cluster.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork, encode
 from ironkv.proxy.requests import command_of
-from ironkv.proxy.restoring import is_passing
 from ironkv.state.commands.table import TABLE, Args
 from ironkv.state.commands.traits import OwnTrait
 

@@ -32,8 +32,8 @@ from ironkv.modules.shards.node.messages import (
 from ironkv.modules.shards.node.own_log import OwnLog
 from ironkv.modules.shards.node.shard_links import ShardLinks
 from ironkv.modules.shards.state.shard_map import Shard, ShardMember
+from ironkv.replication.members.member_health import Presence
 from ironkv.replication.peers.wire import WireError
-from ironkv.replication.presence import Presence
 from ironkv.server.extension_point import ExtensionPoint
 
 HEARTBEAT_MS: Final = 1_000.0

@@ -42,8 +42,8 @@ from ironkv.modules.shards.node.messages import Envelope, MoveProgress, PartAck,
 from ironkv.modules.shards.node.own_log import OwnLog
 from ironkv.modules.shards.state.shard_map import Move, ShardMember
 from ironkv.modules.shards.state.sharding import Attempt
-from ironkv.replication.batch import Batch
 from ironkv.replication.group import ITEM_MAX
+from ironkv.replication.writes.batch import Batch
 from ironkv.resp.quoting import quoted
 from ironkv.server.admission import Need
 from ironkv.state.commands.named_keys import named_keys

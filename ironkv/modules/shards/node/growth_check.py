@@ -28,8 +28,8 @@ from ironkv.modules.shards.node.request_counts import RequestCount, RequestCount
 from ironkv.modules.shards.node.unjoined import Unjoined
 from ironkv.modules.shards.state.former_sharding import FORMER_SHARDING
 from ironkv.modules.shards.state.sharding import SHARDING
-from ironkv.replication import messages
-from ironkv.replication.messages import Message
+from ironkv.replication.peers import messages
+from ironkv.replication.peers.messages import Message
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.console_client import ConsoleClient

@@ -8,8 +8,8 @@ from ironkv.features.sessions.commands import NO_MAP
 from ironkv.message_pack import pack_fast
 from ironkv.modules.shards.state.shard_map import Shard, ShardMap, ShardMember, fingerprint
 from ironkv.modules.shards.state.sharding import SHARDING
-from ironkv.replication.address_book import AddressBook
 from ironkv.replication.group import Group
+from ironkv.replication.members.address_book import AddressBook
 from ironkv.resp.replies import Reply
 
 

@@ -20,8 +20,8 @@ from ironkv.message_pack import unpacker_of
 from ironkv.modules.shards.machine.effects import Part, PartWithPiece, PartWithScripts, SharedUpdate
 from ironkv.modules.shards.state.shard_map import ShardMap, ShardMember
 from ironkv.modules.shards.state.sharding import ImportState, ShardHistory
-from ironkv.replication.address_book import ClientPorts
-from ironkv.replication.presence import Health
+from ironkv.replication.members.address_book import ClientPorts
+from ironkv.replication.members.member_health import Health
 from ironkv.state.tables.feature_level import OLDEST
 
 

@@ -15,8 +15,8 @@ from ironkv.modules.shards.machine.effects import ShardStep, effect_of
 from ironkv.modules.shards.machine.shared_state import SharedState
 from ironkv.modules.shards.state.shard_map import ShardMember
 from ironkv.modules.shards.state.sharding import SHARDING, Sharding
-from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
+from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp.replies import Reply
 from ironkv.server.admission import Admission, Need
 from ironkv.state.commands.costs.model import Cost

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.replication.batch import Batch
 from ironkv.replication.group import Group
+from ironkv.replication.writes.batch import Batch
 
 BUSY_STREAK: Final = 16
 """Number of entries in quick succession after which the extra message is left out.

@@ -15,8 +15,8 @@ from ironkv.modules.shards.node.messages import Heartbeat, MemberReport, MovePro
 from ironkv.modules.shards.node.shards import ShardNode, Shards
 from ironkv.modules.shards.state.former_sharding import FORMER_SHARDING
 from ironkv.modules.shards.state.shard_map import MOVE_SLOTS, Move, Shard, ShardMember
-from ironkv.replication.address_book import ClientPorts
-from ironkv.replication.presence import Health
+from ironkv.replication.members.address_book import ClientPorts
+from ironkv.replication.members.member_health import Health
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves

@@ -17,7 +17,7 @@ import redis
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import InvalidReply, info
-from ironkv.proxy.link import encode
+from ironkv.proxy.cluster.link import encode
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
 from tests.modules.migration.cli.test_migration_from_sentinel import migrate, succeeded

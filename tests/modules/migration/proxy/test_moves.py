@@ -8,7 +8,7 @@ import pytest
 
 from ironkv.modules.migration.proxy import seen_scripts
 from ironkv.modules.migration.proxy.sliced_wait import SlicedWait
-from ironkv.proxy.link import encode
+from ironkv.proxy.cluster.link import encode
 from ironkv.state.commands.table import find
 from tests.modules.migration.proxy.test_relay import AT_SOURCE, switch
 from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow

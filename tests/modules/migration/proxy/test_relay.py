@@ -12,8 +12,8 @@ from ironkv.modules.migration.client.sentinel_poller import SentinelPoller
 from ironkv.modules.migration.client.sentinels import SentinelView
 from ironkv.modules.migration.proxy.route import Destination, Route
 from ironkv.modules.migration.state.switch import RelayState
-from ironkv.proxy.client_socket import INPUT_MAX
-from ironkv.proxy.link import HOLD_MAX, NodeAddress, NodeLink
+from ironkv.proxy.client.client_socket import INPUT_MAX
+from ironkv.proxy.cluster.link import HOLD_MAX, NodeAddress, NodeLink
 from ironkv.system import clock
 from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow, has_switched
 from tests.node.virtual import Cluster, VirtualNode

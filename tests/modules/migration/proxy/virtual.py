@@ -12,8 +12,8 @@ from ironkv.modules.migration.client.sentinel_poller import SentinelPoller
 from ironkv.modules.migration.commands.follow import EffectKind
 from ironkv.modules.migration.proxy.relay import Relay, RelaySource
 from ironkv.modules.migration.state.switch import SWITCH
-from ironkv.proxy.client_socket import ClientSocket
-from ironkv.proxy.link import NodeAddress, NodeLink
+from ironkv.proxy.client.client_socket import ClientSocket
+from ironkv.proxy.cluster.link import NodeAddress, NodeLink
 from tests.modules.migration.test_failovers import begin_transfer, post
 from tests.node.virtual import Cluster, Error
 from tests.proxy.sockets import End, joined

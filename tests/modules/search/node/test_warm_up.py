@@ -8,7 +8,7 @@ from ironkv.features.health import warm_up
 from ironkv.modules.search.node import indexing
 from ironkv.node.http import health
 from ironkv.node.http.node_stats import collect_stats
-from ironkv.replication import priority
+from ironkv.replication.leadership import automatic_transfer
 from ironkv.system.progress import CATCHING_UP
 from tests.features.test_health import errors
 from tests.modules.search.node.requests import CREATE, fill, info
@@ -87,7 +87,7 @@ def test_after_a_start_of_all_nodes_each_is_ready_with_the_first_leader(cluster:
 def test_a_preferred_node_takes_over_after_its_build_and_any_leader_is_ready(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(priority, "STABLE_MS", 0.0)
+    monkeypatch.setattr(automatic_transfer, "STABLE_MS", 0.0)
     cluster.leader().client().ask(CREATE)
     node = restart(cluster, "node3")
     node.settings.raft.priority = 1

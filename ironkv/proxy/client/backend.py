@@ -1,0 +1,857 @@
+"""Backend: one client's request link to the leader, and the request group that is open on that link.
+
+A backend replaces its link whenever the leader changes or the link breaks. A new link first resumes the group
+that was open on the old link, and then restores the connection state (`Stage`).
+
+Resuming comes first, because the kept replies may change the connection state. If the lost group contained a
+SELECT that has taken effect, the new link must be restored with the new database.
+
+The proxy sends its own requests one at a time. In a pipeline, the node could refuse one of them and still run
+the next, which would then meet a connection in the wrong state. After a refusal that may pass, such as a rate
+limit, the backend tries again until the client's deadline (`Backend.is_overdue`).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Final, Protocol
+
+from ironkv.errors import SLOT_IS_MOVING, NotAvailable
+from ironkv.proxy import replies
+from ironkv.proxy.client.attempts import RequestAttempts
+from ironkv.proxy.client.connection_state import ConnectionState
+from ironkv.proxy.client.link_setup import (
+    NO_ROOM,
+    NOT_NOW,
+    in_parts,
+    is_passing,
+    needs_login_first,
+    restore_request,
+)
+from ironkv.proxy.client.reply_counter import ReplyCounter
+from ironkv.proxy.cluster.leader_tracker import KnownLeader
+from ironkv.proxy.cluster.link import LinkOwner, NodeLink, OnReply
+from ironkv.proxy.cluster.link_queue import QueuedLink, Urgency
+from ironkv.proxy.cluster.session import OpenRequestGroup
+from ironkv.proxy.cluster.shard import LINK_CHECK_S, ProxyShard
+from ironkv.proxy.core import ProxyCore
+from ironkv.proxy.replies import ERROR, OK, decode
+from ironkv.request_rules.planned_close import PipelineSender
+from ironkv.request_rules.retry_limit import (
+    NO_TERMS,
+    NOT_READ,
+    NOT_REPEATED,
+    is_exhausted,
+)
+from ironkv.resp.proxy_notices import BLOCKED_NOTICE, FINAL_NOTICE, STOP_NOTICE
+from ironkv.state.commands.table import Args
+
+HARMLESS_BYTES: Final = 64 << 10
+"""Bytes up to which an IRONKV RESTORE is sent however many leaders were lost while they ran it.
+
+A leader has accepted each part of the state before. But a long transaction now arrives as a single request,
+which could stall one leader after the other. So a larger state falls under the rule of `retry_limit`.
+"""
+GRACE_S: Final = 1.0
+"""Seconds to wait for a former leader's replies to requests whose outcome no other node knows."""
+DEAD_S: Final = 5.0
+"""Seconds without an acknowledgement of a request after which a link is dead; at most half of the timeout."""
+PAUSE_FIRST_S: Final = 0.01
+"""Seconds before a refused request of the proxy is retried. Each further refusal doubles the pause."""
+PAUSE_MAX_S: Final = 0.25
+"""Maximum seconds of that pause."""
+QUEUED_TIMEOUT_FACTOR: Final = 1.4
+"""Multiple of the failover timeout for which a request may wait while its link advances in the link queue.
+
+With the default timeout, that is 14 s. The guide advises a client timeout of 15 s, and the proxy must answer
+first, because a library that gives up sends its write again.
+"""
+STALLED_S: Final = 3.0
+"""Seconds without progress in the link queue after which a request no longer gets that additional time."""
+STOPPED: Final = (
+    b"-TRYAGAIN no shard serves the slot right now, or the shards disagree about the slot map\r\n"
+)
+"""The refusal that `STOP_NOTICE` stands for. A client sees it only after the whole failover timeout."""
+NEVER: Final = 0
+"""Value of `unseen_from` for a group of which the proxy must look at each reply (`Backend.send`)."""
+
+
+class Stage(Enum):
+    """Stage of a backend's link. A link that is closed in any stage leaves the backend `UNLINKED`.
+
+    UNLINKED -> RESUMING -> RESTORING -> READY <-> ASKING
+    """
+
+    UNLINKED = auto()
+    RESUMING = auto()
+    """The leader says which requests of the open group have taken effect. Without one, this is skipped."""
+    RESTORING = auto()
+    """The leader gives the new connection the state of the old one: the user, the database and so on."""
+    READY = auto()
+    """The client's requests may be sent, one group at a time."""
+    ASKING = auto()
+    """The link is restored, but a request of the proxy itself is in flight, such as IRONKV SESSION-OPEN."""
+
+
+UNLINKED, RESUMING, RESTORING, READY, ASKING = Stage
+
+
+class GroupReceiver(Protocol):
+    """Holder of the requests of a group: the client itself, or its share of a wave that spans shards."""
+
+    def on_reply(self, wire: bytes) -> None:
+        """Handle the reply to the first request in flight."""
+
+    def on_plain_replies(self, data: bytes, count: int) -> None:
+        """Pass on the replies to the first `count` requests of a plain group, without looking at them."""
+
+    def takes_parts(self) -> bool:
+        """Return whether the reply to the first request in flight may be passed on before it is complete."""
+
+    def on_part(self, data: bytes, *, is_last: bool) -> None:
+        """Handle a part of a large reply."""
+
+    def on_kept(self, kept: list[bytes | None], unknown: bytes = replies.LINK_LOST) -> None:
+        """Answer the first requests, which must not be sent again. Each None gets the error `unknown`."""
+
+
+class BackendOwner(PipelineSender, Protocol):
+    """Client of a backend. It has the connection state, and learns of all that concerns the link itself."""
+
+    @property
+    def state(self) -> ConnectionState:
+        """State that each new link must get."""
+
+    @property
+    def is_closing(self) -> bool:
+        """Whether the owner needs no further link."""
+
+    def restoring_requests(self, backend: Backend) -> list[Args]:
+        """Return the requests that give a new link the connection state."""
+
+    def on_restored(self, backend: Backend, wire: bytes) -> None:
+        """Handle the final reply to IRONKV RESTORE, which is a success or a refusal that will not pass."""
+
+    def on_refused(self, error: bytes, refused_s: float) -> None:
+        """Handle a refusal that the backend will retry. The leader has refused for `refused_s` seconds."""
+
+    def guard(self, work: Callable[[], None]) -> None:
+        """Do work, and close the client if that raises an exception (`ProxyCore.guard`)."""
+
+    def is_push(self, wire: bytes) -> bool:
+        """Return whether `wire` is a message, which must not be taken for the reply to a proxy's request."""
+
+    def take_message(self, backend: Backend, wire: bytes) -> bool:
+        """Handle a message or the confirmation of a subscription. Return False if `wire` is neither."""
+
+    def on_chunk_end(self, size: int) -> None:
+        """Continue, now that all replies in a chunk of `size` bytes are handled."""
+
+    def on_idle_timeout(self, backend: Backend) -> None:
+        """Handle a shard that is closing the link, because the link has been idle for its `timeout`."""
+
+    def on_link_end(self, backend: Backend, in_flight_s: float) -> None:
+        """Handle the end of the link. Requests had been in flight for `in_flight_s` seconds; 0 if none."""
+
+    def close(self, last: bytes = b"") -> None:
+        """Send `last` and close the client's connection, because the node has closed the link on purpose."""
+
+    def close_after_pipeline(self) -> None:
+        """Close the client's connection once its present pipeline has all replies."""
+
+
+class Backend(LinkOwner):
+    """One client's connection to whichever node leads a shard."""
+
+    __slots__ = (
+        "_awaits_header", "_closed_by", "_counter", "_failure", "_group", "_is_final", "_needed_poll",
+        "_owner", "_part_restored_at", "_pause_s", "_proxy", "_receiver", "_refused_at", "_restore_tried_in",
+        "_retry_at", "_sent_at", "_term", "_unseen_from", "_waits_since", "_was_reset", "attempts",
+        "in_flight", "is_running", "link", "map_label", "refusal", "shard", "stage",
+    )  # fmt: skip
+
+    def __init__(
+        self, proxy: ProxyCore, shard: ProxyShard, owner: BackendOwner, receiver: GroupReceiver
+    ) -> None:
+        self._proxy = proxy
+        self.shard = shard
+        self._owner = owner
+        self._receiver = receiver
+        self._counter = ReplyCounter()
+
+        # The present link.
+        self.link: QueuedLink | None = None
+        self.stage = UNLINKED
+        self._term = 0
+        self.map_label = b""
+        """Label of the map that the proxy had when it restored the link."""
+        self._part_restored_at: float | None = None
+        """Time at which the leader confirmed the latest part of a state that is still being restored."""
+
+        # The client's requests on that link.
+        self.in_flight = 0
+        """Number of requests that were sent and have no reply yet."""
+        self._sent_at = 0.0
+        """Time at which these requests, or the last request of the proxy itself, were sent."""
+        self._awaits_header = False
+        """Whether the next reply answers the group's header, IRONKV SESSION-RUN, and not the client."""
+        self._is_final = False
+        """Whether the node has said that the next error is a command's own, whatever its text."""
+        self._unseen_from = NEVER
+        self.is_running = False
+        """Whether the leader may be running the requests. It is not if it has refused or blocked them."""
+
+        # What outlives a link.
+        self._group: OpenRequestGroup | None = None
+        """Open group that must not simply be sent again. The next leader is asked what became of it."""
+        self.attempts: RequestAttempts | None = None
+        """Attempts of the client's open requests on earlier links; None if they have had none."""
+        self._restore_tried_in = NO_TERMS
+        """Terms whose leaders were asked to restore a large connection state, and have not answered."""
+        self._needed_poll = 0
+        """Poll of the leader tracker that the leader must have answered before the next link is made."""
+        self._closed_by: KnownLeader | None = None
+        """Leader that may have closed the last link on purpose."""
+        self._was_reset = False
+        """Whether that link has ended with a reset, instead of an orderly close."""
+        self._waits_since: float | None = None
+        """Time of `ProxyNetwork.now` since which the application has waited, by its own clock; else None.
+
+        Unlike the failover timeout, this includes the time in flight at a frozen leader, and stalls of the
+        proxy.
+        """
+
+        # Refusals of the proxy's own requests.
+        self.refusal = b""
+        """Error of the last refusal; empty once the leader has accepted a request again."""
+        self._failure = ""
+        """Why the last link failed before its first reply; empty if the leader has replied since."""
+        self._refused_at = 0.0
+        """Time of the first refusal in the present series."""
+        self._pause_s = 0.0
+        self._retry_at = 0.0
+        """Time before which no new link is made."""
+
+    @property
+    def is_restored(self) -> bool:
+        """Whether the link has the client's connection state."""
+        return self.stage is READY or self.stage is ASKING
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether open requests may have taken effect here, so that no other shard may get them."""
+        return bool(self.in_flight) or self._group is not None
+
+    @property
+    def refused_s(self) -> float:
+        """Seconds for which the leader has refused the proxy's own requests; 0 if it has not."""
+        if not self.refusal:
+            return 0.0
+        return self._proxy.now - self._refused_at
+
+    @property
+    def is_refused_for_slot(self) -> bool:
+        """Whether the shard has a leader, and has only refused the slot of the first open request."""
+        has_leader = self.shard.tracker.leader is not None
+        return has_leader and not self.is_busy and self.refusal in (STOPPED, SLOT_IS_MOVING.wire)
+
+    @property
+    def is_in_outage(self) -> bool:
+        """Whether the client waits because no leader serves, and not because the leader refuses it."""
+        return self.shard.tracker.leader is None or not self.refusal or replies.is_not_served(self.refusal)
+
+    @property
+    def has_answered_write(self) -> bool:
+        """Whether the client's present pipeline may have begun with a write that has got its reply."""
+        return self._owner in self._proxy.recent_writers
+
+    @property
+    def has_suspect_request(self) -> bool:
+        """Whether the first open request was running while two leaders were lost (`retry_limit`)."""
+        if self.attempts is None:
+            return False
+        return self.attempts.exhausted(0, self.shard.tracker.transferred_terms()) > 0
+
+    @property
+    def closes_if_unknown(self) -> bool:
+        """Whether the client must be closed in place of UNKNOWN. A poison request would be sent for ever."""
+        return self.shard.tracker.closes_if_unknown and not self.has_suspect_request
+
+    @property
+    def is_advancing_in_queue(self) -> bool:
+        """Whether nothing is wrong, and the link only waits behind others that are getting connected."""
+        if self.link is None or not self.link.is_queued or self.refusal or self._failure:
+            return False
+        return self._proxy.now - self.link.progress_at < STALLED_S
+
+    def reply_to(self, receiver: GroupReceiver) -> None:
+        """Pass the replies of further groups to `receiver`."""
+        self._receiver = receiver
+
+    def is_overdue(self, waited_s: float) -> bool:
+        """Return whether requests that have waited so long for a link must fail.
+
+        Normally they fail after the failover timeout. But with thousands of clients, the new leader may have
+        been known for seconds while a link is still in the proxy's own queue. As long as that queue advances,
+        the requests get more time (`QUEUED_TIMEOUT_FACTOR`).
+
+        While a large state is restored in parts, the timeout applies to each part. Otherwise every request
+        would make the restoration start over.
+        """
+        if self.attempts is not None:
+            waited_s += self.attempts.undelivered_s
+        if not self.shard.is_overdue(waited_s):
+            return False
+        proxy = self._proxy
+        if self.link is None or self.shard.tracker.leader is None:
+            return True
+        if self._part_restored_at is not None:
+            return proxy.now - self._part_restored_at >= proxy.options.failover_timeout_s
+        if self.refusal or proxy.now - self.link.progress_at >= STALLED_S:
+            return True
+        if self._waits_since is not None:
+            waited_s = max(waited_s, proxy.network.now() - self._waits_since)
+        return waited_s >= QUEUED_TIMEOUT_FACTOR * proxy.options.failover_timeout_s
+
+    def _note_waiting(self, waited_s: float = 0.0) -> None:
+        """Record that the application has been waiting for `waited_s`, unless an earlier time is known."""
+        if self._waits_since is None:
+            self._waits_since = self._proxy.network.now() - waited_s
+
+    def reason_for_timeout(self) -> bytes:
+        """Return the CLUSTERDOWN error that tells best why no leader has served the client.
+
+        A client that has not logged in gets the same causes, but not the addresses of the nodes. It may be a
+        stranger who can reach only the proxy. This includes every client that connects during an outage.
+        """
+        error = self._detailed_reason()
+        if self._owner.state.is_logged_in:
+            return error
+        return replies.without_addresses(error, self.shard.tracker.hosts())
+
+    def _detailed_reason(self) -> bytes:
+        tracker = self.shard.tracker
+        if tracker.leader is None:
+            leader = tracker.named_leader()
+            if failure := tracker.failures().get(leader):
+                return replies.unreachable_leader(leader, failure)
+            return replies.no_leader(tracker.problems())
+        if self._failure:
+            failure = f"cannot connect to {tracker.leader.address}: {self._failure}"
+            return replies.unreachable_leader(tracker.leader.id, failure)
+        return replies.refused_by_leader(self.refusal) if self.refusal else replies.SLOW_LEADER
+
+    # -- a new link
+
+    def connect(self, urgency: Urgency = Urgency.REQUEST) -> None:
+        """Open a link to the leader if that is possible now. Otherwise the client asks again at a later tick.
+
+        A node that dies and a node that closes a client on purpose (CLIENT KILL, `timeout`) look the same on
+        the link. If the proxy always reconnected, no operator could ever kill a client. So after losing a
+        link, the backend waits until the leader has answered a new poll of the leader tracker. If that answer
+        comes from the same `KnownLeader`, on a connection that has never broken, then the node is well and
+        has meant it, and the client is closed, too. A reset may also come from a firewall, and closing the
+        client at once would make its library repeat a write in flight. So that client first gets its replies.
+
+        A link that is waiting with a lower `urgency` moves ahead at a later call with the default.
+        """
+        if self._owner.is_closing:  # dropping another link may just have closed the client
+            return
+        self.shard.users[self] = None
+        if urgency is Urgency.REQUEST:
+            self._note_waiting()
+            if self.link is not None:
+                self.link.hurry()
+        tracker = self.shard.tracker
+        leader = tracker.leader
+        if self.link is not None or leader is None or tracker.confirmed_poll < self._needed_poll:
+            return
+        if self._proxy.now < self._retry_at or not self._proxy.accepts_leader(leader):
+            return
+        if leader is self._closed_by:
+            if not self._was_reset:
+                self._owner.close()
+                return
+            self._owner.close_after_pipeline()
+        if self._group is not None and urgency is not Urgency.BLOCKED:
+            urgency = Urgency.WRITE_IN_FLIGHT
+        self.link = self._proxy.links.open(leader.address, self, urgency)
+        self._term = leader.term
+        if self._group is None:
+            self._restore()
+        else:
+            self.stage = RESUMING
+            self._log_in(self._resume)  # kept replies go only to the user that has sent the group
+
+    def _log_in(self, then: Callable[[], None]) -> None:
+        """Log in as the client's user without restoring anything else, and call `then` if that succeeds."""
+
+        def check(wire: bytes) -> None:
+            if wire[0] == ERROR:
+                self._owner.on_restored(self, wire)
+            else:
+                then()
+
+        login = self._owner.state.login()
+        if login:
+            self.ask(restore_request(login), check)
+        else:
+            then()
+
+    def _resume(self) -> None:
+        """Ask the leader which requests of the open group have taken effect."""
+        assert self._group is not None
+        self.ask(self._group.resume_request(), self._on_resumed)
+
+    def _on_resumed(self, wire: bytes) -> None:
+        """Pass on the kept replies. The requests behind them have not happened, and stay in the queue."""
+        group = self._group
+        assert group is not None
+        if wire.startswith(NO_ROOM):
+            self.try_again(wire)
+            return
+        if wire.startswith(b"-NOSESSION"):
+            self.shard.session.expired(group.session)
+        self._proxy.statistics.outcome_queries += 1
+        if wire[0] == ERROR:
+            self.abandon_group()
+        else:
+            # The kept replies begin with the group's first request, which the old link may have answered.
+            self._receiver.on_kept(decode(wire)[group.answered :])
+            self._end_group()
+        if self.link is not None:  # a kept reply may have closed the client
+            self._restore()
+
+    def _restore(self) -> None:
+        """Give the link the client's connection state. The link is ready only if all of that succeeds."""
+        self.stage = RESTORING
+        self.map_label = self._proxy.shards.table.label
+        first, *later = in_parts(self._owner.restoring_requests(self))
+        logins = self._owner.state.logins_for_later_parts()
+        parts = deque([restore_request(first), *(restore_request([*logins, *part]) for part in later)])
+        if any(sum(map(len, part)) > HARMLESS_BYTES for part in parts):
+            if is_exhausted(self._restore_tried_in, self._term, self.shard.tracker.transferred_terms()):
+                self._owner.on_restored(self, NOT_REPEATED.wire)
+                return
+            self._restore_tried_in |= {self._term}
+        if needs_login_first(parts[0]):
+            self._log_in(lambda: self._restore_next(parts))
+        else:
+            self._restore_next(parts)
+
+    def _restore_next(self, parts: deque[Args]) -> None:
+        """Send the first of these IRONKV RESTORE requests, and then the others, one after the other."""
+
+        def on_reply(wire: bytes) -> None:
+            if parts and wire[0] != ERROR:
+                self._part_restored_at = self._proxy.now
+                self._restore_next(parts)
+            else:
+                self._on_restored(wire)
+
+        self.ask(parts.popleft(), on_reply)
+
+    def _on_restored(self, wire: bytes) -> None:
+        self._restore_tried_in = NO_TERMS
+        self._part_restored_at = None
+        if wire.startswith(NO_ROOM):
+            self.try_again(wire)
+            return
+        if wire[0] != ERROR:
+            self.stage = READY
+            self._waits_since = None
+            self._forget_refusals()
+        self._owner.on_restored(self, wire)
+
+    # -- the proxy's own requests
+
+    def ask(self, request: Args, then: OnReply) -> None:
+        """Send a request of the proxy itself, and call `then` with the reply.
+
+        A refusal that may pass is not reported: the request is repeated, or the link is replaced. If the link
+        closes, `then` is never called, and the next link starts again from the client's state.
+        """
+        link = self.link
+        assert link is not None
+
+        def send() -> None:
+            if self.link is link:
+                self._sent_at = self._proxy.now
+                link.ask(request, check)
+
+        def check(wire: bytes) -> None:
+            link.release_slot()
+            self._is_final = False  # a notice in front of this reply must not count for the client's next one
+            if wire.startswith(NOT_NOW):
+                # Keep the link. A new one would have to repeat the earlier steps as well, and a tight rate
+                # limit might never allow all of them in a row.
+                self._note_refusal(wire)
+                self._proxy.network.call_later(self._pause_s, send)
+            elif is_passing(wire):
+                self.try_again(wire)
+            else:
+                if self.stage is ASKING:
+                    self.stage = READY
+                    self._forget_refusals()
+                then(wire)
+
+        if self.stage is READY:
+            self.stage = ASKING
+        send()
+
+    def ask_for_first(self, request: Args, then: OnReply) -> None:
+        """Like `ask`, for a request that the proxy has derived from the client's first one.
+
+        The client determines how costly such a request is. So if the leader is lost before it answers, that
+        counts as an attempt of the client's request.
+        """
+
+        def answered(wire: bytes) -> None:
+            self._excuse_first()
+            then(wire)
+
+        self._count_attempt(1)
+        self.ask(request, answered)
+
+    def try_again(self, refusal: bytes) -> None:
+        """Close the link after a temporary refusal. The next link is made after a pause."""
+        self.drop_link()
+        self._note_refusal(refusal)
+
+    def _note_refusal(self, refusal: bytes) -> None:
+        if not self.refusal:
+            self._refused_at = self._proxy.now
+        self.refusal = refusal
+        self._failure = ""
+        self._lengthen_pause()
+        self._owner.on_refused(refusal, self.refused_s)
+
+    def _lengthen_pause(self) -> None:
+        if self._pause_s:
+            self._pause_s = min(2 * self._pause_s, PAUSE_MAX_S)
+        else:
+            self._pause_s = min(PAUSE_FIRST_S, PAUSE_MAX_S)
+        self._retry_at = self._proxy.now + self._pause_s
+
+    def _forget_refusals(self) -> None:
+        self.refusal = b""
+        self._failure = ""
+        self._pause_s = 0.0
+        self._retry_at = 0.0
+
+    # -- the session
+
+    def prepare_session(self) -> bool:
+        """Open the proxy's session if there is none. Return whether a group with writes may be sent now.
+
+        The result is False while this backend or another one waits for IRONKV SESSION-OPEN. If the leader has
+        refused a session, the result is True: a write that a failover might leave unknown is better than no
+        write at all.
+        """
+        session = self.shard.session
+        if session.id:
+            return True
+        if session.begin_opening(self, self._owner.state.user, self._proxy.now):
+            self.ask([b"IRONKV", b"SESSION-OPEN"], self._on_session)
+        return not session.is_opening
+
+    def _on_session(self, wire: bytes) -> None:
+        proxy = self._proxy
+        session = self.shard.session
+        if wire.startswith(b"-NOAUTH"):
+            self._owner.state.log_out()
+            session.abandon_opening(self)
+        elif wire[0] == ERROR:
+            session.refused(self._owner.state.user, proxy.now)
+        else:
+            session.opened(decode(wire))
+        proxy.network.call_later(0, proxy.wake)  # other clients may be waiting for the session
+
+    # -- request groups
+
+    def send(self, wire: bytes, size: int, *, unseen_from: int) -> None:
+        """Send a group of `size` requests that can safely be sent again, such as reads.
+
+        A chunk with at least `unseen_from` whole replies and no error is passed on without a look at each
+        reply. That number is 1 for ordinary reads and writes, `size` for whole transactions, or `NEVER`.
+        """
+        assert self.link is not None
+        self.in_flight = size
+        self._unseen_from = unseen_from
+        self.is_running = True
+        self._sent_at = self._proxy.now
+        self.link.write(wire)
+
+    def send_recorded(self, wire: bytes, size: int, recorded: int, *, unseen_from: int) -> None:
+        """Send a group of `size` requests, and have the cluster keep the first `recorded` replies."""
+        group = self.shard.session.begin_group(recorded)
+        self._group = group
+        if group.session:
+            wire = group.header(self._term) + wire
+            self._awaits_header = True
+        self.send(wire, size, unseen_from=unseen_from)
+
+    def send_once(self, wire: bytes, size: int, unrepeatable: int, *, unseen_from: int) -> None:
+        """Send a group of `size` requests. If the link is lost, the first `unrepeatable` get UNKNOWN."""
+        self._group = OpenRequestGroup(unrepeatable)
+        self.send(wire, size, unseen_from=unseen_from)
+
+    def answered(self, count: int) -> None:
+        """Record that the client's first `count` requests have replies, from a node or from the proxy."""
+        self._waits_since = None
+        if self.in_flight:
+            self.in_flight -= count
+        if self.attempts is not None:
+            self.attempts.remove(count)
+            if not self.attempts:
+                self.attempts = None
+        group = self._group
+        if group is not None:
+            self._proxy.recent_writers[self._owner] = None
+            group.answered += count
+            if group.answered >= group.count:
+                self._end_group()
+
+    def _count_attempt(self, count: int) -> None:
+        """Record that the present leader has had the client's first `count` requests without answering."""
+        if self.attempts is None:
+            self.attempts = RequestAttempts()
+        self.attempts.add(count, self._term)
+
+    def withheld(self, *, is_abandoned_read: bool) -> tuple[int, NotAvailable]:
+        """Return how many of the first open requests must not be sent again, and the error for them.
+
+        A request is refused if two leaders were lost while they ran it. A read is already refused after one,
+        if the client has closed its sending side: that client has usually left, and would not get the reply.
+        `is_abandoned_read` says that the first request is such a read.
+
+        The error says that nothing was done, and that is true. Either resuming has shown that the request has
+        not taken effect, or a leader has refused it, or it only reads.
+        """
+        assert self.attempts is not None
+        count = self.attempts.exhausted(self._term, self.shard.tracker.transferred_terms())
+        if count or not is_abandoned_read:
+            return count, NOT_REPEATED
+        return 1, NOT_READ
+
+    def forget_attempts(self) -> None:
+        """Forget the attempts of requests that go to another shard, whose terms are not comparable."""
+        self.attempts = None
+
+    def _excuse_first(self) -> None:
+        if self.attempts is not None:
+            self.attempts.excuse_first(self._term)
+            if not self.attempts:
+                self.attempts = None
+
+    def abandon_group(self, unknown: bytes = replies.LINK_LOST) -> None:
+        """Give up on the open group: each of its requests that has no reply yet gets the error `unknown`."""
+        if self._group is not None:
+            self._receiver.on_kept([None] * self._group.unanswered, unknown)
+            self._end_group()
+
+    def _end_group(self) -> None:
+        if self._group is not None:
+            self.shard.session.end_group(self._group)
+            self._group = None
+
+    # -- replies (`LinkOwner`)
+
+    def is_push(self, wire: bytes) -> bool:
+        return self._owner.is_push(wire)
+
+    def take_chunk(self, data: bytes) -> bool:
+        """Pass on a chunk as it is, if it consists of whole replies that need no look. Most chunks do."""
+        if self._unseen_from == NEVER or not self.in_flight:
+            return False
+        if self._awaits_header:
+            if not data.startswith(OK) or data == OK:
+                return False
+            data = data[len(OK) :]
+        count = self._counter.count(data)
+        if count < self._unseen_from:
+            return False
+        self._awaits_header = False
+        self._receiver.on_plain_replies(data, count)
+        return True
+
+    def on_reply(self, wire: bytes) -> None:
+        if wire == BLOCKED_NOTICE:
+            # The command only waits from now on. Without this notice, a worker that is blocked in BLPOP for
+            # days would be blamed for each leader that dies meanwhile, and refused after the second one.
+            self.is_running = False
+            self._excuse_first()
+            return
+        if wire == FINAL_NOTICE:
+            self._is_final = True
+            return
+        if wire == STOP_NOTICE:
+            self._on_stopped()
+            return
+        if self._owner.take_message(self, wire):
+            return
+        is_final = self._is_final
+        self._is_final = False
+        if self._awaits_header:
+            self._on_header_reply(wire)
+        elif not self.in_flight:  # the node says why it is closing the connection
+            self._owner.close(wire)
+        elif wire[0] == ERROR and not is_final and self._needs_other_leader(wire):
+            if self._group is not None and not self._group.session:
+                self._end_group()  # its only open request has not happened, so it must not get UNKNOWN
+            self.drop_link()
+        else:
+            self._receiver.on_reply(wire)
+
+    def _on_stopped(self) -> None:
+        """Handle the shard's promise that the open requests have not run. They may go to any shard now."""
+        if self.stage is READY and not self.in_flight:
+            # Nothing was asked, so the shard's `timeout` has expired.
+            self._owner.on_idle_timeout(self)
+            self.drop_link()
+            return
+        self.is_running = False
+        if self.in_flight:  # otherwise an open group is from an earlier link, and must still be resumed
+            self._end_group()
+        self.try_again(STOPPED)
+
+    def _on_header_reply(self, wire: bytes) -> None:
+        """Handle the reply to IRONKV SESSION-RUN, which the client never sees."""
+        group = self._group
+        assert group is not None
+        self._awaits_header = False
+        if wire.startswith(b"-NOAUTH"):
+            # The node keeps the connection, and refuses the group's requests one by one.
+            self._owner.state.log_out()
+            self._end_group()
+        elif wire != OK:
+            # After any other refusal, the node runs nothing of the group and closes the connection.
+            self.is_running = False
+            if wire.startswith(b"-NOSESSION"):
+                self.shard.session.expired(group.session)
+            self._end_group()
+            self.try_again(wire)
+
+    def _needs_other_leader(self, error: bytes) -> bool:
+        """Return whether an error should be hidden from the client, and its request tried on a new link.
+
+        With a session, this is safe even after UNKNOWN, because the next leader says what has happened.
+        Without one, it is safe only if the node has refused the request and no later write is in flight.
+        Such a write may have taken effect, and sending the rest of the group again would double it.
+        """
+        group = self._group
+        if group is not None and group.session:
+            return replies.is_not_served(error) or replies.is_unknown(error)
+        if group is not None and group.unanswered > 1:
+            return False
+        return replies.is_not_served(error)
+
+    def takes_parts(self) -> bool:
+        return bool(self.in_flight) and self._receiver.takes_parts()
+
+    def on_part(self, data: bytes, *, is_last: bool) -> None:
+        self._receiver.on_part(data, is_last=is_last)
+
+    def on_chunk_end(self, size: int) -> None:
+        self._owner.on_chunk_end(size)
+
+    # -- the end of a link
+
+    def check_link(self) -> None:
+        """Watch a link that has waited for a reply since the last check, and drop the link if it is dead.
+
+        The leader tracker cannot vouch for this link: a firewall may forget only some connections, and a
+        wrong MTU stops only large requests. The time without a reply proves nothing either, because the
+        leader may be busy, or the command may block. So the node's kernel decides (`system.keepalive`).
+        """
+        link = self.link
+        if link is None:
+            return
+        if self.stage is READY and not self.in_flight:
+            link.set_waiting(False)
+            return
+        waited_s = self._proxy.now - self._sent_at
+        link.set_waiting(waited_s >= LINK_CHECK_S)
+        if self.in_flight and not self.is_running:  # the command is blocked, so it has reached the node
+            return
+        dead_s = min(DEAD_S, self._proxy.options.failover_timeout_s / 2)
+        if waited_s >= dead_s and link.unacknowledged_s >= dead_s:
+            self._owner.guard(lambda: self._drop_dead(link, dead_s))
+
+    def _drop_dead(self, link: NodeLink, dead_s: float) -> None:
+        """Drop a dead link. Its time counts against the requests, which the next link may fail to deliver."""
+        self._sent_at = self._proxy.now  # a long time in flight would earn the requests a new deadline
+        link.fail_as_dead()
+        if self.attempts is not None:
+            self.attempts.undelivered_s = dead_s
+
+    def on_term(self, term: int) -> None:
+        """Leave a former leader. The term is 0 if there has been no leader for the whole failover timeout.
+
+        A leader that is frozen or cut off never closes its connections, so the backend cannot wait for that.
+        Only a group outside the session gets a short grace period: no other node knows its outcome.
+        """
+        self._forget_refusals()
+        link = self.link
+        if link is None or term == self._term:
+            return
+        if term and self._group is not None and not self._group.session:
+            self._proxy.network.call_later(GRACE_S, lambda: self._leave(link))
+        else:
+            self._leave(link)
+
+    def _leave(self, link: NodeLink) -> None:
+        if self.link is link:
+            self._owner.guard(self.drop_link)
+
+    def on_lost(self, error: Exception | None) -> None:
+        leader = self.shard.tracker.leader
+        was_closed_by_peer = error is None or isinstance(error, ConnectionResetError | BrokenPipeError)
+        was_restored = self.is_restored
+        if self.link is not None:
+            self._failure = self.link.failure
+        self.drop_link()
+        if not was_restored:
+            # Treat this as a refusal whose text was lost, as can happen with `maxclients`. Without the pause,
+            # all clients would reconnect to a full node as fast as they can.
+            self._lengthen_pause()
+        elif was_closed_by_peer and leader is not None and leader.term == self._term:
+            self._closed_by = leader
+            self._was_reset = error is not None
+
+    def drop_link(self) -> None:
+        """Close the link. An open request group of the session stays, so that the next link can resume it."""
+        if self.link is None:
+            return
+        in_flight_s = 0.0
+        if self.in_flight:
+            in_flight_s = self._proxy.now - self._sent_at
+            if self.is_running:
+                self._count_attempt(self.in_flight)
+                self._note_waiting(in_flight_s)
+        self._abort_link()
+        self._closed_by = None
+        self._needed_poll = self.shard.tracker.request_poll()
+        self._owner.on_link_end(self, in_flight_s)
+        if self._group is not None and not self._group.session:
+            self.abandon_group()
+
+    def close(self) -> None:
+        """Close the link and discard the open request group, because the client is gone."""
+        self._abort_link()
+        self._end_group()
+        self.shard.users.pop(self, None)
+
+    def _abort_link(self) -> None:
+        """Close the link, and reset everything that was true only of this link."""
+        if self.link is not None:
+            self.link.abort(has_open_requests=bool(self.in_flight))
+        self.link = None
+        self.stage = UNLINKED
+        self._part_restored_at = None
+        self.in_flight = 0
+        self._awaits_header = False
+        self._is_final = False
+        self.shard.session.abandon_opening(self)

@@ -1,0 +1,247 @@
+"""Client: one application's connection to the proxy.
+
+`ProxyClient.advance` decides what happens next, and is the place to start reading. The work is done by parts
+that share a `ClientContext`. Each uses only parts that are further down in this list:
+
+    dispatcher      finds the shard and the link for the first requests, or fails them after the timeout
+    group_sender    makes a request group of them, and sends it
+    link_keeper     sets up the client's links, passes on messages, and handles the end of a link
+    responder       gives the requests their replies, and follows the connection state
+    invalidations   empties the application's cache if invalidations may have been lost
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+from ironkv.proxy.client.backend import READY
+from ironkv.proxy.client.client_context import ClientContext, ClientPart
+from ironkv.proxy.client.client_socket import ClientSocket, SocketOwner
+from ironkv.proxy.client.connection_state import ConnectionState
+from ironkv.proxy.client.dispatcher import Dispatcher
+from ironkv.proxy.client.group_sender import GroupSender
+from ironkv.proxy.client.invalidations import Invalidations
+from ironkv.proxy.client.link_keeper import LinkKeeper
+from ironkv.proxy.client.request_queue import RequestQueue
+from ironkv.proxy.client.responder import Responder
+from ironkv.proxy.core import ProxyCore
+from ironkv.proxy.requests import is_write
+
+TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
+SEARCHED: Final = 1024
+"""Bytes at the beginning of each arriving chunk that are searched for a SUBSCRIBE."""
+_has_subscribe = re.compile(rb"\*\d+\r\n\$\d+\r\n[ps]?subscribe\r\n", re.IGNORECASE).search
+
+MakeSocket: TypeAlias = Callable[[ProxyCore, SocketOwner], ClientSocket]
+
+
+class ProxyClient(ClientPart):
+    """One client of the proxy. Implements `ServedClient` and `SocketOwner`, which document its methods."""
+
+    __slots__ = ("_dispatcher", "_has_abandoned", "_invalidations", "_keeper", "_sender")
+
+    def __init__(
+        self,
+        proxy: ProxyCore,
+        make_socket: MakeSocket = ClientSocket,
+        state: ConnectionState | None = None,
+        queue: RequestQueue | None = None,
+    ) -> None:
+        socket = make_socket(proxy, self)
+        client = ClientContext(proxy, self, socket, state or ConnectionState(), queue or RequestQueue(socket))
+        super().__init__(client)
+        self._has_abandoned = False
+        self._invalidations = Invalidations(client)
+        responder = Responder(client, self._invalidations)
+        self._keeper = LinkKeeper(client, responder, self._invalidations)
+        self._sender = GroupSender(client, responder)
+        self._dispatcher = Dispatcher(client, self._sender, responder)
+        client.backends.begin(self._keeper, responder)
+
+    @classmethod
+    def take_over(cls, socket: ClientSocket, state: ConnectionState, queue: RequestQueue) -> ProxyClient:
+        """Continue a connection that a `Frontend` has served. No request in `queue` may have happened.
+
+        The leader checks the login and restores the state as after a failover, or the connection is closed.
+        """
+        client = cls(socket.proxy, lambda *_: socket, state, queue)
+        socket.owner = client
+        client._backends.note_transaction(socket.proxy.shards.first)
+        client.on_open()
+        return client
+
+    @property
+    def socket(self) -> ClientSocket:
+        """The asyncio protocol for the application's connection."""
+        return self._socket
+
+    @property
+    def address(self) -> str:
+        return self._socket.address
+
+    @property
+    def is_blocked(self) -> bool:
+        return self._queue.is_blocked
+
+    @property
+    def memory(self) -> int:
+        held = self._socket.memory + self._queue.memory + self._subscriptions.memory
+        if self._state.transaction is not None:
+            held += self._state.transaction.memory
+        if self._client.wave is not None:
+            held += self._client.wave.memory
+        return held + self._backends.memory
+
+    @property
+    def slow_s(self) -> float:
+        if not self._socket.is_slow:
+            return 0.0
+        return self._proxy.now - self._socket.slow_since
+
+    # -- opening and closing
+
+    def on_open(self) -> None:
+        if self._proxy.admit(self):
+            self.advance()
+        else:
+            self._client.reject(TOO_MANY_CLIENTS)
+
+    def finish(self) -> None:
+        self._socket.wind_down()
+
+    def on_gathered(self) -> None:
+        if self._queue.is_blocked and self._queue.is_amid_pipeline and self._socket.partial is None:
+            # The next link asks for the outcome, and sends the command again with the time that is left.
+            self._backends.current.drop_link()
+        self.advance()
+
+    def close(self, last: bytes = b"") -> None:
+        self._socket.close(last)
+
+    def evict(self) -> None:
+        self._socket.evict()
+
+    def on_leave(self) -> None:
+        """Count the client if a write is open. The write may still happen, and its library may repeat it."""
+        if not self._has_abandoned and self._state.reply_mode == b"ON" and any(map(is_write, self._requests)):
+            self._has_abandoned = True
+            self._proxy.count_abandoning_client()
+
+    def on_close(self) -> None:
+        self._backends.close()
+        self._client.wave = None
+        self._subscriptions.clear()
+        self._proxy.forget(self, self._client.id)
+        self._queue.remove(len(self._requests))
+        self._client.is_at_rest = False
+
+    # -- what the proxy and other clients ask for
+
+    def reconnect(self) -> None:
+        self._keeper.reconnect()
+
+    def become_target(self) -> None:
+        self._invalidations.become_target()
+
+    def invalidate(self) -> None:
+        self._invalidations.invalidate()
+
+    # -- deciding what to do next
+
+    def take_input(self, data: bytes) -> bool:
+        """Send ordinary requests of an idle client at once, and return True. This is the most common case."""
+        if self._client.is_at_rest and not self._requests and self._sender.send_from_rest(data):
+            return True
+        # Look for SUBSCRIBE in the raw bytes. The request stays unparsed while an earlier one is in flight,
+        # and the writes of other clients could overtake it meanwhile (`ProxyCore.is_behind_subscription`).
+        if _has_subscribe(data, 0, SEARCHED) and self._state.is_logged_in and not self._socket.closing:
+            self._queue.has_unparsed_subscribe = True
+            self._proxy.begin_subscribing(self)
+        return False
+
+    def wait_for_tick(self) -> None:
+        self._proxy.wait_for_tick(self)
+
+    def on_tick(self) -> None:
+        self._socket.check_progress()
+        self.advance()
+
+    def _has_only_blocked(self) -> bool:
+        """Return whether the first request of a pipeline waits, so that the client can repeat all of it."""
+        wave = self._client.wave
+        is_blocked = self._queue.is_blocked or (wave is not None and wave.is_blocked)
+        return is_blocked and not self._queue.is_amid_pipeline
+
+    def advance(self) -> None:
+        """Do whatever can be done next, until the client has to wait.
+
+        Every event of the socket, the backend or the clock leads here. The decision depends only on the
+        present state and never on the event, so a call too many does no harm.
+        """
+        socket = self._socket
+        shards = self._proxy.shards
+        self._client.is_at_rest = False
+        while not socket.closing:
+            if self._backends.followed != shards.generation and not self._keeper.follow_shards():
+                return
+
+            if socket.blocks_until is not None and self._has_only_blocked():
+                socket.ending = True
+
+            # 1. Wait for the application to read its replies. That wait is not the leader's fault.
+            if socket.is_slow:
+                self._queue.stuck_at = None
+                if self._client.wave is not None:
+                    self._client.wave.restart_deadline()
+                self._backends.pause()
+                return
+
+            # 2. Wait for the replies to the previous wave or group.
+            if self._client.wave is not None:
+                if not self._dispatcher.continue_wave(self._client.wave):
+                    return
+                continue
+            if self._backends.are_paused:
+                self._backends.resume()
+            backend = self._backends.current
+            if backend.in_flight:
+                if not backend.is_running:  # a SUBSCRIBE behind a blocked command may never come
+                    self._proxy.end_subscribing(self)
+                if socket.ending and self._queue.is_blocked:
+                    self._sender.leave_blocked()
+                return
+            if self._subscriptions.is_changing:
+                return
+            if self._proxy.subscribing and not (self._requests or self._queue.has_unparsed_subscribe):
+                self._proxy.end_subscribing(self)  # a busy client may not come to rest for seconds
+
+            # 3. Refill the queue, but not before a leader has accepted the client. Until then the parser
+            # would refuse large requests, because nobody knows whether the client needs a password.
+            if socket.is_gathering and not self._requests:
+                return
+            parser = socket.parser
+            if not self._requests and (socket.has_input or not parser.idle) and self._client.id:
+                self._queue.refill()
+                if socket.is_half_closed:  # for example, the client has come and gone during an election
+                    self.on_leave()
+
+            # 4. Send the first requests. Without any, close the connection, get a link, or rest.
+            if self._requests:
+                if not self._dispatcher.dispatch():
+                    return
+            elif parser.error:
+                socket.close(parser.error.wire)
+            elif (socket.ending or socket.blocks_until is not None) and not socket.has_input:
+                socket.close()
+            elif backend.stage is not READY:
+                if not self._dispatcher.connect_idle():
+                    return
+            else:
+                if self._proxy.subscribing:
+                    self._proxy.end_subscribing(self)
+                self._queue.rest()
+                self._client.is_at_rest = self._client.passes_unseen
+                return
+            socket.flush()

@@ -1,0 +1,128 @@
+"""Client context: the state of one client, on which all parts of `client.ProxyClient` work."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ironkv.proxy.client.client_socket import ClientSocket
+from ironkv.proxy.client.connection_state import ConnectionState
+from ironkv.proxy.client.pubsub.subscriptions import ClientSubscriptions
+from ironkv.proxy.client.request_queue import RequestQueue
+from ironkv.proxy.client.routing.backends import ClientBackends
+from ironkv.proxy.client.routing.wave import Wave
+from ironkv.proxy.core import ProxyCore, ServedClient
+from ironkv.proxy.requests import block_timeout_s
+from ironkv.request_rules.retry_limit import log_refusal
+
+
+class ClientContext:
+    """State of one client. It decides nothing, and knows none of the parts that do."""
+
+    __slots__ = (
+        "backends", "id", "is_at_rest", "is_target", "proxy", "queue", "served", "socket", "state",
+        "subscriptions", "wave",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        proxy: ProxyCore,
+        served: ServedClient,
+        socket: ClientSocket,
+        state: ConnectionState,
+        queue: RequestQueue,
+    ) -> None:
+        self.proxy = proxy
+        self.served = served
+        """The client as the proxy and other clients know it."""
+        self.socket = socket
+        self.state = state
+        self.subscriptions = ClientSubscriptions(socket, self.state)
+        self.queue = queue
+        self.backends = ClientBackends(proxy, self.state)
+        self.wave: Wave | None = None
+        """The first requests of the queue, while they are in flight at several shards."""
+        self.id = 0
+        """CLIENT ID, which is the same at every node; 0 until a leader has accepted the client."""
+        self.is_target = False
+        """Whether this client receives the invalidations of another one (CLIENT TRACKING ON REDIRECT)."""
+        self.is_at_rest = False
+        """Whether the client has become idle, and has since used only `GroupSender.send_from_rest`.
+
+        Such requests and their replies need no call of `ProxyClient.advance`. Any other event calls it, and
+        that call ends the rest.
+        """
+
+    @property
+    def passes_unseen(self) -> bool:
+        """Whether the replies to plain requests can be passed on without a look at each.
+
+        They cannot if they change the connection state, as QUEUED does, if messages may stand between them,
+        if some of them must be dropped, or if the client already has the beginning of the first one.
+        """
+        state = self.state
+        if state.transaction or state.is_monitor or self.subscriptions.is_active:
+            return False
+        return state.reply_mode == b"ON" and self.socket.partial is None
+
+    @property
+    def takes_any_command(self) -> bool:
+        """False if the node refuses nearly all commands of this client, including those for sessions.
+
+        It does so before the login, and while a RESP2 client is subscribed.
+        """
+        return self.state.is_logged_in and not (self.state.proto == 2 and self.subscriptions.is_active)
+
+    @property
+    def is_blocked_first(self) -> bool:
+        """Whether the first request is a command such as `BLPOP jobs 0`, and the first of its pipeline."""
+        queue = self.queue
+        if not queue.requests or queue.is_amid_pipeline or self.state.transaction is not None:
+            return False
+        return block_timeout_s(queue.requests[0]) > 0 and not self.socket.follows_large_input
+
+    @property
+    def listens(self) -> bool:
+        """Whether the client expects invalidations or MONITOR lines, which need a request link."""
+        return (
+            self.is_target
+            or self.state.is_monitor
+            or self.state.tracking is not None
+            or self.subscriptions.is_for_invalidations
+        )
+
+    def wait_for_tick(self) -> None:
+        self.proxy.wait_for_tick(self.served)
+
+    def reject(self, error: bytes) -> None:
+        """Close a connection that was never served."""
+        self.proxy.statistics.rejected_connections += 1
+        self.socket.close(error)
+
+    def log_refusal(self, commands: Iterable[str]) -> None:
+        """Log that the commands of these names are not sent to a further leader."""
+        log_refusal(commands, f"id={self.id} addr={self.socket.address}")
+
+
+class ClientPart:
+    """Base of the parts of a client. It keeps those members of the context at hand that never change."""
+
+    __slots__ = (
+        "_backends",
+        "_client",
+        "_proxy",
+        "_queue",
+        "_requests",
+        "_socket",
+        "_state",
+        "_subscriptions",
+    )
+
+    def __init__(self, client: ClientContext) -> None:
+        self._client = client
+        self._proxy = client.proxy
+        self._socket = client.socket
+        self._state = client.state
+        self._subscriptions = client.subscriptions
+        self._queue = client.queue
+        self._requests = client.queue.requests
+        self._backends = client.backends

@@ -1,0 +1,270 @@
+"""Dispatcher: finds the shard and the link for the first requests in a client's queue.
+
+Requests for one shard go to the `group_sender` once the backend there has a link. Requests that span shards
+become a `Wave`. Requests for which no leader has been found within the failover timeout fail here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice, takewhile
+
+from ironkv.proxy.client.backend import READY
+from ironkv.proxy.client.client_context import ClientContext, ClientPart
+from ironkv.proxy.client.client_socket import ClientSocket
+from ironkv.proxy.client.group_sender import GroupSender
+from ironkv.proxy.client.request_queue import RoutingChoice
+from ironkv.proxy.client.responder import Responder
+from ironkv.proxy.client.routing.router import GroupPlan, WavePlan, route
+from ironkv.proxy.client.routing.wave import Wave
+from ironkv.proxy.cluster.link_queue import Urgency
+from ironkv.proxy.cluster.routing_table import has_slot, is_part_of
+from ironkv.proxy.replies import TIMED_OUT, as_loading
+from ironkv.proxy.requests import block_timeout_s, command_of, plan_group
+from ironkv.request_rules.refusals import CHECKS_HEALTH, is_abandoned, is_for_operators
+from ironkv.state.commands.table import Args
+
+
+class Dispatcher(ClientPart):
+    """Chooser of the way for one client's requests. Implements `WaveOwner`."""
+
+    __slots__ = ("_opened_at", "_responder", "_sender")
+
+    def __init__(self, client: ClientContext, sender: GroupSender, responder: Responder) -> None:
+        super().__init__(client)
+        self._sender = sender
+        self._responder = responder
+        self._opened_at = client.proxy.now
+
+    def dispatch(self) -> bool:
+        """Send the first requests, or get a link for them. Return True if there is more to do now."""
+        backend = self._backends.current
+        if backend.link is not None and backend.link.is_ended:
+            # `leave_blocked` has half-closed the link, so it takes no further request.
+            backend.drop_link()
+            return True
+        if backend.stage is not READY and backend.is_busy:
+            # Only this shard can tell what the open group has done, whoever owns its slots now.
+            return self._get_link()
+        if self._socket.ending and self._is_first_abandoned():  # if it had happened, it would have its reply
+            self._socket.close()
+            return False
+        if backend.stage is not READY and self._queue.waiting_choice == self._present_choice():
+            # Routing a request with many keys again at each tick would leave no time for other clients.
+            return self._get_link()
+        plan = self._route()
+        if isinstance(plan, WavePlan):
+            return self._begin_wave(plan)
+        if self._backends.bound is not None:
+            self._backends.follow_bound_slot(plan.shard)
+        if plan.shard is not backend.shard:
+            backend.forget_attempts()
+            self._backends.current = self._backends.at(plan.shard)
+        if self._backends.current.stage is not READY:
+            self._queue.waiting_choice = self._present_choice()
+            return self._get_link()
+        return self._sender.send_group(plan)
+
+    def _is_first_abandoned(self) -> bool:
+        """Return whether the first request is a blocking command that must not be sent any more."""
+        args = self._requests[0]
+        command = command_of(args)
+        if command is None or self._state.transaction is not None:
+            return False
+        return is_abandoned(self._socket, command, args, has_waited=self._queue.is_blocked)
+
+    def _present_choice(self) -> RoutingChoice:
+        table = self._proxy.shards.table
+        return RoutingChoice(self._backends.current, table, table.any_available())
+
+    def _route(self) -> GroupPlan | WavePlan:
+        proxy = self._proxy
+        is_ordered = proxy.options.is_ordered
+        home = self._backends.bound
+        if self._backends.current.attempts is not None:
+            # A wave or another shard would forget the attempts. A harmful request that any shard can answer
+            # would then go back and forth between the shards, and cost a leader each time.
+            is_ordered = True
+            home = home or self._backends.current.shard
+        requests: Sequence[Args] = self._requests
+        if self._queue.stuck_move is not None:
+            move, error = self._queue.stuck_move
+            requests = [*takewhile(lambda args: not is_part_of(move, args), requests)]
+            if not requests:
+                return GroupPlan(1, home or self._backends.current.shard, error)
+        return route(
+            requests,
+            proxy.shards.table,
+            self._state,
+            home,
+            is_ordered=is_ordered,
+            takes_any_command=self._client.takes_any_command,
+        )
+
+    # -- waves
+
+    def _begin_wave(self, plan: WavePlan) -> bool:
+        """Hand the first requests to a wave. Return False if they must wait for a subscriber."""
+        if self._proxy.subscribing:
+            _, recorded, _ = plan_group(islice(self._requests, plan.size))
+            if recorded and self._sender.waits_for_subscribers():
+                return False
+        self._queue.held_at = None
+        self._backends.current.forget_attempts()
+        self._client.wave = Wave(self._proxy, self, self._backends, plan, self._queue.stuck_at)
+        return True
+
+    def continue_wave(self, wave: Wave) -> bool:
+        """Let a wave do what it can. Return whether it is over."""
+        if self._socket.ending:
+            is_wait_over = wave.is_blocked and not self._sender.prolongs_wait(wave.began_at)
+            if is_wait_over or self._is_first_abandoned():
+                self._socket.close()
+                return False
+        if self._proxy.subscribing and wave.is_blocked:  # a SUBSCRIBE behind the WAIT may never come
+            self._proxy.end_subscribing(self._client.served)
+        is_over = wave.advance()
+        if is_over:
+            self._client.wave = None
+            self._queue.stuck_at = wave.stuck_at
+            self._backends.current = self._backends.at(wave.last_shard)
+            wave.close()
+        self._socket.flush()
+        return is_over
+
+    @property
+    def socket(self) -> ClientSocket:
+        return self._socket
+
+    def advance(self) -> None:
+        self._socket.owner.advance()
+
+    def pass_on(self, wires: list[bytes]) -> None:
+        self._responder.pass_on(wires)
+
+    def log_withheld(self, requests: list[Args]) -> None:
+        self._sender.log_withheld(requests)
+
+    def wait_for_tick(self) -> None:
+        self._client.wait_for_tick()
+
+    # -- waiting for a link
+
+    def connect_idle(self) -> bool:
+        """Get a link for a client without requests. Return True if there is more to do now."""
+        self._backends.follow_bound_slot()
+        if self._backends.current.shard.tracker.leader is None:
+            # A lost shard must not keep new clients out.
+            self._backends.current = self._backends.at(self._proxy.shards.table.any_available())
+        return self._get_link()
+
+    def _get_link(self) -> bool:
+        """Get a new link: at once if the client needs one, and otherwise after the clients that do.
+
+        After the failover timeout, fail the first requests instead, and return True.
+        """
+        backend = self._backends.current
+        urgency = Urgency.REQUEST
+        if self._is_blocked_for_long():
+            urgency = Urgency.BLOCKED
+            if backend.is_advancing_in_queue:  # thousands of workers may need more than the failover timeout
+                self._queue.stuck_at = None
+        if self._is_out_of_time():
+            self._fail_first_requests()
+            return True
+        if self._requests or self._client.listens or not self._client.id:
+            backend.connect(urgency)
+            if backend.link is not None and backend.link.is_queued:
+                self._proxy.wait_in_link_queue(self._client.served)
+            else:
+                self._client.wait_for_tick()
+        elif backend.link is None:
+            self._proxy.reconnect_later(self._client.served)
+        return False
+
+    def _is_blocked_for_long(self) -> bool:
+        """Return whether the first request may block for longer than the failover timeout from now on.
+
+        The application is prepared to wait that long in any case, so a late link causes no timeout there.
+        """
+        if self._queue.blocked_at is None:
+            return False
+        if self._client.listens:  # a late invalidation would leave a stale value in the application's cache
+            return False
+        if self._socket.blocks_until is not None and self._queue.is_amid_pipeline:
+            return False  # the proxy is stopping, and must complete this pipeline before it exits
+        blocked_s = self._proxy.network.now() - self._queue.blocked_at
+        return block_timeout_s(self._requests[0]) - blocked_s > self._proxy.options.failover_timeout_s
+
+    def _is_out_of_time(self) -> bool:
+        """Return whether the client should get errors instead of waiting any longer for a leader.
+
+        A request's deadline begins when that request first has to wait. If it began when the client connected
+        or lost its link, a pooled connection that was idle for an hour would fail at once. A new client also
+        has a deadline for being accepted, which is separate, because its first request may come much later.
+        """
+        proxy = self._proxy
+        if self._queue.stuck_at is None and (
+            self._requests or (self._socket.has_input and not self._client.id)
+        ):
+            self._queue.stuck_at = proxy.now
+        if not self._client.id:
+            waited_s = proxy.now - self._opened_at
+        elif self._requests and self._queue.stuck_at is not None:  # without any, `advance` would loop
+            waited_s = proxy.now - self._queue.stuck_at
+        else:
+            return False
+        return self._backends.current.is_overdue(waited_s)
+
+    def _fail_first_requests(self) -> None:
+        """Fail the first requests, as far as they need the present shard. Without shards, these are all.
+
+        In an outage, the connection is closed if that is safe. Otherwise requests that may have taken effect
+        get UNKNOWN, and the others CLUSTERDOWN. If only a hand-over is stuck, the shard still serves the
+        requests for other slots.
+        """
+        backend = self._backends.current
+        error = backend.reason_for_timeout()
+        move = None
+        if self._requests and backend.is_refused_for_slot:
+            move = self._proxy.shards.table.move_of(self._requests[0], self._state.bound_slot)
+        backend.drop_link()
+        self._queue.waiting_choice = None
+        if backend.is_in_outage and self._is_retry_safe():
+            # Libraries retry after LOADING as they do after a close, but that error can name the reason.
+            commands = [*map(command_of, self._requests)]
+            if not self._client.id or all(each and CHECKS_HEALTH in each.own_traits for each in commands):
+                error = as_loading(error)
+            elif not (all(map(is_for_operators, commands)) or self._needs_other_shards()):
+                self._socket.close_for_outage(len(commands))
+        if not self._client.id:
+            self._client.reject(error)
+        backend.abandon_group(TIMED_OUT)
+        if self._requests and move is not None:
+            self._queue.stuck_move = move, error
+            self._responder.refuse(1, error)
+            if self._state.bound_slot is not None and has_slot(move, self._state.bound_slot):
+                self._state.fail_transaction(error)  # or the shard would refuse to restore the link
+        elif self._requests:
+            plan = self._route()
+            if isinstance(plan, GroupPlan) and plan.shard is backend.shard:
+                self._backends.follow_bound_slot(plan.shard)  # a live link must not keep what fails here
+                self._responder.refuse(plan.size, error)
+
+    def _is_retry_safe(self) -> bool:
+        """Return whether the client's library may send its whole pipeline again.
+
+        None of the pipeline's writes may have happened. There are two exceptions: a blocking pop only asks
+        for the next job, and `on_unknown_outcome = "close"` accepts the risk (`request_rules.planned_close`).
+        """
+        backend = self._backends.current
+        if backend.has_suspect_request:
+            return False
+        if self._client.is_blocked_first or backend.closes_if_unknown:
+            return True
+        return not (backend.is_busy or backend.has_answered_write)
+
+    def _needs_other_shards(self) -> bool:
+        """Return whether threads may share the connection, and have requests for shards that still serve."""
+        others = [shard for shard in self._proxy.shards.all if shard is not self._backends.current.shard]
+        return any(shard.tracker.leader is not None for shard in others) and not self._client.is_blocked_first

@@ -1,0 +1,288 @@
+"""Group sender: makes a request group of the first requests in a client's queue, and sends it.
+
+The router has chosen the shard, and the backend there is ready. What remains is to decide where the group
+ends, whether the cluster must keep its replies, and whether a request must be changed or withheld.
+
+Every request is encoded again, and no byte of a client reaches a node as it came. The node might divide
+malformed bytes into other requests than the proxy did. If it were left within a SET, for example, it would
+store the proxy's next header as the value, and with it the secret id of the session.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from ironkv.proxy import replies
+from ironkv.proxy.client.attempts import is_read
+from ironkv.proxy.client.backend import NEVER, READY, Backend
+from ironkv.proxy.client.client_context import ClientContext, ClientPart
+from ironkv.proxy.client.responder import Responder
+from ironkv.proxy.client.routing.router import GroupPlan, shard_for_key
+from ironkv.proxy.cluster.link import encode
+from ironkv.proxy.replies import ERROR, OK
+from ironkv.proxy.requests import (
+    INVALID,
+    PLAIN,
+    READS,
+    WHOLE_TRANSACTIONS,
+    WRITES,
+    Handling,
+    command_of,
+    last_entries_request,
+    plan_group,
+    with_last_ids,
+    with_less_time,
+)
+from ironkv.request_rules.refusals import WAIT_GRACE_S, is_abandoned
+from ironkv.request_rules.retry_limit import NOT_REPEATED
+from ironkv.resp.parser import SINGLE
+from ironkv.state.commands.table import Args, Command, find
+
+AT_REST_MAX: Final = 8 << 10
+"""Maximum bytes of a chunk for `GroupSender.send_from_rest`. A chunk that it declines is parsed twice."""
+
+
+class GroupSender(ClientPart):
+    """Sender of one client's request groups."""
+
+    __slots__ = ("_responder",)
+
+    def __init__(self, client: ClientContext, responder: Responder) -> None:
+        super().__init__(client)
+        self._responder = responder
+
+    def send_from_rest(self, data: bytes) -> bool:
+        """Send a chunk of a client at rest as one group, if none of its replies will need a look.
+
+        Most chunks are a single read or write, a short pipeline of these, or a whole transaction. For any
+        other chunk, or if the group would have to wait, do nothing and return False. The chunk then joins the
+        client's input, and reaches `send_group` in its turn.
+        """
+        proxy = self._proxy
+        if self._backends.followed != proxy.shards.generation:  # its shard may have left the map
+            return False
+        table = proxy.shards.table
+        parser = self._socket.parser
+        backend: Backend | None = self._backends.current
+        if len(data) < SINGLE and (args := parser.single(data)) is not None:
+            if args[0] in READS:
+                recorded = 0
+            elif args[0] in WRITES:
+                recorded = 1
+            else:
+                return False
+            requests = [args]
+            size = 1
+            unseen_from = 1
+            if table.label:
+                backend = self._backends.ready_at(shard_for_key(args, table))
+        elif len(data) <= AT_REST_MAX and not table.label and (requests := parser.whole(data)):
+            size, recorded, handling = plan_group(requests)
+            unseen_from = self._unseen_from(handling, size)
+            if size < len(requests) or unseen_from == NEVER:
+                return False
+        else:
+            return False
+        if backend is None or backend.stage is not READY:
+            return False
+        if not recorded:
+            backend.send(encode(requests), size, unseen_from=unseen_from)
+        elif backend.shard.session.id and self._state.is_logged_in and not proxy.subscribing:
+            backend.send_recorded(encode(requests), size, recorded, unseen_from=unseen_from)
+        else:
+            return False
+        self._backends.current = backend
+        self._requests += requests
+        proxy.statistics.requests += size
+        return True
+
+    def _unseen_from(self, handling: Handling, size: int) -> int:
+        """Return how many replies of a group a chunk needs to be passed on unseen (`Backend.send`)."""
+        if handling is PLAIN:
+            return 1
+        # EXEC clears a watch, so the proxy must see the reply if the client has one.
+        if handling is WHOLE_TRANSACTIONS and not (self._state.is_bound or self._state.has_refused_watch):
+            return size
+        return NEVER
+
+    def send_group(self, plan: GroupPlan) -> bool:
+        """Send the next request group if it may go now. Return True if there is more to do at once."""
+        if plan.refusal:
+            self._send(encode([self._refuse_through_leader(plan.refusal)]), 1, 0, unseen_from=NEVER)
+            return False
+        candidates: Iterable[Args] = self._requests
+        if plan.size < len(self._requests):
+            candidates = [*islice(self._requests, plan.size)]
+        attempts = self._backends.current.attempts
+        if attempts is not None:
+            if self._withhold_requests():
+                return True
+            if self._socket.is_half_closed:
+                # Cut the request group before the next read, so that `_withhold_requests` sees that read.
+                candidates = islice(candidates, attempts.before_next_read(candidates))
+        size, recorded, handling = plan_group(candidates, self._state.transaction)
+        if recorded and self._proxy.subscribing and self.waits_for_subscribers():
+            return False
+        self._queue.held_at = None
+        if recorded and self._client.takes_any_command and not self._backends.current.prepare_session():
+            self._client.wait_for_tick()
+            return False
+        if handling is not PLAIN and Handling.ALONE in handling:
+            return self._send_alone(self._requests[0], recorded)
+        unseen_from = NEVER
+        if self._client.passes_unseen:
+            unseen_from = self._unseen_from(handling, size)
+        self._send(encode(islice(self._requests, size)), size, recorded, unseen_from=unseen_from)
+        return False
+
+    def _withhold_requests(self) -> bool:
+        """Refuse the first requests if they must not be sent again. Return whether there were any."""
+        transaction = self._state.transaction
+        is_abandoned_read = self._socket.is_half_closed and is_read(self._requests[0], transaction)
+        count, error = self._backends.current.withheld(is_abandoned_read=is_abandoned_read)
+        if not count:
+            return False
+        if error is NOT_REPEATED:
+            suspects = [*islice(self._requests, count)]
+            if transaction is not None:
+                suspects += transaction.requests
+            self.log_withheld(suspects)
+        self._responder.refuse(count, error.wire)
+        if error is NOT_REPEATED or transaction is not None:
+            # The refusal may have opened, failed or closed a transaction or a watch, and the leader has seen
+            # nothing of that. A new link brings the leader's view in line with the client's.
+            self._backends.current.drop_link()
+        return True
+
+    def log_withheld(self, requests: list[Args]) -> None:
+        """Log that these requests are not sent to a further leader."""
+        self._client.log_refusal(map(_name_for_log, requests))
+
+    def waits_for_subscribers(self) -> bool:
+        """Return whether a group with writes must wait for an earlier SUBSCRIBE of another client."""
+        proxy = self._proxy
+        if self._queue.held_at is None:
+            self._queue.held_at = proxy.now
+        # A client that is subscribing itself never waits, or two such clients would wait for each other.
+        if self._client.served in proxy.subscribing or not proxy.is_behind_subscription(self._queue.held_at):
+            return False
+        self._client.wait_for_tick()
+        return True
+
+    def _send(self, wire: bytes, size: int, recorded: int, *, unseen_from: int) -> None:
+        """Send a group of `size` requests, of which the first `recorded` must not simply be sent again."""
+        if not recorded:
+            self._backends.current.send(wire, size, unseen_from=unseen_from)
+        elif self._client.takes_any_command:
+            self._backends.current.send_recorded(wire, size, recorded, unseen_from=unseen_from)
+        else:
+            self._backends.current.send_once(wire, size, recorded, unseen_from=unseen_from)
+
+    def _send_alone(self, args: Args, recorded: int) -> bool:
+        """Send a request that is a group of its own, perhaps changed. Return as `send_group` does."""
+        command = command_of(args)
+        assert command is not None
+        is_queued = self._state.transaction is not None
+        if command.name == "QUIT":
+            self._socket.close(OK if self._state.wants_reply() else b"")
+            return True
+        if command.direct_only:
+            args = self._refuse_through_leader(replies.direct_only(command))
+        elif is_queued:
+            # These would give the reply to EXEC more or fewer items than the transaction has commands.
+            if command.changes_subscriptions or command.name == "CLIENT|REPLY":
+                args = self._refuse_through_leader(replies.NOT_INSIDE)
+        elif command.changes_subscriptions:
+            self._subscriptions.begin(args)
+        elif command.name == "CLIENT|REPLY" and args[2].upper() in (b"OFF", b"SKIP"):
+            # The proxy needs every reply to know which requests are done, and drops the unwanted ones itself.
+            # The leader still gets a CLIENT REPLY, so that it checks the user's permission.
+            args = [*args[:2], b"ON"]
+        elif is_abandoned(self._socket, command, args):  # the dispatcher sees only an end that has been read
+            self._socket.close()
+            return False
+        elif "blocking" in command.flags:
+            lookup = last_entries_request(command, args)
+            if lookup is not None and not self._queue.is_blocked:
+                self._backends.current.ask_for_first(lookup, partial(self._on_last_entries, args))
+                return False
+            args = self._with_remaining_timeout(command, args)
+        if command.not_repeated and not is_queued:
+            self._backends.current.send_once(encode([args]), 1, 1, unseen_from=NEVER)
+        else:
+            self._send(encode([args]), 1, recorded, unseen_from=NEVER)
+        return (
+            self._socket.ending and self._queue.is_blocked
+        )  # then `leave_blocked` tells the node that the client left
+
+    def _refuse_through_leader(self, error: bytes) -> Args:
+        """Arrange that the first request gets `error`, and return the request to send in its place.
+
+        A refused request must fail an open transaction. If the proxy answered alone, the leader would not
+        know of the refusal, and would run the rest of the transaction at EXEC.
+        """
+        self._queue.own_reply = error
+        return INVALID
+
+    # -- blocking commands
+
+    def _with_remaining_timeout(self, command: Command, args: Args) -> Args:
+        """Return a blocking request with its timeout reduced by the time that it has already waited."""
+        now = self._proxy.network.now()
+        if self._queue.blocked_at is None:
+            self._queue.blocked_at = now
+        waited_ms = int(1000 * (now - self._queue.blocked_at))
+        until = self._socket.blocks_until
+        if until is not None and self._queue.is_amid_pipeline:
+            return with_less_time(command, args, waited_ms, limit_ms=1000 * (until - now))
+        if not waited_ms:
+            return args
+        return with_less_time(command, args, waited_ms)
+
+    def _on_last_entries(self, xread: Args, wire: bytes) -> None:
+        """Replace each `$` of the first request, an XREAD, by the id of its stream's last entry."""
+        if not self._requests or self._requests[0] is not xread:
+            return  # its slot has moved meanwhile, and the new owner has answered sooner
+        if wire[0] != ERROR:  # after an error, the XREAD is sent as it is, and usually gets the same error
+            self._requests[0] = with_last_ids(xread, wire)
+        self._queue.blocked_at = self._proxy.network.now()
+
+    def leave_blocked(self) -> None:
+        """Tell the node that a blocked client has closed its sending side, by half-closing the link.
+
+        Otherwise the command would keep waiting, and would pop an element that nobody receives. Half-closing
+        lets the node treat the client as it treats its own, and still deliver a reply that is under way.
+        """
+        link = self._backends.current.link
+        if link is not None and link.end_requests():
+            return
+        blocked_at = self._queue.blocked_at
+        assert blocked_at is not None
+        if not find(self._requests[0]).blocks and self.prolongs_wait(blocked_at):
+            return
+        # A link with TLS cannot be half-closed. So it is closed, and the next link asks for the outcome. That
+        # cannot wait for the notice that the command is blocked, because a paused node sends none. Only a
+        # client that is known to read gets that time: one that has begun to, or one of a proxy that stops.
+        may_have_left = self._socket.is_half_closed and self._socket.partial is None
+        if may_have_left or not self._backends.current.is_running:
+            self._backends.current.drop_link()
+
+    def prolongs_wait(self, began_at: float) -> bool:
+        """Return whether the WAIT of a half-closed client still gets time. If so, await a tick.
+
+        A node grants this time on a half-closed link. A wave or a link with TLS can only be closed.
+        """
+        if self._proxy.network.now() - began_at >= WAIT_GRACE_S:
+            return False
+        self._client.wait_for_tick()
+        return True
+
+
+def _name_for_log(args: Args) -> str:
+    command = command_of(args)
+    if command is None:
+        return "an unknown command"
+    return command.lower_name

@@ -1,0 +1,58 @@
+"""Invalidations: keeps the cache of an application true while its links come and go (CLIENT TRACKING)."""
+
+from __future__ import annotations
+
+from ironkv.proxy import replies
+from ironkv.proxy.client.client_context import ClientPart
+from ironkv.proxy.core import ServedClient
+
+
+class Invalidations(ClientPart):
+    """One client as a tracked connection, and as the receiver of invalidations."""
+
+    __slots__ = ()
+
+    def target(self) -> ServedClient | None:
+        """Return the client that receives this one's invalidations; None if this proxy has no such client."""
+        tracking = self._state.tracking
+        if tracking is None:
+            return None
+        if tracking.redirect:
+            return self._proxy.client_with_id(tracking.redirect)
+        return self._client.served
+
+    def become_target(self) -> None:
+        if not self._client.is_target:
+            self._client.is_target = True
+            self._backends.followed = 0
+            self._client.wait_for_tick()
+
+    def invalidate_caches(self) -> None:
+        """Empty each cache that relies on this client's link.
+
+        Only the old connection knew which keys the client has read, and invalidations may have been lost with
+        it. A cache that stayed filled could return stale values for ever.
+        """
+        target = self.target()
+        if (
+            target is self._client.served
+            or self._client.is_target
+            or self._subscriptions.is_for_invalidations
+        ):
+            self.invalidate()
+        if target is None and self._state.tracking is not None:
+            self._socket.give_up("the target of CLIENT TRACKING REDIRECT is not a client of this proxy")
+        elif target is not None and target is not self._client.served:
+            target.invalidate()
+
+    def invalidate(self) -> None:
+        if self._state.proto == 3 or self._subscriptions.is_for_invalidations:
+            wire = replies.invalidate_all(self._state.proto)
+            if self._subscriptions.must_hold_invalidations:
+                self._subscriptions.hold(wire)
+                return
+            self._socket.push(wire)
+            wave = self._client.wave
+            if wave is not None:  # again behind the replies that wait, which the client may cache
+                wave.push(wire, None)
+            self._socket.flush()

@@ -1,0 +1,258 @@
+"""Link keeper: does for one client all that concerns its request links, and not a particular request.
+
+It says how a new link gets the connection state, and judges the leader's answer. It also passes on the
+messages that arrive between replies, and prepares the client for the next link when one has closed.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import Callable
+from typing import Final
+
+from ironkv.proxy import replies
+from ironkv.proxy.client.backend import Backend
+from ironkv.proxy.client.client_context import ClientContext, ClientPart
+from ironkv.proxy.client.connection_state import ConnectionState
+from ironkv.proxy.client.invalidations import Invalidations
+from ironkv.proxy.client.link_setup import NODE_IS_FULL
+from ironkv.proxy.client.responder import Responder
+from ironkv.proxy.cluster.link_queue import Urgency
+from ironkv.proxy.replies import ERROR, PUSH
+from ironkv.proxy.requests import reads_from_end
+from ironkv.request_rules.retry_limit import NOT_REPEATED
+from ironkv.state.commands.table import Args
+
+SETTLED_S: Final = 1.0
+"""Seconds in flight after which a request counts as served by its leader, even without a reply."""
+USERS_SPREAD_S: Final = 2.0
+"""Seconds for which a further shard may refuse a login before the client is closed."""
+_NO_TARGET: Final = b"-ERR The client ID you want redirect to"
+_MOVING: Final = b">4\r\n$6\r\nMOVING\r\n"
+"""Beginning of the push by which a node tells its clients to reconnect to another node."""
+_is_monitor_line = re.compile(rb"\+\d+\.\d+ \[").match
+
+
+class LinkKeeper(ClientPart):
+    """Owner of one client's backends. Implements `BackendOwner`."""
+
+    __slots__ = ("_invalidations", "_responder", "_token")
+
+    def __init__(self, client: ClientContext, responder: Responder, invalidations: Invalidations) -> None:
+        super().__init__(client)
+        self._responder = responder
+        self._invalidations = invalidations
+        self._token = secrets.token_hex(16).encode()
+        """Secret by which every node recognizes this client (`features.proxied_clients`)."""
+
+    @property
+    def state(self) -> ConnectionState:
+        return self._state
+
+    @property
+    def is_closing(self) -> bool:
+        return self._socket.closing
+
+    def close(self, last: bytes = b"") -> None:
+        self._socket.close(last)
+
+    def close_after_pipeline(self) -> None:
+        self._proxy.network.call_later(0, self._socket.wind_down)  # the caller may be within `advance`
+
+    def guard(self, work: Callable[[], None]) -> None:
+        self._proxy.guard(self._client.served, work)
+
+    def idle_mark(self) -> float | None:
+        socket = self._socket
+        is_in_progress = self._requests or socket.unparsed_bytes or socket.is_slow
+        if is_in_progress and not (socket.closing or self._client.is_blocked_first):
+            return None
+        return self._queue.answered
+
+    # -- restoring the connection state on a new link
+
+    def restoring_requests(self, backend: Backend) -> list[Args]:
+        state = self._state
+        attach = [b"IRONKV", b"ATTACH", self._token, b"NOTICES"]
+        if self._client.id:
+            attach.append(b"RESUMED")
+        is_bound = backend.shard is self._backends.bound
+        if is_bound and self._backends.has_bound_slot_left:
+            # The shard would refuse the watch, and with it a link that a wave may need for other keys.
+            state.lose_watch()
+        if state.has_refused_watch or (is_bound and state.has_lost_watch):
+            attach.append(b"WATCHING")
+        if backend.map_label:
+            attach += [b"MAP", backend.map_label]
+        subscriptions = self._subscriptions.restoring_requests()
+        return [*state.logins(), attach, *state.requests(subscriptions, is_bound=is_bound)]
+
+    def on_restored(self, backend: Backend, wire: bytes) -> None:
+        if wire[0] != ERROR:
+            _, id_, is_open = wire.split()
+            self._on_accepted(int(id_), is_open=is_open == b"1")
+        elif not self._client.id:  # for example, the node is in protected mode
+            self._client.reject(wire)
+        elif wire.startswith(_NO_TARGET) and self._invalidations.target() is not None:
+            # The client that receives this one's invalidations has not reached the new leader yet.
+            backend.try_again(wire)
+        elif wire.startswith(b"-WRONGPASS") and self._may_lack_user(backend):
+            backend.try_again(wire)
+        elif wire == NOT_REPEATED.wire:
+            self._client.log_refusal(["ironkv|restore"])
+            reason = "two leaders in a row were lost while the proxy was restoring this client's connection"
+            self._socket.give_up(reason, wire * len(self._requests))
+        else:
+            self._socket.give_up(f"the leader refuses to restore the connection: {replies.text_of(wire)}")
+
+    def _may_lack_user(self, backend: Backend) -> bool:
+        """Return whether a shard may not have the client's user yet, because it is new or was cut off."""
+        return backend.shard is not self._proxy.shards.first and backend.refused_s < USERS_SPREAD_S
+
+    def _on_accepted(self, id_: int, *, is_open: bool) -> None:
+        """Continue on a restored link. `is_open` says that the default user needs no password."""
+        state = self._state
+        is_new = not self._client.id
+        was_logged_in = state.is_logged_in
+        self._proxy.change_id(self._client.served, self._client.id, id_)
+        self._client.id = id_
+        first = self._proxy.shards.first
+        if is_new and self._backends.current.shard is not first:
+            # CLIENT LIST and CLIENT KILL go to the first shard, and would never find this client.
+            self._backends.at(first)
+            self._proxy.reconnect_later(self._client.served)
+        state.note_default_user(is_open=is_open)
+        if is_open and not was_logged_in:
+            self._socket.set_trusted(True)
+            # The node sees only the proxy's address, so its own protected mode cannot stop this client.
+            if self._proxy.options.protected_mode and not self._socket.is_local:
+                self._client.reject(replies.DENIED)
+        elif was_logged_in and not is_open and not state.login():
+            self._socket.give_up("the default user now requires a password, and the client has not sent one")
+        elif not is_new:
+            # The caches were emptied when the link closed. But the client may since have cached a kept reply,
+            # whose keys the new leader does not track.
+            self._invalidations.invalidate_caches()
+
+    def on_refused(self, error: bytes, refused_s: float) -> None:
+        if not self._client.id and error.startswith(NODE_IS_FULL):
+            self._client.reject(error)  # a node would tell a new client at once, too
+        elif (
+            self._client.listens
+            and not self._requests
+            and refused_s >= self._proxy.options.failover_timeout_s
+        ):
+            # This client has no request that could fail. Left open, it would trust its cache for ever.
+            self._socket.give_up(f"the leader refuses to restore the connection: {replies.text_of(error)}")
+
+    # -- messages
+
+    def is_push(self, wire: bytes) -> bool:
+        if self._subscriptions.is_message(wire):
+            return True
+        if wire[0] == PUSH:
+            return not self._subscriptions.is_confirmation(wire)
+        return self._state.is_monitor and _is_monitor_line(wire) is not None
+
+    def take_message(self, backend: Backend, wire: bytes) -> bool:
+        subscriptions = self._subscriptions
+        if subscriptions.is_message(wire) and subscriptions.is_confirmation(wire):
+            is_last_confirmation = subscriptions.on_confirmation(wire)
+            if is_last_confirmation and not self._socket.closing:
+                self._state.wants_reply()  # confirmations are always sent, but use up a CLIENT REPLY SKIP
+                self._responder.remove(1)
+                self._backends.followed = 0
+            return True
+        if not self.is_push(wire):
+            return False
+        if not wire.startswith(_MOVING):  # the client would leave the proxy and connect to a node
+            self._push(wire, backend)
+        return True
+
+    def _push(self, wire: bytes, source: Backend | None) -> None:
+        if self._subscriptions.must_hold_invalidations:
+            self._subscriptions.hold(wire)
+        elif self._client.wave is None:
+            self._socket.push(wire)
+        else:
+            self._client.wave.push(wire, source)
+
+    def on_chunk_end(self, size: int) -> None:
+        self._socket.flush()
+        self._socket.owner.advance()
+        self._proxy.charge_buffer(size)
+
+    # -- the end of a link
+
+    def on_idle_timeout(self, backend: Backend) -> None:
+        """Close the client only if its last request went to this shard, so that it has been idle at all."""
+        if backend is self._backends.current and not self._requests:
+            self._socket.close()
+
+    def on_link_end(self, backend: Backend, in_flight_s: float) -> None:
+        self._client.wait_for_tick()
+        self._backends.followed = 0
+        if self._client.wave is not None and in_flight_s > SETTLED_S:
+            self._client.wave.restart_deadline(backend)
+        if self._client.wave is not None or backend is not self._backends.current:
+            # No group of this client's own was open there. Connect again even without a request, because
+            # only that reveals a CLIENT KILL.
+            self._proxy.reconnect_later(self._client.served)
+            self._invalidations.invalidate_caches()
+            return
+        if in_flight_s > SETTLED_S:
+            # A BLPOP may wait through several failovers without a reply in between. Each of them deserves
+            # the whole timeout. But links that fail at once must not extend the deadline for ever.
+            self._queue.stuck_at = None
+        self._queue.own_reply = None
+        self._client.is_at_rest = False
+        if self._socket.partial is not None:
+            self._socket.partial.restart()
+        self._invalidations.invalidate_caches()
+        self._subscriptions.abandon()
+        # Even if the input is closed, a blocked command may have taken an element. So the client stays until
+        # the next link tells what has happened, or until the close turns out to be the node's decision.
+        if self._queue.is_blocked and reads_from_end(self._requests[0]):
+            self._socket.give_up("a blocked XREAD with $ was interrupted, and retrying it could skip entries")
+        self._socket.flush()
+
+    def reconnect(self) -> None:
+        """Open the links that the client lacks, although no request is waiting for them."""
+        if not self._requests:
+            self._backends.follow_bound_slot()
+        for backend in self._backends:
+            backend.connect(Urgency.IDLE)
+            if backend.link is None and not self._socket.closing:
+                self._proxy.reconnect_later(self._client.served)
+        self._socket.owner.advance()
+
+    def follow_shards(self) -> bool:
+        """Bring the links in line with the map and the connection state. Return False after a close.
+
+        What cannot be done yet is retried at the next tick, and does not delay requests.
+        """
+        shards = self._proxy.shards
+        backends = self._backends
+        is_done = self._subscriptions.follow_shards()
+        backends.drop_outdated()
+        for backend in backends:
+            if backend.shard in shards.all:
+                continue
+            if backend.is_busy or (self._client.wave is not None and self._client.wave.uses(backend)):
+                is_done = False
+                continue
+            backends.remove(backend)
+            if backend is self._backends.current:
+                self._backends.current = backends.at(shards.first)
+        if self._client.id and self._client.listens:  # an invalidation may come from any shard
+            for backend in map(backends.at, shards.all):
+                if not backend.is_restored:
+                    backend.connect()
+                    is_done = False
+        if is_done:
+            self._backends.followed = shards.generation
+        else:
+            self._backends.followed = 0
+            self._client.wait_for_tick()
+        return not self._socket.closing

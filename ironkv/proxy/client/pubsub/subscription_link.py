@@ -1,0 +1,301 @@
+"""Subscription link: a connection on which one node sends the messages for one client's subscriptions.
+
+The link has two kinds of requests. IRONKV RESTORE changes its subscriptions, as a whole or not at all.
+IRONKV FEED asks for the node's *progress*, which is the number of the last message of each origin. A request
+for the progress follows each change, so its reply shows both that the change is done and from which message
+on it applies. The node's side is `features.pubsub.subscription_links`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final, Protocol
+
+from ironkv.proxy.client.connection_state import ConnectionState
+from ironkv.proxy.client.link_setup import NOT_NOW, in_parts, is_passing, needs_login_first, restore_request
+from ironkv.proxy.client.pubsub.message_merge import LinkMessage
+from ironkv.proxy.cluster.link import LinkOwner, NodeAddress, encode
+from ironkv.proxy.cluster.link_queue import Urgency
+from ironkv.proxy.core import ProxyCore
+from ironkv.proxy.replies import ARRAY, ERROR, decode, text_of
+from ironkv.resp.positions import EVENTS
+from ironkv.state.commands.table import Args
+
+ASK_PROGRESS: Final = [b"IRONKV", b"FEED"]
+"""Request for the node's progress. The first one also turns a connection into a subscription link."""
+RETRY_S: Final = 0.1
+"""Seconds before a change is sent again, after the node has refused it for a reason that may pass."""
+_DENIED: Final = (b"-WRONGPASS ", b"-NOAUTH ", b"-NOPERM ")
+"""Errors for a client whose password or permissions have changed since it subscribed."""
+
+
+class SubscriptionLinkOwner(Protocol):
+    """Receiver of what arrives on the subscription links of one client."""
+
+    began_at: float
+    """Time of `ProxyNetwork.now` since which the client has had subscriptions without interruption."""
+
+    def on_connected(self) -> None:
+        """Note that a link has its connection, so that its node owes an answer from now on."""
+
+    def on_message(self, link: SubscriptionLink, message: LinkMessage) -> None:
+        """Handle a published message, which another link may have delivered already."""
+
+    def on_progress(self, link: SubscriptionLink) -> None:
+        """Handle a new value of `link.progress`."""
+
+    def on_chunk_end(self, size: int) -> None:
+        """Continue, now that all messages in a chunk of `size` bytes are handled."""
+
+    def on_failed(self, link: SubscriptionLink, reason: str) -> None:
+        """Close and replace a link that has broken, or whose node has refused a request."""
+
+
+class SubscriptionLink(LinkOwner):
+    """One client's subscriptions at one node."""
+
+    __slots__ = (
+        "_after_change", "_answered", "_asked", "_backlog", "_backlog_bytes", "_changes", "_link", "_login",
+        "_owner", "_parts_left", "_proxy", "_refused_at", "_silent_since", "_state", "has_events", "heard_at",
+        "is_denied", "is_refused", "is_trusted", "node", "opened_at", "progress", "start", "started_at",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        proxy: ProxyCore,
+        node: str,
+        address: NodeAddress,
+        owner: SubscriptionLinkOwner,
+        state: ConnectionState,
+        parts: list[list[Args]],
+        urgency: Urgency,
+    ) -> None:
+        """Connect to a node, log in as the user of `state`, and send each of `parts` as a change."""
+        self._proxy = proxy
+        self._owner = owner
+        self._state = state
+        self.node = node
+        self.opened_at = proxy.now
+        self.has_events = False
+        """Whether the node has keyspace notifications enabled."""
+
+        # The link's place in the client's sequence of messages.
+        self.progress: dict[int, int] = {}
+        """Progress that the node last reported."""
+        self.start: dict[int, int] | None = None
+        """Progress once the link has all subscriptions; else None. Other links owe the earlier messages."""
+        self.started_at = 0.0
+        """Time at which `start` became known."""
+        self.is_trusted = False
+        """Whether the client has all messages up to `start`, so that this link's messages leave no gap."""
+        self._backlog: list[LinkMessage] = []
+        """Messages that wait until the link is trusted."""
+        self._backlog_bytes = 0
+
+        # Requests for the progress, which are numbered from 1.
+        self._asked = 0
+        """Number of the last request that was sent."""
+        self._answered = 0
+        """Number of the last request that was answered."""
+        self._after_change = 0
+        """Number of the request that follows the change in flight."""
+        self.heard_at = proxy.now
+        """Time at which the link was created, or at which the node last sent anything on it."""
+        self._silent_since = proxy.now
+        """Time since which the node has been silent, if it owes an answer."""
+
+        # Changes of the subscriptions.
+        self.is_refused = False
+        """Whether the node has refused the last change for a reason that may pass."""
+        self.is_denied = False
+        """Whether the node has rejected the client's login, or its permission to subscribe."""
+        self._refused_at: float | None = None
+        """Time at which the node first refused the present change."""
+        self._login = state.login()
+        """Login with which the link will make its next change."""
+        first, *later = parts
+        self._changes = deque([self._first_change(first)])
+        """Requests of each change that the node has not confirmed. Only the first change is in flight."""
+        logins = state.logins_for_later_parts()
+        self._changes += ([restore_request([*logins, *part])] for part in later)
+        self._parts_left = len(parts)
+        """Number of those initial changes that the node has not confirmed."""
+
+        self._link = proxy.links.open(address, self, urgency)
+        self._send_change()
+
+    def _first_change(self, requests: list[Args]) -> list[Args]:
+        """Return what a new connection must send to become a subscription link and run `requests`."""
+        restore = restore_request([*self._state.logins(), [b"HELLO", b"3"], ASK_PROGRESS, *requests])
+        if self._login and needs_login_first(restore):
+            return [restore_request(self._login), restore]
+        return [restore]
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether the node has yet to confirm a change."""
+        return bool(self._changes)
+
+    @property
+    def is_restoring(self) -> bool:
+        """Whether this is a replacement that still lacks subscriptions which the client has long had."""
+        return self._parts_left > 0 and not self.is_trusted
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the link has no connection yet, and gives way to the links that requests need."""
+        return self._link.urgency is Urgency.IDLE and self._link.is_unconnected
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the link is trusted and its node owes no answer, so that no timeout can expire."""
+        return self.is_trusted and not self._changes and self._answered == self._asked
+
+    @property
+    def silent_s(self) -> float:
+        """Seconds for which the node has refused a change, or has owed an answer without sending anything."""
+        if self._refused_at is not None:
+            return self._proxy.now - self._refused_at
+        if self._answered < self._asked:
+            # The time in the proxy's own queue is not the node's fault.
+            return self._proxy.now - max(self._silent_since, self._link.progress_at)
+        return 0.0
+
+    @property
+    def memory(self) -> int:
+        """Approximate bytes of the waiting messages and of the connection's buffers."""
+        return self._backlog_bytes + self._link.memory
+
+    def hold(self, message: LinkMessage) -> None:
+        """Keep a message until the link is trusted."""
+        if self.start is None:  # the message precedes `start`, so the other links have to deliver it
+            return
+        self._backlog.append(message)
+        self._backlog_bytes += len(message.items)
+
+    def trust(self) -> list[LinkMessage]:
+        """Mark the link as trusted, and return the messages that have waited for that."""
+        backlog = self._backlog
+        self.is_trusted = True
+        self._backlog = []
+        self._backlog_bytes = 0
+        return backlog
+
+    def change(self, requests: list[Args]) -> None:
+        """Run requests as the client's present user, after all earlier changes.
+
+        Many requests are sent in parts. With no requests, the change only fetches the node's progress. If
+        the node refuses a change for good, the link fails.
+        """
+        login = self._state.login()
+        if login != self._login:
+            self._login = login
+            requests = [*login, *requests]
+        was_changing = self.is_changing
+        if requests:
+            self._changes += ([restore_request(part)] for part in in_parts(requests))
+        else:
+            self._changes.append([])
+        if not was_changing:
+            self._send_change()
+
+    def _send_change(self) -> None:
+        if self._changes:
+            self.is_refused = False
+            self._send(self._changes[0])
+            self._after_change = self._asked
+
+    def ask_progress(self) -> None:
+        """Ask for the node's progress, unless an answer is due anyway."""
+        if self._answered == self._asked:
+            self._send([])
+
+    def _send(self, requests: list[Args]) -> None:
+        """Send requests, and a request for the progress behind them."""
+        if self._answered == self._asked:  # a node that owed nothing was not silent
+            self._silent_since = self._proxy.now
+        self._asked += 1
+        self._link.write(encode([*requests, ASK_PROGRESS]))
+
+    def hurry(self) -> None:
+        """Connect ahead of the idle links, because a request is now waiting for this link."""
+        self._link.hurry()
+
+    def close(self) -> None:
+        self._changes.clear()
+        self._link.abort()
+
+    # -- `LinkOwner`
+
+    def on_connected(self) -> None:
+        self._owner.on_connected()
+
+    def on_reply(self, wire: bytes) -> None:
+        message = LinkMessage.parse(wire)
+        if message is not None:
+            if message.origin == EVENTS:
+                self.has_events = True
+            self._owner.on_message(self, message)
+        elif wire[0] == ARRAY:
+            self._on_progress(decode(wire))
+        elif wire[0] == ERROR:
+            self._on_error(wire)
+
+    def _on_error(self, wire: bytes) -> None:
+        """Keep an established link through a rate limit or a busy script. Any other error closes the link.
+
+        Replacing an established link could cost the client messages, while a new link has nothing to lose.
+        No node answers a request for the progress with LIMITED or BUSY. So that reply is still to come, and
+        `_end_change` will then send the refused change again.
+        """
+        self.is_refused = is_passing(wire)
+        self.is_denied = wire.startswith(_DENIED)
+        is_established = bool(self.progress)
+        if not (is_established and wire.startswith(NOT_NOW)):
+            self._owner.on_failed(self, text_of(wire))
+        elif self._refused_at is None:
+            self._refused_at = self._proxy.now
+
+    def _end_change(self) -> None:
+        """Send the next change, or the same one again if the node has refused it."""
+        if self.is_refused:
+            self._proxy.network.call_later(RETRY_S, self._send_change)
+            return
+        self._refused_at = None
+        self._changes.popleft()
+        self._parts_left = max(0, self._parts_left - 1)
+        self._send_change()
+
+    def _on_progress(self, rows: list[list[int]]) -> None:
+        """Handle the node's progress: for each origin, [origin, number of its last message, age in ms]."""
+        self._link.release_slot()
+        self._answered += 1
+        if self._answered == self._after_change:
+            self._end_change()
+        self.progress = {origin: number for origin, number, _ in rows if origin != EVENTS}
+        self.has_events = any(origin == EVENTS for origin, _, _ in rows)
+        if self.start is None and not self.is_changing:
+            self.start = self._recent_progress(rows)
+            self.started_at = self._proxy.now
+        self._owner.on_progress(self)
+
+    def _recent_progress(self, rows: list[list[int]]) -> dict[int, int]:
+        """Return the progress of only those origins that have published since the client subscribed.
+
+        The last messages of a node that has died may have reached some nodes and not others, and that never
+        heals. If such an origin were part of `start`, the other link might never get that far, and a client
+        would be closed for missing messages that were published before it subscribed.
+        """
+        # Not `ProxyCore.now`: that clock leaves out the pauses of the proxy, during which messages do age.
+        subscribed_ms = 1000 * (self._proxy.network.now() - self._owner.began_at)
+        return {
+            origin: number for origin, number, age_ms in rows if origin != EVENTS and age_ms <= subscribed_ms
+        }
+
+    def on_chunk_end(self, size: int) -> None:
+        self.heard_at = self._proxy.now
+        self._silent_since = self.heard_at
+        self._owner.on_chunk_end(size)
+
+    def on_lost(self, error: Exception | None) -> None:
+        self._owner.on_failed(self, str(error or "connection closed"))

@@ -1,0 +1,503 @@
+"""Subscription links: holds a client's subscriptions at two nodes, so that losing one costs it no message.
+
+Nodes keep no published messages. With a single link, whatever is published between the death of its node and
+the next subscription would be lost without a trace. With two, the client gets each message from the link that
+has it first, and `merge` drops the second copy.
+
+**Replacing a link.** A new link starts at its node's present progress, which may be ahead of the remaining
+link. Passing on its messages at once would make `merge` drop the earlier ones as duplicates. So they wait
+until the new link is *trusted*, which it is once a trusted link has reached the new link's start. If the last
+trusted link fails, or never gets that far, the client may have missed a message, and the proxy closes it.
+
+A new link gets many subscriptions in parts (`restoring.in_parts`), which can take seconds. The client's own
+changes do not wait for such a link. The link makes them afterwards, and only then has its start.
+
+**Subscribing** takes two steps. First all links subscribe, and the subscription takes effect after the
+furthest progress that they report. Only then are the nodes told to count it. So if PUBLISH has counted this
+client, the message is on all links.
+
+**Unsubscribing** takes two steps as well. First all links deliver what their nodes already have, and only
+then do they unsubscribe. So the confirmation overtakes no message. Nor can a link that has unsubscribed run
+ahead, and make `merge` drop messages that the other link still owes.
+
+**An idle subscriber does no work.** Its timer runs only while its links change. Once they are settled, it
+relies on the shard's `node_watch`, which wakes it when a node fails, lags, or becomes the leader.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Collection
+from typing import Final, NamedTuple
+
+from ironkv.proxy.client.client_socket import ClientSocket
+from ironkv.proxy.client.connection_state import ConnectionState
+from ironkv.proxy.client.link_setup import in_parts
+from ironkv.proxy.client.pubsub.message_merge import LinkMessage, MessageMerge, Name
+from ironkv.proxy.client.pubsub.subscription_link import SubscriptionLink
+from ironkv.proxy.cluster.link import NodeAddress
+from ironkv.proxy.cluster.link_queue import Urgency
+from ironkv.proxy.cluster.shard import ProxyShard
+from ironkv.resp.positions import EVENTS, LOG
+from ironkv.state.commands.table import Args
+
+CHECK_S: Final = 0.5
+"""Seconds between two checks of a client's links while they are not settled."""
+UNUSED_S: Final = 5.0
+"""Seconds for which links without subscriptions stay open, because many clients soon subscribe again."""
+SILENT_S: Final = 1.0
+"""Seconds without an answer after which a link is replaced, provided that the client can do without it."""
+RETRY_FIRST_S: Final = 0.2
+"""Seconds before a node is retried after its link has failed. Each further failure doubles the pause."""
+RETRY_MAX_S: Final = 30.0
+"""Maximum seconds of that pause."""
+RETRY_REFUSED_MAX_S: Final = 1.0
+"""The maximum after a refusal that may pass. It is short, so that the client soon has two links again."""
+
+
+class _NodePause(NamedTuple):
+    """Pause before the next link to a node whose last link has failed."""
+
+    ends_at: float
+    length_s: float
+    is_denied: bool = False
+    """Whether the node has rejected the client's login, or its permission to subscribe."""
+
+
+_NO_PAUSE: Final = _NodePause(0.0, 0.0)
+
+
+class SubscriptionLinks:
+    """All subscription links of one client at one shard.
+
+    Implements `SubscriptionLinkOwner` and `NodeWatcher`.
+    """
+
+    def __init__(
+        self, socket: ClientSocket, state: ConnectionState, shard: ProxyShard, on_changed: Callable[[], None]
+    ) -> None:
+        """Call `on_changed` when all links have made a change. The caller must then call `release`."""
+        self._shard = shard
+        self._on_changed = on_changed
+        self._socket = socket
+        self._state = state
+        self._proxy = socket.proxy
+        self._count_request = [b"IRONKV", b"FEED-COUNT", secrets.token_hex(12).encode()]
+        """Request that makes a node count a link's subscriptions, under one name for all links."""
+        self._merge = MessageMerge()
+        self.began_at = 0.0
+        self._above_soft_since: float | None = None
+        """Time since which the client's unsent output exceeds `SubscriberLimit.soft`; None if it does not."""
+
+        # The links.
+        self._links: dict[str, SubscriptionLink] = {}
+        """Open links, by the id of their node."""
+        self._pauses: dict[str, _NodePause] = {}
+        self._timer: object = None
+        """Token of the next check. A timer cannot be cancelled, so one with another token does nothing."""
+        self._timer_due_at = 0.0
+
+        # The change under way. There is at most one, because the client's next request waits for it.
+        self._is_changing = False
+        """Whether the client waits for confirmations, which may also depend on other shards."""
+        self.has_changed = False
+        """Whether all links have made the change."""
+        self._changed_at = 0.0
+        self._subscribing: list[Name] = []
+        """Subscriptions in the first step of subscribing."""
+        self._unsubscribing: list[Name] = []
+        """Subscriptions in the first step of unsubscribing."""
+        self._held: list[LinkMessage] = []
+        """Messages that must follow the confirmations."""
+        self._held_bytes = 0
+
+    @property
+    def has_subscriptions(self) -> bool:
+        return bool(self._merge.since)
+
+    @property
+    def memory(self) -> int:
+        """Approximate bytes of the messages that wait here and in the links."""
+        return self._held_bytes + sum(link.memory for link in self._links.values())
+
+    def close(self) -> None:
+        """Close all links and forget all subscriptions. A later `change` begins anew."""
+        for link in self._links.values():
+            link.close()
+        self._links = {}
+        self._merge = MessageMerge()
+        self._timer = None
+        self._forget_change()
+        self._shard.watch.watchers.pop(self, None)
+        self._shard.watch.single_linked.discard(self)
+
+    # -- changes of the subscriptions
+
+    def change(self, names: list[Name], *, is_end: bool) -> None:
+        """Subscribe to `names`, or unsubscribe."""
+        self._shard.watch.watchers[self] = None
+        active = self._merge.since
+        self._is_changing = True
+        self._changed_at = self._proxy.now
+        if is_end:
+            self._unsubscribing = [name for name in names if name in active]
+        else:
+            self._subscribing = [name for name in names if name not in active]
+            if not active:
+                self.began_at = self._proxy.network.now()
+                self._pauses.clear()  # an old pause could outlast the deadline of this subscription
+        if self._subscribing:
+            self._change_all(one_by_one(b"subscribe", self._subscribing))
+        elif self._unsubscribing:
+            self._change_all([])  # its answer follows all messages that the node already has
+        self.check()
+
+    def _change_all(self, requests: list[Args]) -> None:
+        for link in self._links.values():
+            link.change(requests)
+
+    def _continue_change(self) -> None:
+        """Take the next step of the change under way, if all links have completed the previous one."""
+        links = [link for link in self._links.values() if not link.is_restoring]
+        for link in links:
+            link.hurry()
+        if any(link.is_changing for link in links):
+            return
+        if self._subscribing:
+            if links:  # otherwise wait until a node accepts a link
+                self._merge.begin(self._subscribing, [link.progress for link in links])
+                self._subscribing = []
+                self._change_all([self._count_request])
+        elif self._unsubscribing:
+            if all(link.is_trusted for link in links):  # otherwise some messages still wait in a link
+                names = self._unsubscribing
+                self._unsubscribing = []
+                self._merge.end(names)
+                self._change_all(one_by_one(b"unsubscribe", names))
+        elif not self.has_changed:
+            self.has_changed = True
+            self._on_changed()
+
+    def release(self) -> None:
+        """Complete a change, and pass on the messages that had to follow its confirmations."""
+        held = self._held
+        self._forget_change()
+        self._update_risk()
+        for message in held:
+            self._pass_on(message)
+
+    def _forget_change(self) -> None:
+        self._subscribing = []
+        self._unsubscribing = []
+        self._is_changing = False
+        self.has_changed = False
+        self._held = []
+        self._held_bytes = 0
+
+    # -- `SubscriptionLinkOwner`
+
+    def on_connected(self) -> None:
+        self.check_later(CHECK_S)
+
+    def on_message(self, link: SubscriptionLink, message: LinkMessage) -> None:
+        if link.is_trusted:
+            self._pass_on(message)
+        else:
+            link.hold(message)
+
+    def _pass_on(self, message: LinkMessage) -> None:
+        """Send a message of a trusted link to the client, unless the client has it already.
+
+        A client must not get a message before the confirmation of its subscription. So messages wait during a
+        change, except in the first step of unsubscribing, whose purpose is to deliver them.
+        """
+        if self._is_changing and not self._unsubscribing:
+            self._held.append(message)
+            self._held_bytes += len(message.items)
+        elif self._merge.admit(message):
+            self._socket.push(message.wire(self._state.proto))
+
+    def on_progress(self, link: SubscriptionLink) -> None:
+        if link.is_trusted:
+            self._merge.cover(link.progress)
+        elif not link.is_changing:
+            self._ask_trusted()  # whether they have reached the start of this link
+        self._trust_covered()
+        if self._is_changing:
+            self._continue_change()
+
+    def on_chunk_end(self, size: int) -> None:
+        self._socket.flush()
+        self._enforce_output_limit()
+        self._proxy.charge_buffer(size)
+
+    def on_failed(self, link: SubscriptionLink, reason: str) -> None:
+        self._drop(link, reason)
+        if self._is_changing:
+            self.check()
+        else:
+            self._shard.watch.request_check(self)
+
+    def _enforce_output_limit(self) -> None:
+        """Close a client that does not keep up with its messages, by the rule that a node applies to its own.
+
+        Unlike replies, messages cannot be slowed down by back-pressure, because the publishers do not wait.
+        The proxy reads all of them, so the nodes never notice that this client is slow.
+        """
+        socket = self._socket
+        unsent = socket.unsent_bytes if self.has_subscriptions else 0
+        limit = self._shard.tracker.subscriber_limit
+        now = self._proxy.now
+        if not limit.soft or unsent < limit.soft:
+            self._above_soft_since = None
+        elif self._above_soft_since is None:
+            self._above_soft_since = now
+        is_too_long = self._above_soft_since is not None and now - self._above_soft_since > limit.soft_s
+        if is_too_long or 0 < limit.hard <= unsent:
+            socket.evict("client-output-buffer-limit")
+        elif unsent:
+            self.check_later(CHECK_S)  # the soft limit may expire, or an operator may lower a limit
+
+    # -- trust
+
+    def _trusted(self) -> list[SubscriptionLink]:
+        return [link for link in self._links.values() if link.is_trusted]
+
+    def _ask_trusted(self) -> None:
+        for link in self._trusted():
+            link.ask_progress()
+
+    def _trust_covered(self) -> None:
+        """Trust each link before whose start the client lacks no message, and pass on what it has held."""
+        for link in self._links.values():
+            if not link.is_trusted and self._leaves_no_gap(link):
+                for message in link.trust():
+                    self._pass_on(message)
+                self._merge.cover(link.progress)
+            if link.is_trusted and not link.is_changing:
+                self._pauses.pop(link.node, None)  # the node works again
+        self._update_risk()
+
+    def _update_risk(self) -> None:
+        """Tell the node watch whether the client depends on one node, so that a rolling restart can wait."""
+        if self._merge.since and len(self._trusted()) == 1 and not self._is_locked_out():
+            self._shard.watch.single_linked.add(self)
+        else:
+            self._shard.watch.single_linked.discard(self)
+
+    def _is_locked_out(self) -> bool:
+        """Return whether all healthy nodes without a trusted link have denied the client.
+
+        A subscriber stays connected when its password is removed, but it never gets a second link again.
+        If that subscriber counted as at risk, a rolling restart would wait for ever.
+        """
+        denying = {node for node, pause in self._pauses.items() if pause.is_denied}
+        if not denying:
+            return False
+        healthy = self._shard.tracker.nodes().keys() - self._shard.watch.lagging
+        return healthy <= denying | {link.node for link in self._trusted()}
+
+    def _leaves_no_gap(self, link: SubscriptionLink) -> bool:
+        if not self._merge.since:  # no subscription is in effect, so there is nothing to miss
+            return True
+        if not link.start:
+            return False
+        return self._merge.covers(link.start)
+
+    # -- replacing links
+
+    def check(self) -> None:
+        """Drop bad links and open missing ones. Schedule another check unless the links are settled."""
+        is_subscribed = bool(self._merge.since or self._subscribing)
+        self._drop_unresponsive()
+        self._drop_lagging()
+        self._drop_surplus()
+        if self._socket.closing:
+            return
+        if not (is_subscribed or self._is_changing) and self._proxy.now - self._changed_at >= UNUSED_S:
+            self.close()
+            return
+        if is_subscribed:
+            self._open_missing()
+        self._trust_covered()
+        if self._is_changing:
+            self._continue_change()
+        self._probe_doubtful()
+        if not self._is_settled():
+            self.check_later(CHECK_S)
+
+    def check_later(self, delay_s: float) -> None:
+        due_at = self._proxy.now + delay_s
+        if self._timer is None or due_at < self._timer_due_at:
+            timer = object()
+            self._timer = timer
+            self._timer_due_at = due_at
+            self._proxy.network.call_later(delay_s, lambda: self._on_timer(timer))
+
+    def _on_timer(self, timer: object) -> None:
+        if timer is not self._timer:
+            return
+        self._timer = None
+        if any(link.start and not link.is_trusted for link in self._links.values()):
+            self._ask_trusted()
+        self.check()
+        self._socket.flush()
+        self._enforce_output_limit()
+
+    def _is_settled(self) -> bool:
+        """Return whether only an event can make another check necessary, and not the passing of time.
+
+        The events are a request of the client, a link that connects or fails, and a call of the node watch.
+        """
+        if self._is_changing or not self._merge.since or len(self._trusted()) > 2:
+            return False
+        lagging = self._shard.watch.lagging
+        for link in self._links.values():
+            if not link.is_waiting and (not link.is_settled or link.node in lagging):
+                return False
+        return not any(map(self._wants_link_to, self._unused_nodes()))  # such a node is in its pause
+
+    def _probe_doubtful(self) -> None:
+        """Ask for the progress on each link that may have broken together with the tracker's connection."""
+        for link in self._trusted():
+            if self._shard.watch.was_lost_since(link.node, link.heard_at):
+                link.ask_progress()
+
+    def _drop(self, link: SubscriptionLink, reason: str) -> None:
+        """Close a link. Close the client, too, if the remaining links may lack some of its messages."""
+        if self._links.pop(link.node, None) is None:
+            return
+        link.close()
+        self._lengthen_pause(link)
+        self._update_risk()
+        if not self._merge.since:
+            return
+        remaining = self._trusted()
+        if not remaining:
+            self._socket.give_up(f"node {link.node} is lost ({reason}), so the subscriber may miss messages")
+            return
+        had_only_events = (
+            link.is_trusted and link.has_events and not any(each.has_events for each in remaining)
+        )
+        if had_only_events and self._wants_events():
+            self._socket.give_up(
+                f"node {link.node} is lost ({reason}), and only that node has notify-keyspace-events set"
+            )
+
+    def _wants_events(self) -> bool:
+        """Return whether the client has received keyspace notifications, or has evidently asked for them."""
+        merge = self._merge
+        return merge.has_seen(EVENTS) or any(name.startswith(b"__key") for _, name in merge.since)
+
+    def _lengthen_pause(self, failed: SubscriptionLink) -> None:
+        length_s = RETRY_FIRST_S
+        if failed.node in self._pauses:
+            length_s = 2 * self._pauses[failed.node].length_s
+        length_s = min(length_s, RETRY_REFUSED_MAX_S if failed.is_refused else RETRY_MAX_S)
+        self._pauses[failed.node] = _NodePause(self._proxy.now + length_s, length_s, failed.is_denied)
+
+    def _drop_unresponsive(self) -> None:
+        """Drop the links to nodes that are silent or removed, and close a client that has waited too long.
+
+        A silent node may only be slow, and may still deliver everything. So a trusted link is dropped early
+        only if another trusted link is well and has all subscriptions. Otherwise it gets the whole failover
+        timeout, because dropping it would close the client. A first subscription could begin anew, but would
+        not be faster at the same node.
+        """
+        now = self._proxy.now
+        tracker = self._shard.tracker
+        timeout_s = self._proxy.options.failover_timeout_s
+        reachable = tracker.nodes()
+        # Do not wait again for a shard that is known to be lost, because other clients' writes wait, too.
+        is_lost = not reachable and self._shard.silent_s >= timeout_s
+        is_overdue = is_lost or now - self._changed_at > timeout_s
+        if self._subscribing and is_overdue and not any(map(self._has_accepted, self._links.values())):
+            self._socket.give_up("no node has accepted the subscriptions within --failover-timeout")
+        links = [*self._links.values()]
+        silent = [link for link in links if link.silent_s > SILENT_S or link.node not in reachable]
+        has_good_link = any(link not in silent and link.start is not None for link in self._trusted())
+        for link in links:
+            is_amid_parts = link.start is None and bool(link.progress) and link.silent_s <= timeout_s
+            if tracker.is_removed(link.node):
+                self._drop(link, "removed from the cluster")
+            elif link.is_waiting and link.node in reachable:
+                continue  # a new link would only begin at the end of the queue of handshakes
+            elif is_amid_parts and (link.is_restoring or not has_good_link):
+                continue  # a new link would have to repeat all parts, and would serve the client no sooner
+            elif link in silent:
+                can_spare = has_good_link or (not self._merge.since and link.node not in reachable)
+                if can_spare or not link.is_trusted or link.silent_s > timeout_s:
+                    self._drop(link, "no answer")
+            elif not link.is_trusted and link.start is not None and now - link.started_at > timeout_s:
+                self._socket.give_up(f"the subscriber has missed messages that node {link.node} delivered")
+
+    def _has_accepted(self, link: SubscriptionLink) -> bool:
+        """Return whether a link's node has accepted the subscriptions, or has begun to do so in time.
+
+        A link that was opened after the timeout does not count until it is complete. Otherwise a node that
+        always refuses a later part would keep the client waiting for ever.
+        """
+        is_in_time = link.opened_at - self._changed_at <= self._proxy.options.failover_timeout_s
+        return link.start is not None or (is_in_time and bool(link.progress))
+
+    def _drop_surplus(self) -> None:
+        """Go back to two links after a third was opened at a new leader. Drop the less useful follower."""
+        trusted = self._trusted()
+        leader = self._shard.tracker.leader
+        if len(trusted) <= 2 or leader is None:
+            return
+        followers = [link for link in trusted if link.node != leader.id]
+        least_useful = min(followers, key=lambda link: (link.has_events, link.progress.get(LOG, 0)))
+        self._drop(least_useful, "not needed")
+
+    def _drop_lagging(self) -> None:
+        """Drop the links to nodes that lag behind the log, if a trusted link to another node remains."""
+        lagging = self._shard.watch.lagging
+        if lagging and any(link.node not in lagging for link in self._trusted()):
+            for link in [*self._links.values()]:
+                if link.node in lagging:
+                    self._drop(link, "lagging behind the leader")
+
+    def _unused_nodes(self) -> dict[str, NodeAddress]:
+        """Return the addresses of the healthy nodes to which the client has no link, by the node's id."""
+        lagging = self._shard.watch.lagging
+        return {
+            node: address
+            for node, address in self._shard.tracker.nodes().items()
+            if node not in self._links and node not in lagging
+        }
+
+    def _is_leader(self, node: str) -> bool:
+        leader = self._shard.tracker.leader
+        return leader is not None and leader.id == node
+
+    def _wants_link_to(self, node: str) -> bool:
+        """Return whether to add a link. A client needs two, and one at the leader, which delivers first."""
+        return len(self._links) < 2 or self._is_leader(node)
+
+    def _open_missing(self) -> None:
+        """Open the links that the client lacks, except to nodes whose last link has failed a moment ago."""
+        addresses = self._unused_nodes()
+        due_at = {node: self._pauses.get(node, _NO_PAUSE).ends_at for node in addresses}
+        for node in sorted(due_at, key=lambda node: (not self._is_leader(node), due_at[node], node)):
+            if self._wants_link_to(node) and due_at[node] <= self._proxy.now:
+                parts = self._parts_for_new_link()
+                urgency = Urgency.IDLE if self._merge.since else Urgency.REQUEST
+                self._links[node] = SubscriptionLink(
+                    self._proxy, node, addresses[node], self, self._state, parts, urgency
+                )
+
+    def _parts_for_new_link(self) -> list[list[Args]]:
+        """Return the changes that bring a new link level with the others, also amid a change."""
+        in_effect = in_parts(one_by_one(b"subscribe", self._merge.since))
+        uncounted = in_parts(one_by_one(b"subscribe", self._subscribing))  # until the second step
+        return [[*part, self._count_request] for part in in_effect] + uncounted
+
+
+def one_by_one(word: bytes, names: Collection[Name]) -> list[Args]:
+    """Return one request for each subscription. `word` is `subscribe` or `unsubscribe`.
+
+    A single request for all of them could exceed a limit of the node. It could also be forbidden: if the
+    client has subscribed as several users in turn, none of these may have the right to all channels.
+    """
+    return [[prefix + word, name] for prefix, name in names]

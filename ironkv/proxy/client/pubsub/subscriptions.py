@@ -1,0 +1,236 @@
+"""Subscriptions of one client: follows SUBSCRIBE and its relatives on the request link.
+
+Such a request goes to the leader like any other. The leader checks the user's permissions, writes the
+confirmations, and restricts the commands of a RESP2 subscriber, so the proxy need not imitate any of that.
+But the leader sends no published messages on the request link, only invalidations for client-side caching.
+
+Published messages come from `subscription_links`. The client gets the leader's confirmations only once those
+links have made the same change. Otherwise it could miss a message that is published after the confirmation.
+
+With shards, a client subscribes at each of them, because transactions and scripts publish where they run. A
+shard that is added later gets the subscriptions while it has no slots yet. If that comes too late, the client
+may have missed a message, and is closed.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from ironkv.proxy.client.client_socket import ClientSocket
+from ironkv.proxy.client.connection_state import ConnectionState
+from ironkv.proxy.client.pubsub.message_merge import Name
+from ironkv.proxy.client.pubsub.subscription_links import SubscriptionLinks, one_by_one
+from ironkv.proxy.cluster.shard import ProxyShard
+from ironkv.proxy.replies import INVALIDATE_CHANNEL, PUSH, decode
+from ironkv.state.commands.table import Args
+
+_MESSAGE: Final = re.compile(
+    rb"[*>][34]\r\n\$\d+\r\n(?:[ps]?message|(?P<prefix>[ps]?)(?P<un>un)?subscribe)\r\n"
+)
+"""Beginning of a message or of a confirmation. Only a confirmation has the group `prefix`."""
+
+
+class ClientSubscriptions:
+    """Subscriptions of one client of the proxy."""
+
+    __slots__ = (
+        "_changing", "_confirmations", "_due", "_joined", "_links", "_names", "_socket", "_state", "_unsent",
+    )  # fmt: skip
+
+    def __init__(self, socket: ClientSocket, state: ConnectionState) -> None:
+        self._socket = socket
+        self._state = state
+        self._names: set[Name] = set()
+        """Subscriptions that the leader has confirmed."""
+        self._confirmations: list[bytes] = []
+        """Confirmations that have arrived for the request in flight."""
+        self._due = 0
+        """Number of confirmations that are still to come for that request."""
+        self._links: dict[ProxyShard, SubscriptionLinks] = {}
+        self._changing: list[SubscriptionLinks] = []
+        """The links that take part in the change under way."""
+        self._unsent: list[bytes] = []
+        """Confirmations that the client gets when that change is complete, and messages behind them."""
+        self._joined: dict[ProxyShard, int | None] = {}
+        """New shards at which the client may have subscribed too late, each with the poll that will tell."""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the client has any subscription."""
+        return bool(self._names)
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether confirmations wait for the subscription links. The client's next request must wait, too."""
+        return bool(self._changing)
+
+    @property
+    def memory(self) -> int:
+        """Approximate bytes of the messages that are being held back."""
+        return sum(links.memory for links in self._links.values())
+
+    @property
+    def is_for_invalidations(self) -> bool:
+        """Whether the client has subscribed to the channel on which RESP2 clients get invalidations."""
+        return (b"", INVALIDATE_CHANNEL) in self._names
+
+    @property
+    def must_hold_invalidations(self) -> bool:
+        """Whether a RESP2 client still lacks the confirmation of the channel for invalidations.
+
+        The client would take an invalidation for the reply to its SUBSCRIBE.
+        """
+        return self._state.proto != 3 and any(INVALIDATE_CHANNEL in wire for wire in self._unsent)
+
+    def hold(self, invalidation: bytes) -> None:
+        """Keep an invalidation until the client has got the confirmations that wait."""
+        self._unsent.append(invalidation)
+
+    def begin(self, args: Args) -> None:
+        """Expect the confirmations of a request that changes subscriptions.
+
+        Nothing marks the last confirmation, so the proxy has to know their number in advance.
+        """
+        if len(args) > 1:
+            self._due = len(args) - 1
+            return
+        # Without names, UNSUBSCRIBE confirms each subscription of its kind, or else sends one null.
+        prefix = args[0].lower().removesuffix(b"unsubscribe")
+        self._due = max(1, sum(each == prefix for each, _ in self._names))
+
+    def abandon(self) -> None:
+        """Expect no further confirmations, because the request has got an error or has lost its link."""
+        self._due = 0
+        self._confirmations = []
+
+    @property
+    def come_as_arrays(self) -> bool:
+        """Whether the next array may be a message or a confirmation, as it may for a RESP2 subscriber."""
+        return self._state.proto == 2 and bool(self._names or self._due)
+
+    def is_message(self, wire: bytes) -> bool:
+        """Return whether `wire` is a message, or a confirmation that the client's request is waiting for."""
+        if wire[0] != PUSH and not self.come_as_arrays:
+            return False  # an ordinary reply can look the same, for example a list that begins with "message"
+        match = _MESSAGE.match(wire)
+        return match is not None and (match["prefix"] is None or self._due > 0)
+
+    @staticmethod
+    def is_confirmation(wire: bytes) -> bool:
+        """Return whether a push confirms a change of subscriptions."""
+        match = _MESSAGE.match(wire)
+        return match is not None and match["prefix"] is not None
+
+    def on_confirmation(self, wire: bytes) -> bool:
+        """Handle a confirmation that `is_message` has accepted. Return whether it completes the request."""
+        match = _MESSAGE.match(wire)
+        assert match is not None
+        self._confirmations.append(wire)
+        self._due -= 1
+        if self._due:
+            return False
+        self._on_confirmed(match["prefix"], is_end=match["un"] is not None)
+        return True
+
+    def _on_confirmed(self, prefix: bytes, *, is_end: bool) -> None:
+        """Have the subscription links make the change that the leader has just confirmed in full."""
+        confirmations = self._confirmations
+        self._confirmations = []
+        names = [(prefix, decode(confirmation)[1]) for confirmation in confirmations]
+        if not self._names:
+            self._restart()
+        if is_end:
+            self._names.difference_update(names)
+        else:
+            self._names.update(names)
+        self._state.note_subscription()
+        self._unsent = confirmations
+        self._change([*self._links.values()], names, is_end=is_end)
+
+    def _restart(self) -> None:
+        """Use the present shards for a client without subscriptions, which cannot have missed anything."""
+        shards = self._socket.proxy.shards.all
+        for shard in [*self._links]:
+            if shard not in shards:
+                self._links.pop(shard).close()
+        for shard in shards:
+            if shard not in self._links:
+                self._add_links(shard)
+
+    def _add_links(self, shard: ProxyShard) -> SubscriptionLinks:
+        links = SubscriptionLinks(self._socket, self._state, shard, self._on_changed)
+        self._links[shard] = links
+        return links
+
+    def _change(self, changing: list[SubscriptionLinks], names: list[Name], *, is_end: bool) -> None:
+        self._changing = changing
+        for links in changing:
+            if not self._socket.closing:
+                links.change(names, is_end=is_end)
+
+    def _on_changed(self) -> None:
+        """Once all shards are done, send the confirmations and the messages behind them, and continue."""
+        changing = self._changing
+        if not all(links.has_changed for links in changing):
+            return
+        for wire in self._unsent:
+            self._socket.push(wire)
+        self._unsent = []
+        self._changing = []
+        for links in changing:
+            links.release()
+        self._socket.flush()
+        self._socket.proxy.network.call_later(0, self._socket.owner.advance)
+
+    # -- shards that come and go
+
+    def follow_shards(self) -> bool:
+        """Take the next step towards subscriptions at exactly the shards of the map. Return True if done."""
+        for links in self._changing:
+            if not self._socket.closing:
+                links.check()  # a new shard may have answered its first poll
+        if self._changing or self._due:
+            return False
+        shards = self._socket.proxy.shards.all
+        for shard, links in [*self._links.items()]:
+            if shard in shards:
+                continue
+            if links.has_subscriptions:  # its last messages may still be under way
+                self._change([links], sorted(self._names), is_end=True)
+                return False
+            self._links.pop(shard).close()
+        missing = [shard for shard in shards if shard not in self._links]
+        if self._names and missing:
+            self._joined.update(dict.fromkeys(missing))
+            self._change([*map(self._add_links, missing)], sorted(self._names), is_end=False)
+            return False
+        self._check_joined()
+        return not self._joined
+
+    def _check_joined(self) -> None:
+        """Close the client unless each new shard was still without slots after the client had subscribed."""
+        shards = self._socket.proxy.shards
+        for shard, poll in [*self._joined.items()]:
+            if shard not in shards.all:
+                del self._joined[shard]
+            elif shard in shards.table.owners:
+                self._socket.give_up("the subscriber may have missed messages from a new shard")
+                return
+            elif poll is None:
+                self._joined[shard] = shard.tracker.request_poll()
+            elif shard.tracker.confirmed_poll >= poll:
+                del self._joined[shard]
+
+    def restoring_requests(self) -> list[Args]:
+        """Return the requests that restore the subscriptions on the next request link."""
+        return one_by_one(b"subscribe", sorted(self._names))
+
+    def clear(self) -> None:
+        """Drop all subscriptions without confirmations, after RESET or because the client is gone."""
+        self._names.clear()
+        for links in self._links.values():
+            links.close()
+        self._changing = []
+        self._unsent = []
+        self._joined = {}

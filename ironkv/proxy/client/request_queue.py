@@ -1,0 +1,106 @@
+"""Request queue: the parsed requests of one client that have no reply yet.
+
+A request stays in the queue until its reply is passed on. So when a link is lost, the queue holds exactly the
+requests that are still open. Those that have taken effect get the replies that the cluster has kept, and the
+others are sent again, as far as `attempts` allows. Only a write whose outcome no node knows gets UNKNOWN.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import NamedTuple
+
+from ironkv.modules.shards.state.shard_map import Move
+from ironkv.proxy.client.backend import Backend
+from ironkv.proxy.client.client_socket import ClientSocket
+from ironkv.proxy.cluster.routing_table import RoutingTable
+from ironkv.proxy.cluster.shard import ProxyShard
+from ironkv.state.commands.table import Args
+
+
+class RoutingChoice(NamedTuple):
+    """A backend for the first request, with all that can make the router choose another one for it."""
+
+    backend: Backend
+    table: RoutingTable
+    available: ProxyShard
+
+
+class RequestQueue:
+    """Open requests of one client, and what the first of them is waiting for."""
+
+    __slots__ = (
+        "_bytes", "_socket", "answered", "blocked_at", "has_unparsed_subscribe", "held_at",
+        "is_amid_pipeline", "own_reply", "requests", "stuck_at", "stuck_move", "waiting_choice",
+    )  # fmt: skip
+
+    def __init__(self, socket: ClientSocket) -> None:
+        self._socket = socket
+        self.requests: deque[Args] = deque()
+        """Parsed requests that have no reply yet, including those in flight."""
+        self._bytes = 0
+        """Approximate bytes of the requests that were last parsed."""
+        self.answered = 0
+        """Number of requests that have left the queue."""
+        self.stuck_move: tuple[Move, bytes] | None = None
+        """A move for which one of the requests has timed out, and the error for all others that need it."""
+        self.has_unparsed_subscribe = False
+        """Whether a SUBSCRIBE may be among the input that has not joined the queue yet."""
+
+        # The first request.
+        self.is_amid_pipeline = False
+        """Whether the request has arrived before the reply to the previous one."""
+        self.own_reply: bytes | None = None
+        """The proxy's error for this request, if it has sent `INVALID` to the leader in its place."""
+        self.blocked_at: float | None = None
+        """Time of `ProxyNetwork.now` at which the request was first sent, if it is a blocking command."""
+        self.held_at: float | None = None
+        """Time since which the request has waited for the subscriptions of other clients."""
+        self.stuck_at: float | None = None
+        """Time since which the request has waited for a leader that serves it."""
+        self.waiting_choice: RoutingChoice | None = None
+        """Backend for whose link the request has last had to wait."""
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the client waits for the reply to a blocking command."""
+        return self.blocked_at is not None
+
+    @property
+    def memory(self) -> int:
+        """Approximate bytes of the requests."""
+        return self._bytes if self.requests else 0
+
+    def refill(self) -> None:
+        """Parse the next chunk of input into the empty queue."""
+        socket = self._socket
+        unparsed_before = socket.unparsed_bytes
+        requests = socket.parse()
+        if not requests:  # only a part of a request has arrived, so its deadline has not begun
+            self.stuck_at = None
+        if self.has_unparsed_subscribe:
+            self.has_unparsed_subscribe = socket.has_input or not socket.parser.idle
+        self.requests += requests
+        self.stuck_move = None
+        self._bytes = unparsed_before - socket.unparsed_bytes
+
+    def rest(self) -> None:
+        """Forget what was true only of earlier requests, now that the client has no further input."""
+        self.stuck_move = None
+        self._bytes = 0
+
+    def remove(self, count: int) -> None:
+        """Remove the first `count` requests, which have their replies. The next one starts afresh."""
+        requests = self.requests
+        self.answered += count
+        if count == len(requests):
+            requests.clear()
+            self.is_amid_pipeline = self._socket.input_bytes > 0
+        else:
+            self.is_amid_pipeline = True
+            for _ in range(count):
+                requests.popleft()
+        self.blocked_at = None
+        self.held_at = None
+        self.stuck_at = None
+        self.waiting_choice = None

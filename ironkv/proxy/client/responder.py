@@ -1,0 +1,176 @@
+"""Responder: gives the first requests of a client's queue their replies, and follows the connection state.
+
+A reply may come from the leader, from the replies that the cluster has kept, or from the proxy itself. All
+three pass through `Responder.answer`, so each has the same effect on the state. Only replies that cannot
+change the state are passed on without a look.
+"""
+
+from __future__ import annotations
+
+from ironkv.proxy import replies
+from ironkv.proxy.client.client_context import ClientContext, ClientPart
+from ironkv.proxy.client.invalidations import Invalidations
+from ironkv.proxy.replies import ERROR, LINK_LOST, OK
+from ironkv.proxy.requests import (
+    READS,
+    WRITES,
+    command_of,
+)
+from ironkv.request_rules.refusals import Consequence
+from ironkv.state.commands.table import Args, Command
+
+
+class Responder(ClientPart):
+    """Receiver of the replies to one client's requests. Implements `GroupReceiver`."""
+
+    __slots__ = ("_invalidations",)
+
+    def __init__(self, client: ClientContext, invalidations: Invalidations) -> None:
+        super().__init__(client)
+        self._invalidations = invalidations
+
+    # -- replies of a node
+
+    def on_plain_replies(self, data: bytes, count: int) -> None:
+        socket = self._socket
+        self.remove(count)
+        socket.write_at_once(data)
+        if self._requests or socket.is_slow or not self._client.is_at_rest:
+            socket.owner.advance()
+
+    def on_reply(self, wire: bytes) -> None:
+        error = self._queue.own_reply
+        if error is None:
+            self.answer(wire)
+            return
+        self._queue.own_reply = None
+        consequence = self._state.consequence(self._requests[0], error)
+        self.answer(error)
+        if consequence in (Consequence.FAIL_WATCH, Consequence.END_TRANSACTION):
+            # The leader has only seen `INVALID`. A new link gets the true state.
+            self._backends.current.drop_link()
+
+    def takes_parts(self) -> bool:
+        """Return False if the proxy may have to read, change or drop the next reply, and needs it whole."""
+        state = self._state
+        if state.reply_mode != b"ON" or self._subscriptions.come_as_arrays:
+            return False
+        if state.transaction is not None and state.transaction.changes_connection:
+            return False
+        command = command_of(self._requests[0])
+        return command is not None and not command.shows_role
+
+    def on_part(self, data: bytes, *, is_last: bool) -> None:
+        if is_last:
+            args = self._requests[0]
+            self._observe(command_of(args), args, b"*")  # the state only needs to know that it is no error
+            self.remove(1)
+        self._socket.write_part(data, is_last=is_last)
+
+    def on_kept(self, kept: list[bytes | None], unknown: bytes = LINK_LOST) -> None:
+        for wire in kept:
+            if self._socket.closing:
+                break
+            if wire is None:
+                self._proxy.statistics.unknown_replies += 1
+                if self._backends.current.closes_if_unknown:
+                    self._socket.close()
+                else:
+                    self._fail(unknown)
+                continue
+            transaction = self._state.transaction
+            self.answer(wire)
+            if transaction is not None and transaction.changes_connection and replies.lacks_items(wire):
+                # If an AUTH in the transaction may or may not have succeeded, the proxy cannot know as which
+                # user the next requests should run.
+                self._socket.give_up(
+                    "the outcome of a command such as AUTH or SELECT inside a transaction is unknown"
+                )
+        self._socket.flush()
+
+    def pass_on(self, wires: list[bytes]) -> None:
+        """Answer the first requests with the replies that a wave has put in order."""
+        assert self._client.wave is not None
+        if self._client.wave.is_for_all or not self._client.passes_unseen:
+            for wire in wires:
+                if not self._socket.closing:
+                    self.answer(wire)
+        else:
+            self.remove(len(wires))
+            self._socket.write(b"".join(wires))
+
+    # -- replies of the proxy
+
+    def refuse(self, count: int, error: bytes) -> None:
+        """Answer the first `count` requests with an error which says that they have not happened."""
+        for _ in range(count):
+            if self._socket.closing:
+                break
+            self._proxy.statistics.refused_requests += 1
+            self._fail(error)
+
+    def _fail(self, error: bytes) -> None:
+        """Answer the first request without a node, or close the client if it cannot continue after that."""
+        args = self._requests[0]
+        wire = self._state.answer_alone(args, error)
+        if wire[0] != ERROR or self._state.consequence(args, wire) is not Consequence.CLOSE:
+            self.answer(wire)
+            return
+        if replies.is_unknown(error):
+            last = error
+        else:
+            # The requests behind a refused one have not happened either. Say so, because a client must
+            # otherwise treat each request without a reply as unknown.
+            last = error * len(self._requests)
+        reason = f"a command that changes the connection, such as SELECT, failed: {replies.text_of(error)}"
+        self._socket.give_up(reason, last)
+
+    # -- the effect of a reply
+
+    def answer(self, wire: bytes) -> None:
+        """Give the first request its reply, whether that is new, kept, or made by the proxy."""
+        args = self._requests[0]
+        consequence = Consequence.NOTHING
+        command = None
+        if self._state.transaction is not None or not (args[0] in READS or args[0] in WRITES):
+            command = command_of(args)
+            if command is not None and command.shows_role:
+                wire = replies.as_standalone(command, wire)
+            consequence = self._observe(command, args, wire)
+            if command is not None and command.name == "WATCH" and wire[0] != ERROR:
+                wire = OK  # the leader has added its position in the log, which only the proxy needs
+        self.remove(1)
+        if self._state.wants_reply():
+            self._socket.write(wire)
+        if consequence is Consequence.CLOSE:
+            # A node that has refused the request closes the link, too. But during a change of leader, that
+            # would look like any other failover, and the proxy would send the later requests again.
+            self._socket.close()
+        elif command is not None and command.name == "RESET" and not self._state.is_logged_in:
+            # RESET has logged the client in if the default user has lost its password since this link was
+            # restored. The reply does not tell, but the restoring of a new link does.
+            self._backends.current.drop_link()
+
+    def _observe(self, command: Command | None, args: Args, wire: bytes) -> Consequence:
+        """Update the connection state, and all that depends on it, from a request and its reply."""
+        changes = self._state.changes
+        consequence = self._state.observe(command, args, wire)
+        self._backends.note_transaction(self._backends.current.shard)
+        if self._state.changes != changes:
+            self._backends.followed = 0
+        self._socket.set_trusted(self._state.is_logged_in)
+        target = self._invalidations.target()
+        if target is not None and target is not self._client.served:
+            target.become_target()
+        if command is not None:
+            if command.changes_subscriptions:  # a reply in place of confirmations is an error
+                self._subscriptions.abandon()
+            elif command.name == "RESET" and wire[0] != ERROR:
+                self._subscriptions.clear()
+        return consequence
+
+    def remove(self, count: int) -> None:
+        """Remove the first `count` requests from the queue, because they have their replies."""
+        self._queue.remove(count)
+        if self._client.wave is None:
+            self._backends.current.answered(count)

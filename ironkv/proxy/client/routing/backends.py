@@ -1,0 +1,164 @@
+"""Backends: the backend of one client at each shard that it uses, and the shard of its transaction.
+
+Links are opened on first use. Each gets the client's connection state when it is restored, so after a change
+of that state the proxy just closes the other links. A watch and an open transaction exist only on the link to
+one shard, to which they are *bound*.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from ironkv.proxy.client.backend import READY, Backend, BackendOwner, GroupReceiver
+from ironkv.proxy.client.connection_state import ConnectionState
+from ironkv.proxy.client.link_setup import restore_request
+from ironkv.proxy.cluster.shard import ProxyShard
+from ironkv.proxy.core import ProxyCore
+from ironkv.proxy.replies import ERROR
+
+
+class ClientBackends:
+    """All backends of one client."""
+
+    __slots__ = (
+        "_by_shard", "_owner", "_proxy", "_state", "_state_changes", "are_paused", "bound", "current",
+        "followed", "receiver",
+    )  # fmt: skip
+
+    _owner: BackendOwner
+    receiver: GroupReceiver
+    """Receiver of all replies, except while a wave uses a backend."""
+    current: Backend
+    """Backend of the present request group, or of the last one."""
+
+    def __init__(self, proxy: ProxyCore, state: ConnectionState) -> None:
+        """Create an empty set of backends. `begin` must follow."""
+        self._proxy = proxy
+        self._state = state
+        self.followed = 0
+        """`KnownShards.generation` for which the client has all the links that it needs, or else 0."""
+        self._by_shard: dict[ProxyShard, Backend] = {}
+        self._state_changes = 0
+        """`ConnectionState.changes` that all links have."""
+        self.bound: ProxyShard | None = None
+        """Shard whose link has the watch and the open transaction; None if the client has neither."""
+        self.are_paused = False
+
+    def begin(self, owner: BackendOwner, receiver: GroupReceiver) -> None:
+        """Name the owner and the receiver of all backends, and create the backend at the first shard."""
+        self._owner = owner
+        self.receiver = receiver
+        self.current = self.at(self._proxy.shards.first)
+
+    def __iter__(self) -> Iterator[Backend]:
+        return iter([*self._by_shard.values()])
+
+    def at(self, shard: ProxyShard) -> Backend:
+        """Return the backend at a shard. A new one has no link yet."""
+        backend = self._by_shard.get(shard)
+        if backend is None:
+            backend = Backend(self._proxy, shard, self._owner, self.receiver)
+            self._by_shard[shard] = backend
+        return backend
+
+    def ready_at(self, shard: ProxyShard | None) -> Backend | None:
+        """Return the backend at a shard if a request could be sent to it now, else None."""
+        if shard is None:
+            return None
+        backend = self._by_shard.get(shard)
+        if backend is None or backend.stage is not READY:
+            return None
+        return backend
+
+    @property
+    def memory(self) -> int:
+        """Approximate bytes in the buffers of all links."""
+        return sum(backend.link.memory for backend in self._by_shard.values() if backend.link is not None)
+
+    def pause(self) -> None:
+        """Stop reading replies and messages, because the application does not read."""
+        for backend in self._by_shard.values():
+            self.pause_one(backend)
+
+    def pause_one(self, backend: Backend) -> None:
+        if backend.link is not None and backend.stage is READY:
+            self.are_paused = True
+            backend.link.pause()
+
+    def resume(self) -> None:
+        self.are_paused = False
+        for backend in self._by_shard.values():
+            if backend.link is not None:
+                backend.link.resume()
+
+    def close(self) -> None:
+        for backend in self._by_shard.values():
+            backend.close()
+
+    def remove(self, backend: Backend) -> None:
+        """Close a backend without an open request group, because its shard has left the map."""
+        backend.drop_link()
+        backend.close()
+        del self._by_shard[backend.shard]
+
+    def drop_outdated(self) -> None:
+        """Close the other links if the connection state has changed on the link of `current`."""
+        changes = self._state.changes
+        if changes != self._state_changes:
+            self._state_changes = changes
+            for backend in self:
+                if backend is not self.current:
+                    backend.drop_link()
+
+    # -- the transaction
+
+    def note_transaction(self, shard: ProxyShard) -> None:
+        """Bind a watch or a transaction that has just begun at this shard, or release one that is over."""
+        if not self._state.is_bound:
+            self.bound = None
+        elif self.bound is None:
+            self.bound = shard
+
+    @property
+    def has_bound_slot_left(self) -> bool:
+        """Whether the newest map gives the slot of the watch or transaction to another shard than `bound`."""
+        slot = self._state.bound_slot
+        return slot is not None and self._proxy.shards.table.owners[slot] is not self.bound
+
+    def follow_bound_slot(self, planned: ProxyShard | None = None) -> None:
+        """Take the watch and the transaction to the shard that they need now. No request group may be open.
+
+        That is the owner of their slot. A transaction that has named no key yet goes along with the next
+        requests, to the shard that is `planned` for them.
+        """
+        former = self.bound
+        if former is None:
+            return
+        state = self._state
+        target = planned or former
+        if state.bound_slot is not None:
+            target = self._proxy.shards.table.owners[state.bound_slot]
+        if target is former:
+            return
+        self.bound = target
+        state.lose_watch()  # the new shard cannot tell whether a watched key has changed
+        # A client that does not pipeline comes here in most transactions, with its first key. So that case
+        # keeps the links. In any other, new links simply get the right state. For example, the DISCARD would
+        # make the former link forget a refused WATCH, and the transaction may come back to that link.
+        keeps_links = state.bound_slot is None and not state.has_refused_watch
+        for backend, request in (
+            (self._by_shard.get(former), [b"DISCARD"]),
+            (self._by_shard.get(target), restore_request(state.transaction_requests())),
+        ):
+            if backend is None:
+                continue
+            if keeps_links and backend.stage is READY:
+                backend.ask(request, partial(_drop_after_error, backend))
+            else:
+                backend.drop_link()
+
+
+def _drop_after_error(backend: Backend, wire: bytes) -> None:
+    if wire[0] == ERROR:
+        backend.drop_link()

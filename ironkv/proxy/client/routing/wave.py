@@ -1,0 +1,381 @@
+"""Wave: requests of one client that are in flight at several shards, and whose replies must keep their order.
+
+Each shard gets a *share* of the wave, which its backend sends as a request group. If the link fails, the
+group is resumed at the shard to which it was sent, whoever owns the slots now. Only what has not taken effect
+there is routed again. All open requests for one slot are in one share and move on together, so they keep
+their order.
+
+A request for all shards is a wave of its own, and is never routed again. Each shard runs it only under the
+map by which the wave was planned. If the proxy gets a newer map first, the client plans the wave anew.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol
+
+from ironkv.proxy.client import client_socket
+from ironkv.proxy.client.attempts import is_read
+from ironkv.proxy.client.backend import READY, Backend
+from ironkv.proxy.client.client_socket import ClientSocket
+from ironkv.proxy.client.routing.backends import ClientBackends
+from ironkv.proxy.client.routing.gathered_reply import GatheredReply
+from ironkv.proxy.client.routing.router import Piece, WavePlan, divide
+from ironkv.proxy.cluster.link import encode
+from ironkv.proxy.cluster.routing_table import RoutingTable, is_part_of
+from ironkv.proxy.cluster.shard import ProxyShard
+from ironkv.proxy.core import ProxyCore
+from ironkv.proxy.replies import LINK_LOST, TIMED_OUT
+from ironkv.proxy.requests import command_of, plan_group
+from ironkv.request_rules.retry_limit import NOT_REPEATED
+from ironkv.resp.spans import split_counted
+from ironkv.state.commands.table import LOCAL, Args
+
+
+class WaveOwner(Protocol):
+    """Client of a wave. The requests stay in its queue until their replies are passed on."""
+
+    @property
+    def socket(self) -> ClientSocket:
+        """Connection to the application."""
+
+    def advance(self) -> None:
+        """Call `Wave.advance`, and go on with the next requests if the wave is over."""
+
+    def pass_on(self, wires: list[bytes]) -> None:
+        """Answer the first requests of the queue."""
+
+    def log_withheld(self, requests: list[Args]) -> None:
+        """Log that these requests are not sent to a further leader."""
+
+    def wait_for_tick(self) -> None:
+        """Have `Wave.advance` called at the next tick."""
+
+
+class _Share:
+    """The open pieces of a wave at one shard. Implements `GroupReceiver`."""
+
+    __slots__ = ("_wave", "backend", "last_answered", "pieces", "routed_by", "stuck_at")
+
+    def __init__(self, wave: Wave, backend: Backend, routed_by: RoutingTable) -> None:
+        self._wave = wave
+        self.backend = backend
+        self.pieces: list[Piece] = []
+        """Pieces without a reply, including those in flight."""
+        self.routed_by = routed_by
+        """Oldest map by which one of the pieces has come here."""
+        self.stuck_at: float | None = None
+        """Time since which the pieces have waited for a leader that serves them, here or at another shard."""
+        self.last_answered = -1
+        """Highest position for which this shard has replied."""
+
+    def answer(self, wires: Sequence[bytes]) -> None:
+        """Give the first pieces their replies."""
+        if not wires:
+            return
+        answered = self.pieces[: len(wires)]
+        del self.pieces[: len(wires)]
+        self.stuck_at = None
+        self.last_answered = max(self.last_answered, max(answered)[0])
+        self.backend.answered(len(wires))
+        self._wave.keep(self.backend.shard, answered, wires)
+
+    def on_reply(self, wire: bytes) -> None:
+        self.answer([wire])
+
+    def on_plain_replies(self, data: bytes, count: int) -> None:
+        self.answer(split_counted(data, count))
+        self._wave.owner.advance()
+
+    def on_kept(self, kept: list[bytes | None], unknown: bytes = LINK_LOST) -> None:
+        self._wave.proxy.statistics.unknown_replies += kept.count(None)
+        if None in kept and self.backend.closes_if_unknown:
+            self._wave.owner.socket.close()
+        else:
+            self.answer([wire or unknown for wire in kept])
+
+    def takes_parts(self) -> bool:
+        return False
+
+    def on_part(self, data: bytes, *, is_last: bool) -> None:
+        raise AssertionError("a wave takes only whole replies")
+
+
+class Wave:
+    """One wave that spans shards."""
+
+    __slots__ = (
+        "_backends", "_gathered", "_head", "_messages", "_needed_label", "_replies", "_shares", "began_at",
+        "is_for_all", "memory", "owner", "proxy",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        proxy: ProxyCore,
+        owner: WaveOwner,
+        backends: ClientBackends,
+        plan: WavePlan,
+        stuck_at: float | None,
+    ) -> None:
+        """Prepare a plan that the newest map has produced. `advance` sends it.
+
+        `stuck_at` is the time since which the first request has waited for a leader, or None.
+        """
+        self.proxy = proxy
+        self.owner = owner
+        self._backends = backends
+        self._shares: dict[ProxyShard, _Share] = {}
+        self._replies: list[bytes | None] = [None] * plan.size
+        """Reply for each position; None while it is missing, and empty once it is passed on."""
+        self._head = 0
+        """Position of the first request whose reply the client does not have."""
+        self._gathered: dict[int, GatheredReply] = {}
+        self._messages: list[tuple[int, bytes]] = []
+        """(Position of the reply that it must follow, message) of each message that waits."""
+        self.began_at = proxy.network.now()
+        self.is_for_all = plan.is_for_all
+        """Whether the wave is one request for all shards."""
+        self._needed_label = b""
+        """Label of the map under which all shards must run that request; empty if any will do."""
+        self.memory = 0
+        """Approximate bytes of the replies and messages that wait."""
+        if plan.is_for_all:
+            command = command_of(plan.splits[0][1])
+            if command is not None and command.route is not LOCAL:  # only the others depend on the slots
+                self._needed_label = proxy.shards.table.label
+        self._add(plan, stuck_at)
+
+    def _add(self, plan: WavePlan, stuck_at: float | None) -> None:
+        """Give the shards the pieces that the newest map has assigned to them."""
+        table = self.proxy.shards.table
+        for position, args, count in plan.splits:
+            # A piece that is routed again may split further, and then stands for several.
+            self._gathered.setdefault(position, GatheredReply(args)).missing += count - 1
+        for shard, pieces in plan.pieces.items():
+            share = self._shares.get(shard)
+            if share is None:
+                share = _Share(self, self._backends.at(shard), table)
+                self._shares[shard] = share
+            elif not share.pieces:
+                share.backend = self._backends.at(shard)  # the shard may have left the map and come back
+                share.routed_by = table
+            share.backend.reply_to(share)
+            share.pieces += pieces
+            if share.stuck_at is None:
+                share.stuck_at = stuck_at
+
+    def uses(self, backend: Backend) -> bool:
+        """Return whether pieces wait for the shard of this backend."""
+        share = self._shares.get(backend.shard)
+        return share is not None and bool(share.pieces)
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether a shard has said that the request for all shards waits, as WAIT may do for ever."""
+        backends = (share.backend for share in self._shares.values())
+        return self.is_for_all and any(each.in_flight and not each.is_running for each in backends)
+
+    @property
+    def last_shard(self) -> ProxyShard:
+        """A shard that the wave has used, or the first shard if all of those have left the map."""
+        shards = self.proxy.shards.table.shards
+        for shard in self._shares:
+            if shard in shards:
+                return shard
+        return shards[0]
+
+    @property
+    def stuck_at(self) -> float | None:
+        """Earliest time since which a share has waited for a leader; None if none does."""
+        times = [share.stuck_at for share in self._shares.values() if share.stuck_at is not None]
+        return min(times) if times else None
+
+    def restart_deadline(self, backend: Backend | None = None) -> None:
+        """Let the failover timeout begin anew, for the share of one backend or for all."""
+        for share in self._shares.values():
+            if backend in (None, share.backend):
+                share.stuck_at = None
+
+    # -- sending
+
+    def advance(self) -> bool:
+        """Do whatever can be done next. Return whether the wave is over."""
+        while self._reroute_one():
+            pass
+        is_outdated = self._is_outdated()
+        for share in self._shares.values():
+            if self.owner.socket.closing:
+                return False
+            if share.pieces and not share.backend.in_flight and (share.backend.is_busy or not is_outdated):
+                self._continue(share)
+        self._pass_on_replies()
+        is_over = self._head == len(self._replies)
+        if is_outdated and not any(share.backend.is_busy for share in self._shares.values()):
+            is_over = True
+        if is_over:
+            self._end()
+        elif self.memory > client_socket.OUTPUT_MAX or self._backends.are_paused:
+            self._limit_memory()
+        return is_over
+
+    def _is_outdated(self) -> bool:
+        """Return whether a request for all shards must be planned anew."""
+        if not self.is_for_all:
+            return False
+        shards = self.proxy.shards
+        if self._needed_label:
+            return self._needed_label != shards.table.label
+        return any(share.pieces and shard not in shards.all for shard, share in self._shares.items())
+
+    def _reroute_one(self) -> bool:
+        """Route the pieces of one share by the newest map. Return False if no share needs that."""
+        table = self.proxy.shards.table
+        for shard, share in self._shares.items():
+            if share.routed_by is table or not share.pieces or self.is_for_all:
+                continue
+            if share.backend.is_busy:  # only this shard can tell which of the pieces have taken effect
+                continue
+            pieces = share.pieces
+            stuck_at = share.stuck_at
+            share.pieces = []
+            share.stuck_at = None  # the deadline goes with the pieces, until they have replies
+            plan = divide(pieces, table.owners)
+            if plan.pieces.keys() != {shard}:
+                share.backend.forget_attempts()
+            self._add(plan, stuck_at)
+            return True
+        return False
+
+    def _continue(self, share: _Share) -> None:
+        """Send the pieces of a share, get a link for them, or fail them."""
+        backend = share.backend
+        if backend.stage is READY and self._needed_label not in (b"", backend.map_label):
+            backend.drop_link()  # the shard compares its map with the label that the link was restored with
+        if backend.stage is not READY:
+            self._wait_for_link(share)
+            return
+        count = len(share.pieces)
+        if backend.attempts is not None:
+            count = self._withhold(share)
+        requests = [args for _, args in share.pieces[:count]]
+        if not requests:
+            return
+        size, recorded, _ = plan_group(requests)
+        del requests[size:]
+        if recorded and not backend.prepare_session():
+            self.owner.wait_for_tick()
+        elif recorded:
+            backend.send_recorded(encode(requests), size, recorded, unseen_from=1)
+        else:
+            backend.send(encode(requests), size, unseen_from=1)
+
+    def _wait_for_link(self, share: _Share) -> None:
+        proxy = self.proxy
+        backend = share.backend
+        if share.stuck_at is None:
+            share.stuck_at = proxy.now
+        if not backend.is_overdue(proxy.now - share.stuck_at):
+            self.owner.wait_for_tick()
+            backend.connect()
+            return
+        error = backend.reason_for_timeout()
+        move = proxy.shards.table.move_of(share.pieces[0][1]) if backend.is_refused_for_slot else None
+        backend.drop_link()
+        backend.abandon_group(TIMED_OUT)
+        count = len(share.pieces)
+        if move is not None:  # its hand-over is stuck, and the shard serves the other pieces
+            share.pieces.sort(key=lambda piece: not is_part_of(move, piece[1]))
+            count = sum(is_part_of(move, args) for _, args in share.pieces)
+            backend.forget_attempts()  # they are counted by position
+            self.owner.wait_for_tick()
+        self._refuse(share, count, error)
+
+    def _withhold(self, share: _Share) -> int:
+        """Refuse the first pieces if they must not be sent again. Return how many of the rest may be sent."""
+        backend = share.backend
+        is_half_closed = self.owner.socket.is_half_closed
+        while backend.attempts is not None:
+            requests = [args for _, args in share.pieces]
+            count, error = backend.withheld(is_abandoned_read=is_half_closed and is_read(requests[0], None))
+            if count:
+                if error is NOT_REPEATED:
+                    self.owner.log_withheld(requests[:count])
+                self._refuse(share, count, error.wire)
+            elif is_half_closed:  # cut the group before the next read, which must come here, too
+                return backend.attempts.before_next_read(requests) or len(requests)
+            else:
+                break
+        return len(share.pieces)
+
+    def _refuse(self, share: _Share, count: int, error: bytes) -> None:
+        self.proxy.statistics.refused_requests += count
+        share.answer([error] * count)
+
+    def _end(self) -> None:
+        for share in self._shares.values():
+            share.backend.forget_attempts()
+            share.backend.reply_to(self._backends.receiver)
+        for _, wire in self._messages:
+            self.owner.socket.push(wire)
+
+    def close(self) -> None:
+        """Release the shares of a wave that is over. They refer to the wave, and would be cyclic garbage."""
+        self._shares.clear()
+
+    # -- replies and messages
+
+    def keep(self, shard: ProxyShard, pieces: list[Piece], wires: Sequence[bytes]) -> None:
+        """Keep the replies of a shard until all earlier ones are passed on."""
+        replies = self._replies
+        gathered = self._gathered
+        self.memory += sum(map(len, wires))
+        for (position, args), wire in zip(pieces, wires, strict=True):
+            if position in gathered:
+                reply = gathered[position]
+                reply.add(args, wire, is_of_first=shard is self.proxy.shards.first)
+                if not reply.missing:
+                    replies[position] = gathered.pop(position).whole()
+            else:
+                replies[position] = wire
+
+    def push(self, wire: bytes, source: Backend | None) -> None:
+        """Pass on a message behind the replies that have come before it: from `source`, or from any shard.
+
+        If an invalidation overtook the reply that it concerns, the client would cache that reply for ever.
+        """
+        earlier = [each.last_answered for each in self._shares.values() if source in (None, each.backend)]
+        position = max(earlier, default=-1)
+        if position < self._head:
+            self.owner.socket.push(wire)
+        else:
+            self._messages.append((position, wire))
+            self.memory += len(wire)
+
+    def _pass_on_replies(self) -> None:
+        """Give the client all replies up to the first missing one, with the messages in their places."""
+        replies = self._replies
+        socket = self.owner.socket
+        while self._head < len(replies) and replies[self._head] is not None and not socket.closing:
+            head = self._head
+            end = replies.index(None, head) if None in replies else len(replies)
+            if self._messages:
+                end = min(end, 1 + min(position for position, _ in self._messages))
+            wires: list[bytes] = replies[head:end]  # type: ignore[assignment]
+            replies[head:end] = [b""] * len(wires)
+            self._head = end
+            self.memory = max(0, self.memory - sum(map(len, wires)))
+            self.owner.pass_on(wires)
+            if self._messages:
+                for position, wire in self._messages:
+                    if position < end:
+                        socket.push(wire)
+                self._messages = [each for each in self._messages if each[0] >= end]
+
+    def _limit_memory(self) -> None:
+        """Stop reading from the shards that are ahead, while too many replies wait for an earlier one."""
+        self._backends.resume()
+        if self.memory <= client_socket.OUTPUT_MAX:
+            return
+        for share in self._shares.values():
+            if share.backend.in_flight and min(share.pieces)[0] > self._head:
+                self._backends.pause_one(share.backend)

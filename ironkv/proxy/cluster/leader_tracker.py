@@ -1,0 +1,587 @@
+"""Leader tracker: finds the leader by polling every node with IRONKV LEADER, ten times a second.
+
+A node counts as the leader only if it says so itself, and no node knows a leader of a later term. The tracker
+polls all nodes all the time, and not just after an error. A leader that is frozen or cut off causes no error:
+its connections stay open and silent, and only the other nodes can tell that it has been replaced.
+
+The tracker starts with the addresses on the command line, the *seeds*, and learns the members from their
+answers. Any of these addresses may lead to a different server: 127.0.0.1 does from another machine, and the
+machine of a removed member may run a test restore. So the tracker serves one cluster, which it chooses when
+it starts, and an answer counts only if it has that cluster's id. Otherwise the proxy could write to a
+stranger's database. Another cluster is followed only if it has taken the known one's place, as after a
+restore in place.
+
+Only the tracker looks up the names of nodes. It gives the clients the IP address at which a node has shown
+the cluster's id, so they connect without DNS. Because of that id, the tracker itself can use the last known
+address of a name while DNS is down (`system.resolver`).
+
+With shards, each shard has a tracker. The seeds serve the first shard. The other trackers get their addresses
+from the map, and accept only nodes that name their shard.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from ironkv.proxy.cluster.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork
+from ironkv.proxy.replies import decode, text_of
+from ironkv.system.failures import reason_of
+
+log = logging.getLogger(__name__)
+
+POLL_EVERY_S: Final = 0.1
+"""Seconds between two polls while the leader is known. Without a leader, each tick polls."""
+SILENT_S: Final = 2.0
+"""Seconds without an answer after which the connection to a node is replaced, unless the node is slow."""
+SILENT_MAX_S: Final = 8.0
+"""Maximum seconds that a poll waits for a slow node (`next_timeout_s`)."""
+REDIAL_S: Final = 0.2
+"""Minimum seconds between two attempts to connect to a node."""
+STRANGER_S: Final = 1.0
+"""Seconds after which a connection to a stranger is replaced, because the name may lead elsewhere by now."""
+CHOICE_WAIT_S: Final = 0.5
+"""Seconds for which the first choice of the cluster waits for silent seeds, which may name another one."""
+
+_STARTING: Final = "is still loading, or has not joined its cluster yet"
+_OTHER_CLUSTER: Final = "belongs to another cluster (to switch to that cluster, restart the proxy)"
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class KnownLeader:
+    """Leader as the tracker knows it.
+
+    The tracker makes a new object whenever it has lost the leader, even if it then finds the same node in the
+    same term. So an identical object means unbroken contact, on which `Backend.connect` relies.
+    """
+
+    address: NodeAddress
+    id: str
+    term: int
+
+
+class MapReport(NamedTuple):
+    """What a node says about shards (`modules.shards.node.map_report`)."""
+
+    cluster: int
+    """Id of the node's own cluster, which is one shard."""
+    applied: int = 0
+    """Index of the node's last applied entry; 0 if the node says nothing about shards."""
+    shard: bytes = b""
+    """Fingerprint of the node's shard; empty in a cluster without shards."""
+    encoded_map: bytes = b""
+    """Empty unless the node's map is news to the proxy."""
+    is_first: bool = True
+    """Whether the node belongs to the first shard, or to a cluster without shards."""
+
+
+class SubscriberLimit(NamedTuple):
+    """A node's `client-output-buffer-limit` of the class `pubsub`, in bytes of unsent output; 0 for no limit.
+
+    The defaults stand in for nodes of version 0.6.0, which do not report the setting.
+    """
+
+    hard: int = 32 << 20
+    soft: int = 0
+    """Bytes that a subscriber may exceed for at most `soft_s` seconds without a break."""
+    soft_s: int = 0
+
+
+class _PollAnswer(NamedTuple):
+    """Reply of one node to IRONKV LEADER."""
+
+    term: int
+    leader: str
+    """Id of the node that leads in the opinion of this one; empty if it knows none."""
+    node: str
+    """Id of the node that has answered."""
+    members: list[NodeAddress]
+    cluster: int
+    """Id of the node's cluster; 0 while the node is loading or new."""
+    transferred: list[int]
+    """Recent terms that ended with a leadership transfer."""
+    map_report: MapReport
+    subscriber_limit: SubscriberLimit
+    closes_if_unknown: bool
+
+    @property
+    def names_cluster(self) -> bool:
+        """Whether `cluster` is final. A standalone node keeps the id 0."""
+        return bool(self.cluster) or (self.leader == self.node and len(self.members) <= 1)
+
+
+def _parse(wire: bytes) -> _PollAnswer | None:
+    """Return the answer in a reply; None if the reply is an error, or comes from another kind of server."""
+    try:
+        term, leader, node, _, members, cluster, transferred, of_shards, *later = decode(wire)
+        addresses = [NodeAddress(host.decode(), int(port), name.decode()) for name, host, port, *_ in members]
+        applied, shard, encoded_map, is_first, *_ = of_shards
+        return _PollAnswer(
+            int(term),
+            leader.decode(),
+            node.decode(),
+            addresses,
+            int(cluster, 16),
+            [int(each) for each in transferred],
+            MapReport(int(cluster, 16), int(applied), shard, encoded_map, bool(is_first)),
+            SubscriberLimit(*map(int, later[0][:3])) if later else SubscriberLimit(),
+            later[1:2] == [1],
+        )
+    except (TypeError, ValueError, AttributeError):
+        return None
+
+
+def next_timeout_s(waited_s: float) -> float:
+    """Return the timeout of a poll, if the previous one was answered or given up after `waited_s`.
+
+    An overloaded node needs several times as long for a new TLS connection as for a reply. With a fixed
+    timeout, it would miss every poll after the first late one, and spend its time on handshakes.
+    """
+    return min(max(4 * waited_s, SILENT_S), SILENT_MAX_S)
+
+
+class _PolledNode(LinkOwner):
+    """One address that the tracker polls, with its connection and its last answer."""
+
+    def __init__(self, tracker: LeaderTracker, address: NodeAddress) -> None:
+        self._tracker = tracker
+        self.address = address
+        self.answer: _PollAnswer | None = None
+        """Last valid answer on the present connection."""
+        self.answered_poll = 0
+        """Number of the last poll that has got a valid answer; 0 if none ever has."""
+        self.problem = ""
+        """Why the last poll has failed; empty if it has not."""
+        self.named_cluster: int | None = None
+        """Id of the cluster that answers here now, whether or not it is the tracker's."""
+        self.last_report: MapReport | None = None
+        """What the last answer that has named a cluster says of it. It outlasts the connection."""
+        self.place_of = ""
+        """Id of the present member that has last answered here; empty if none has."""
+        self._link: NodeLink | None = None
+        self._opened_at = 0.0
+        self._awaits_answer = False
+        self._polled_at = -REDIAL_S
+        self._timeout_s = SILENT_S
+
+    @property
+    def is_seed(self) -> bool:
+        """Whether the address is a seed without an id, behind which any node may answer."""
+        return not self.address.node
+
+    @property
+    def connected_address(self) -> NodeAddress:
+        """`address` with the IP address of the present connection, if the host is a name."""
+        if self._link is None or not self._link.ip:
+            return self.address
+        return self.address._replace(ip=self._link.ip)
+
+    @property
+    def is_address_stale(self) -> bool:
+        """Whether the present connection was made to an address that DNS had not confirmed."""
+        return self._link is not None and self._link.is_stale
+
+    @property
+    def failure(self) -> str:
+        """`problem` as a text for the failure log; empty if there is none, or if the node is starting."""
+        if self.problem in ("", _STARTING):
+            return ""
+        return f"cannot connect to {self.address}: {self.problem}"
+
+    def poll(self, number: int, session: bytes, report: bytes, map_label: bytes) -> None:
+        """Send a poll, unless the previous one is still open or it is too early to connect again."""
+        now = self._tracker.now
+        waited_s = now - self._polled_at
+        if self._awaits_answer:
+            if waited_s >= self._timeout_s:
+                self._timeout_s = next_timeout_s(waited_s)
+                assert self._link is not None
+                self._link.time_out()
+            return
+        if self._link is None:
+            if waited_s < REDIAL_S:
+                return
+            self._link = self._connect()
+        elif self._link.ip and self.answer is None and now - self._opened_at >= STRANGER_S:
+            self.close()
+            self._link = self._connect()
+        self._awaits_answer = True
+        self._polled_at = now
+        request = [b"IRONKV", b"LEADER", session, report, map_label]
+        self._link.ask(request, lambda wire: self._on_reply_to_poll(number, wire))
+
+    def _connect(self) -> NodeLink:
+        tracker = self._tracker
+        self._opened_at = tracker.now
+        return NodeLink(tracker.network, self.address, self, accepts_stale=tracker.knows_id)
+
+    def _on_reply_to_poll(self, number: int, wire: bytes) -> None:
+        self._awaits_answer = False
+        self._timeout_s = next_timeout_s(self._tracker.now - self._polled_at)
+        answer = _parse(wire)
+        if answer is None:
+            # An error, such as a rate limit, says nothing about the node's role. Keep the last answer.
+            # A Redis server at this address quotes the poll, including the secret id of the session. The
+            # problem is shown to clients that have not logged in, so it must not contain that quote.
+            self.problem = text_of(wire).partition(", with args beginning with")[0]
+            self._tracker.note_alive(self.connected_address)
+            return
+        was_answering = self.answer is not None
+        self.answer = None
+        self.named_cluster = None
+        self.problem = self._objection(answer)
+        if not self.problem:
+            self._tracker.on_map_report(answer.map_report)
+            self.answer = answer
+            self.answered_poll = number
+            self.place_of = answer.node
+        failures = self._tracker.network.failures
+        if self.failure:
+            if not self.is_seed and self._tracker.knows_id:  # a seed may well lead to another shard
+                failures.add(str(self.address), self.failure)
+        elif not was_answering:  # the node was down or cut off, which explains the earlier failures
+            failures.clear(str(self.address))
+        self._tracker.choose_leader(self)
+
+    def _objection(self, answer: _PollAnswer) -> str:
+        """Return why an answer does not count, or "" if it does. The tracker learns what it can from it."""
+        tracker = self._tracker
+        stranger = (
+            f"another server answers in place of {self.address.node}, which the proxy expects at this address"
+        )
+        if not self.is_seed and answer.node != self.address.node:
+            return stranger
+        if tracker.shard_key:  # a restored shard has another cluster id, but the same fingerprint
+            if answer.map_report.shard == tracker.shard_key:
+                return ""
+            # A node that restarts learns its shard from its snapshot or its log.
+            return stranger if answer.map_report.shard or answer.leader else _STARTING
+        if answer.names_cluster:
+            self.last_report = answer.map_report
+        if not answer.map_report.is_first:
+            tracker.on_other_shard(answer.map_report)
+            return "does not belong to the first shard"
+        if answer.names_cluster:
+            self.named_cluster = answer.cluster
+        tracker.choose_cluster(answer)
+        if self.named_cluster is None:
+            return _STARTING
+        if tracker.cluster is None:
+            return f"belongs to cluster {answer.cluster:016x}, but the proxy needs nodes of a single cluster"
+        if answer.cluster != tracker.cluster:
+            return _OTHER_CLUSTER
+        return ""
+
+    def describe(self) -> str:
+        """Return why this node is not the proxy's leader, for the log."""
+        if self.problem:
+            return self.problem
+        is_late = self._awaits_answer and self._tracker.now - self._polled_at > POLL_EVERY_S
+        if self.answer is None or is_late:
+            return "no answer"
+        return "is not the leader"
+
+    def on_lost(self, error: Exception | None) -> None:
+        failure = "" if self._link is None else self._link.failure
+        self.close()
+        if failure:
+            self.problem = failure
+        elif error is not None:
+            self.problem = reason_of(error)
+        elif not self.problem:  # an error reply just before the end says more than this
+            self.problem = "connection closed"
+        self._tracker.choose_leader(self)
+
+    def close(self) -> None:
+        if self._link is not None:
+            self._link.abort()
+        self._link = None
+        self.answer = None
+        self.named_cluster = None
+        self._awaits_answer = False
+
+
+class LeaderTracker:
+    """Search for the leader among the seeds and all members that they name."""
+
+    def __init__(
+        self,
+        network: ProxyNetwork,
+        seeds: Iterable[NodeAddress],
+        shard_key: bytes,
+        on_confirmed: Callable[[], None],
+        on_map_report: Callable[[MapReport], None],
+    ) -> None:
+        """Call `on_confirmed` after each answer of the leader. Polling begins with the first `tick`."""
+        self.network = network
+        self.shard_key = shard_key
+        """Fingerprint of the shard whose leader is wanted; empty for the first shard."""
+        self.on_map_report = on_map_report
+        self.now = 0.0
+        """Time of the last tick."""
+        self.cluster: int | None = None
+        """Id of the cluster that the tracker serves; None until it is chosen, and with a `shard_key`."""
+        self.leader: KnownLeader | None = None
+        self.heard_at = 0.0
+        """Time at which any leader last replied."""
+        self.confirmed_poll = 0
+        """Number of the last poll that the leader has answered."""
+        self.subscriber_limit = SubscriberLimit()
+        """Limit that the leader last reported. CONFIG SET through the proxy changes the leader's value."""
+        self.closes_if_unknown = False
+        """Whether the last leader had `server.on_unknown_outcome = "close"`. Version 0.7.0 does not tell."""
+        self._member_ids: set[str] = set()
+        """Ids of the members, as the leader last listed them."""
+        self._on_confirmed = on_confirmed
+        self._seeds = set(seeds)
+        self._polled = {address: _PolledNode(self, address) for address in seeds}
+        self._last_poll = 0
+        """Number of the last poll that was sent."""
+        self._requested_poll = 0
+        """Number that `request_poll` last returned."""
+        self._polled_at = -POLL_EVERY_S
+        self._first_polled_at = 0.0
+
+    # -- what the proxy asks
+
+    @property
+    def knows_id(self) -> bool:
+        """Whether an id tells the tracker's nodes from strangers. A standalone node has none."""
+        return bool(self.cluster or self.shard_key)
+
+    def request_poll(self) -> int:
+        """Poll at the next tick, and return the number of that poll.
+
+        Once `confirmed_poll` has reached this number, the leader has answered a poll that was sent after this
+        call. An answer that was already under way would not show that the leader is still alive.
+        """
+        self._requested_poll = self._last_poll + 1
+        return self._requested_poll
+
+    def nodes(self) -> dict[str, NodeAddress]:
+        """Return the address of each member that answers, by the member's id."""
+        addresses = {}
+        # Seeds come first, so that a member's own address replaces that of a seed.
+        for polled in sorted(self._polled.values(), key=lambda each: not each.is_seed):
+            answer = polled.answer
+            if answer is not None and not self.is_removed(answer.node):
+                addresses[answer.node] = polled.connected_address
+        return addresses
+
+    def applied_indexes(self) -> dict[str, int]:
+        """Return the index of the last applied entry of each member that answers; 0 while it is loading."""
+        return {
+            answer.node: answer.map_report.applied
+            for _, answer in self._answers()
+            if not self.is_removed(answer.node)
+        }
+
+    def transferred_terms(self) -> set[int]:
+        """Return the recent terms that ended with a leadership transfer, as far as any node knows."""
+        return {term for _, answer in self._answers() for term in answer.transferred}
+
+    def is_removed(self, node: str) -> bool:
+        """Return whether a node is no longer a member. It may still answer, but the log does not reach it."""
+        return bool(self._member_ids) and node not in self._member_ids
+
+    def begin_at(self, now: float) -> None:
+        """Count the silence of a shard from the time at which the proxy has learned of it."""
+        self.now = now
+        self.heard_at = now
+
+    def suggest(self, members: Iterable[NodeAddress]) -> None:
+        """Begin to poll the members that the map or a node lists."""
+        for address in members:
+            if address.host and address.port and address not in self._polled:
+                self._polled[address] = _PolledNode(self, address)
+
+    def problems(self) -> str:
+        """Return what each node says, for the log line about a missing leader."""
+        texts = {str(polled.address): polled.describe() for polled in self._polled.values()}
+        return "; ".join(f"{address}: {text}" for address, text in texts.items())
+
+    def addresses(self) -> set[str]:
+        """Return all addresses that are polled, as `HOST:PORT`."""
+        return {str(address) for address in self._polled}
+
+    def hosts(self) -> set[str]:
+        """Return the host name or IP address of every node that is polled."""
+        return {address.host for address in self._polled}
+
+    def failures(self) -> dict[str, str]:
+        """Return why the proxy cannot connect to members, by their ids. The leader comes first.
+
+        A member counts if it does not answer the polls, or if it does and the links of clients fail.
+        """
+        reached = self.nodes()
+        recent = self.network.failures.recent()
+        found = {node: recent[str(where)].text for node, where in reached.items() if str(where) in recent}
+        for address, polled in self._polled.items():
+            node = address.node or polled.place_of  # a standalone node is known only as a seed
+            if node and node not in reached and polled.failure:
+                found[node] = polled.failure
+        leader = self.named_leader()
+        return dict(sorted(found.items(), key=lambda each: each[0] != leader))
+
+    def named_leader(self) -> str:
+        """Return the id of the leader according to the nodes that answer; empty if they know none."""
+        _, leader = max(((answer.term, answer.leader) for _, answer in self._answers()), default=(0, ""))
+        return leader
+
+    def tick(self, now: float, session: bytes, describe: Callable[[], bytes], map_label: bytes) -> None:
+        """Poll all nodes if it is time.
+
+        The poll also keeps the `session` of an idle proxy from expiring, and carries the report that
+        `describe` returns. `map_label` names the map that the proxy has.
+        """
+        self.now = now
+        is_sure = self.leader is not None and self.confirmed_poll >= self._requested_poll
+        if is_sure and now - self._polled_at < POLL_EVERY_S:
+            return
+        if not self._last_poll:
+            self._first_polled_at = now
+        self._last_poll += 1
+        self._polled_at = now
+        report = describe()
+        for polled in [*self._polled.values()]:
+            polled.poll(self._last_poll, session, report, map_label)
+
+    def close(self) -> None:
+        for polled in self._polled.values():
+            polled.close()
+
+    # -- what the polled nodes report
+
+    def choose_cluster(self, answer: _PollAnswer) -> None:
+        """Decide which cluster to serve, after an answer that may be the first one, or a stranger's."""
+        if self.cluster is None:
+            self._add_members(answer)  # the seeds may all be loading
+            self.cluster = self._only_cluster()
+        elif answer.names_cluster and answer.cluster != self.cluster and self._is_replaced_by(answer.cluster):
+            if self.cluster:  # else a standalone node has become a cluster
+                log.warning(
+                    "switching to cluster %016x, which has replaced cluster %016x at the same addresses",
+                    answer.cluster,
+                    self.cluster,
+                )
+            self._leave_cluster()
+            self.cluster = answer.cluster
+
+    def on_other_shard(self, report: MapReport) -> None:
+        """Handle a node of a later shard. Its map leads to the first shard, unless a seed belongs to one."""
+        if report.cluster == self.cluster:  # a new shard seems at first to be a cluster of its own
+            self._leave_cluster()
+        reports = _last_reports(self._seed_nodes())
+        is_only_lead = not self._awaits_seeds() and not any(each.is_first for each in reports)
+        if self.cluster is not None or is_only_lead:
+            self.on_map_report(report)
+
+    def _leave_cluster(self) -> None:
+        self.cluster = None
+        for polled in self._polled.values():
+            polled.answer = None
+            polled.place_of = ""
+
+    def _seed_nodes(self) -> list[_PolledNode]:
+        return [self._polled[address] for address in self._seeds]
+
+    def _awaits_seeds(self) -> bool:
+        is_any_silent = any(seed.last_report is None and not seed.problem for seed in self._seed_nodes())
+        return is_any_silent and self.now - self._first_polled_at < CHOICE_WAIT_S
+
+    def _only_cluster(self) -> int | None:
+        """Return the cluster that the seeds name, or else their members; None unless there is just one.
+
+        A seed that has become silent still counts, or the restart of a node would decide for the stranger.
+        """
+        if self._awaits_seeds():
+            return None
+        reports = _last_reports(self._seed_nodes())
+        if not any(each.is_first for each in reports):
+            reports = _last_reports(self._polled.values())
+        named = {each.cluster for each in reports if each.is_first}
+        has_later_shard = not all(each.is_first for each in reports)
+        if has_later_shard and not any(each.is_first and each.shard for each in reports):
+            return None  # that shard is not part of a cluster without shards
+        return named.pop() if len(named) == 1 else None
+
+    def _is_replaced_by(self, cluster: int) -> bool:
+        """Return whether the known cluster is silent, and this one answers for a majority of its members.
+
+        Silence alone would not do: all nodes may be restarting while a stranger answers at one seed. And a
+        stale address does not count: the members may have moved, and left their IP addresses to strangers.
+        """
+        confirmed = [each for each in self._polled.values() if not each.is_address_stale]
+        places = {each.place_of for each in confirmed if each.named_cluster == cluster} - {""}
+        return not self._answers() and 2 * len(places) > len(self._member_ids)
+
+    def note_alive(self, address: NodeAddress) -> None:
+        """Record that a node has replied with an error. If it is the leader, the leader is not silent."""
+        if self.leader is not None and self.leader.address == address:
+            self.heard_at = self.now
+
+    def choose_leader(self, changed: _PolledNode) -> None:
+        """Decide anew which node leads, after `changed` has got an answer or has lost its last one."""
+        term = max((answer.term for _, answer in self._answers() if answer.leader), default=0)
+        if changed.answer is not None and changed.answer.term >= term:
+            self._add_members(changed.answer)
+        found = self._find_leader(term)
+        if found is None:
+            self.leader = None
+            return
+        polled, answer = found
+        address = polled.connected_address
+        if self.leader is None or (self.leader.address, self.leader.term) != (address, term):
+            self.leader = KnownLeader(address, answer.node, term)
+            self._confirm(polled, answer)
+        elif changed is polled:  # only the leader's own answer shows that it is still alive
+            self._confirm(polled, answer)
+
+    def _answers(self) -> list[tuple[_PolledNode, _PollAnswer]]:
+        return [(polled, polled.answer) for polled in self._polled.values() if polled.answer is not None]
+
+    def _find_leader(self, term: int) -> tuple[_PolledNode, _PollAnswer] | None:
+        """Return the address at which a node says that it leads in `term`, with that answer; or None.
+
+        A seed may be a load balancer, which would take the next connection to a different node. So a seed
+        serves only if the leader's own address is unknown or has failed.
+        """
+        not_failed = {polled.address.node for polled in self._polled.values() if not polled.problem}
+        through_seed = None
+        for polled, answer in self._answers():
+            if answer.leader != answer.node or answer.term != term:
+                continue
+            if not polled.is_seed:
+                return polled, answer
+            if through_seed is None and answer.node not in not_failed:
+                through_seed = (polled, answer)
+        return through_seed
+
+    def _confirm(self, leader: _PolledNode, answer: _PollAnswer) -> None:
+        """Adopt the leader's answer, and stop polling the nodes that it no longer lists as members."""
+        self.heard_at = self.now
+        self.confirmed_poll = leader.answered_poll
+        self.subscriber_limit = answer.subscriber_limit
+        self.closes_if_unknown = answer.closes_if_unknown
+        self._member_ids = {answer.node, *(address.node for address in answer.members)}
+        wanted = {*self._seeds, *answer.members, leader.address}
+        for address in sorted(self._polled.keys() - wanted):
+            self._polled.pop(address).close()
+            self.network.failures.clear(str(address))
+        for seed in self._seed_nodes():
+            if seed.address not in answer.members and (seed.answer is None or self.is_removed(seed.place_of)):
+                seed.place_of = ""  # its machine may be free for other uses now
+        self._on_confirmed()
+
+    def _add_members(self, answer: _PollAnswer) -> None:
+        """Begin to poll the members that a node lists."""
+        if len(answer.members) <= 1:
+            # A standalone node has no cluster id by which the proxy could tell it from a stranger.
+            return
+        self.suggest(answer.members)
+
+
+def _last_reports(nodes: Iterable[_PolledNode]) -> list[MapReport]:
+    return [polled.last_report for polled in nodes if polled.last_report is not None]

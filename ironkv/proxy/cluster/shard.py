@@ -1,0 +1,125 @@
+"""Shard: what the proxy knows about one Raft group, namely its leader and the proxy's session there.
+
+A cluster without shards is one such group (`known_shards`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from typing import Final, Protocol
+
+from ironkv.proxy.cluster.leader_tracker import LeaderTracker, MapReport
+from ironkv.proxy.cluster.link import NodeAddress, ProxyNetwork
+from ironkv.proxy.cluster.node_watch import NodeWatch
+from ironkv.proxy.cluster.session import ProxySession
+
+log = logging.getLogger(__name__)
+
+READY_S: Final = 5.0
+"""Seconds without a leader for which the proxy still reports that it is ready.
+
+All proxies lose the leader at the same moment. If an election made them unready, a load balancer would remove
+them all, just when they are needed to hold the requests.
+"""
+LINK_CHECK_S: Final = 1.0
+"""Seconds between two calls of `ShardUser.check_link`."""
+
+
+class ShardUser(Protocol):
+    """Holder of a request link to a shard."""
+
+    def on_term(self, term: int) -> None:
+        """Handle a change of leader. The term is 0 if there has been none for the whole failover timeout."""
+
+    def check_link(self) -> None:
+        """Make sure that the link is replaced soon if it has died without an error."""
+
+
+class ProxyShard:
+    """Leader tracker and session of one Raft group. All times are those of `ProxyCore.now`."""
+
+    def __init__(
+        self,
+        network: ProxyNetwork,
+        nodes: Iterable[NodeAddress],
+        key: bytes,
+        failover_timeout_s: float,
+        on_leader_change: Callable[[], None],
+        on_confirmed: Callable[[], None],
+        on_map_report: Callable[[MapReport], None],
+    ) -> None:
+        """Call `on_confirmed` after each answer of the leader, and `on_map_report` after that of any node."""
+        self.key = key
+        """Fingerprint of the shard's token; empty for the first shard."""
+        self.tracker = LeaderTracker(network, nodes, key, self._on_leader, on_map_report)
+        self.watch = NodeWatch(self.tracker)
+        self.users: dict[ShardUser, None] = {}
+        self.session = ProxySession()
+        self.term = 0
+        """Term of the last known leader; 0 if no leader has answered within the failover timeout."""
+        self._failover_timeout_s = failover_timeout_s
+        self._on_leader_change = on_leader_change
+        self._on_confirmed = on_confirmed
+        self._has_warned = False
+        self._links_checked_at = 0.0
+
+    @property
+    def silent_s(self) -> float:
+        """Seconds since any leader last answered."""
+        return self.tracker.now - self.tracker.heard_at
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether a leader has answered recently (`READY_S`)."""
+        return bool(self.term) and self.silent_s < READY_S
+
+    @property
+    def is_used(self) -> bool:
+        """Whether any client has links here. A shard that has left the map is polled as long as one has."""
+        return bool(self.users or self.watch.watchers)
+
+    def is_overdue(self, waited_s: float) -> bool:
+        """Return whether a request that has waited so long for this shard must fail.
+
+        Once a shard has been without a leader for the timeout, its requests fail at once. Otherwise each
+        request of a pipeline, and each new client, would wait for the whole timeout again.
+        """
+        return max(waited_s, self.silent_s) >= self._failover_timeout_s
+
+    def tick(self, now: float, describe: Callable[[], bytes], map_label: bytes) -> None:
+        """Poll the nodes if it is time, and notice when there has been no leader for too long."""
+        self.tracker.tick(now, self.session.id, describe, map_label)
+        self.watch.tick(now)
+        if now - self._links_checked_at >= LINK_CHECK_S:
+            self._links_checked_at = now
+            for user in [*self.users]:
+                user.check_link()
+        if self.silent_s >= min(READY_S, self._failover_timeout_s) and not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "no leader for %.1f s (%s). Requests wait for a leader until --failover-timeout, and then "
+                "their connections are closed",
+                self.silent_s,
+                self.tracker.problems(),
+            )
+        if self.term and self.silent_s >= self._failover_timeout_s:
+            # Make the clients leave the silent leader. Their requests in flight would otherwise hang.
+            self._change_term(0)
+
+    def _on_leader(self) -> None:
+        leader = self.tracker.leader
+        assert leader is not None
+        if leader.term != self.term or self._has_warned:
+            log.info("the leader is %s at %s, term %d", leader.id, leader.address, leader.term)
+        self._has_warned = False
+        if leader.term != self.term:
+            self._change_term(leader.term)
+        self._on_confirmed()
+
+    def _change_term(self, term: int) -> None:
+        self.term = term
+        if term:
+            self._on_leader_change()
+        for user in [*self.users]:
+            user.on_term(term)

@@ -1,0 +1,94 @@
+"""Listening sockets of the proxy, which may outlive its process.
+
+A port that is closed and opened again refuses connections in between. SO_REUSEPORT does not help: each socket
+has its own queue, and closing one resets the connections that wait in it. So the next process must get the
+very same sockets. It gets them from systemd, or from the running proxy (`proxy.program.socket_handover`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Iterable
+
+from ironkv.system import systemd, tls
+from ironkv.system.listening import listen_unix, open_port, remove_unix
+
+
+class ListeningSockets:
+    """Sockets on which the proxy listens. Each is inherited if possible, and otherwise new."""
+
+    def __init__(self, inherited: Iterable[socket.socket]) -> None:
+        self._unclaimed = [*inherited]
+        """Inherited sockets that no option has asked for yet."""
+        self.in_use: list[socket.socket] = []
+        self._new: list[socket.socket] = []
+        """Those of `in_use` that this process has opened."""
+        self._is_lent = False
+        """Whether a new proxy has got the sockets, and may be about to use them."""
+
+    def claim(self, address: object) -> socket.socket | None:
+        """Return the inherited socket whose `getsockname` is `address`, or None."""
+        for sock in self._unclaimed:
+            if sock.getsockname() == address:
+                self._unclaimed.remove(sock)
+                self.in_use.append(sock)
+                return sock
+        return None
+
+    def add(self, sock: socket.socket) -> socket.socket:
+        """Take a socket that this process has opened, and return it."""
+        self.in_use.append(sock)
+        self._new.append(sock)
+        return sock
+
+    async def tcp(self, option: str, bind: str, port: int) -> tuple[list[socket.socket], list[str]]:
+        """Return the sockets of a port on all hosts of `bind`, and their addresses. Raises OSError."""
+        sockets = []
+
+        async def listen(host: str) -> None:
+            loop = asyncio.get_running_loop()
+            found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+            for each in dict.fromkeys(found):
+                sockets.append(self.claim(each[4]) or self.add(tls.listen_tcp(each)))
+
+        return sockets, await open_port(option, bind, port, listen)
+
+    def unix(self, path: str, mode: int) -> socket.socket:
+        """Return the Unix socket at `path`. Raises OSError."""
+        sock = self.claim(path) if os.path.exists(path) else None  # without its file, nobody reaches it
+        if sock is None:
+            return self.add(listen_unix(path, mode, "--unixsocket"))
+        if mode:
+            os.chmod(path, mode)
+        return sock
+
+    def drop_unclaimed(self) -> None:
+        """Close the inherited sockets that the options no longer name. Their clients would wait for ever."""
+        for sock in self._unclaimed:
+            systemd.remove_stored(sock)
+            sock.close()
+        self._unclaimed.clear()
+
+    def store_in_systemd(self) -> None:
+        """Let systemd keep the new sockets open while it restarts the proxy."""
+        for sock in self._new:
+            systemd.store(sock)
+
+    def lend(self) -> list[int]:
+        """Return the descriptors for a new proxy. Until `end_loan`, `close` removes no file."""
+        self._is_lent = True
+        return [sock.fileno() for sock in self.in_use]
+
+    def end_loan(self) -> None:
+        """Note that the new proxy has exited without taking over."""
+        self._is_lent = False
+
+    def close(self, *, remove_files: bool) -> None:
+        """Close this process's descriptors. A socket stays open while another process has one for it."""
+        for sock in self.in_use:
+            if remove_files and not self._is_lent and isinstance(path := sock.getsockname(), str):
+                remove_unix(path)
+            sock.close()
+        self.in_use.clear()

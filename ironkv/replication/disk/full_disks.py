@@ -1,0 +1,129 @@
+"""Full disks: which voters are short of space, and what follows from that for the cluster.
+
+A node that is short of space tells its peers. One such follower stops nothing, because the others commit
+without it. But if no majority has space, the leader must refuse new data as if its own disk were full.
+Otherwise the followers' journals would fill up, and not even a delete could be committed.
+
+Nodes whose disks are completely full cannot store a term or a vote, and so cannot elect a leader. Their error
+must say that, or the operator would look for a node that is down.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Final, NamedTuple
+
+from ironkv.errors import NotAvailable, OutOfSpace
+from ironkv.replication.cron import Cron
+from ironkv.replication.disk.persistence import Persistence, PersistenceEnv
+from ironkv.replication.peers import messages
+from ironkv.replication.peers.channel import Channel
+
+REPORT_S: Final = 0.1
+VALID_S: Final = 1.0
+"""Seconds for which a report counts. A node that has space again simply sends no more."""
+
+
+class _DiskReport(NamedTuple):
+    reason: str
+    journal_waits: bool
+    """Whether the disk is so full that a write to the journal waits."""
+    valid_until_s: float
+
+
+class FullDisks:
+    """Reports of this node and of its peers about their disks."""
+
+    def __init__(
+        self,
+        me: str,
+        env: PersistenceEnv,
+        persistence: Persistence,
+        channel: Channel,
+        cron: Cron,
+        *,
+        changed: Callable[[], None],
+    ) -> None:
+        """Begin to report. `changed` is called when a report may have changed `lacking`."""
+        self._me = me
+        self._env = env
+        self._persistence = persistence
+        self._channel = channel
+        self._cron = cron
+        self._changed = changed
+        self._reports: dict[str, _DiskReport] = {}
+        channel.on((messages.DISK_FULL,), self._on_report)
+        cron.every(REPORT_S, self._run_periodic)
+
+    @property
+    def lacking(self) -> str | None:
+        """Reason why this node refuses commands that add data for lack of disk space, or None."""
+        own = self._persistence.lacking
+        if own is not None or not (self._reports and self._env.driver.leading):
+            return own
+        return self._explain({*self._reports} - {self._me})
+
+    @property
+    def cannot_commit(self) -> bool:
+        """Whether this node is the only voter, and its journal waits for space."""
+        return self._persistence.writer.full and self._env.driver.core.members.voters.alone
+
+    def is_short(self, peer: str) -> bool:
+        """Return whether a peer has reported that its disk is too full for new data."""
+        return peer in self._reports
+
+    def why_no_leader(self) -> str | None:
+        """Return which disks are full, if that keeps the cluster from electing a leader."""
+        return self._explain([node for node, report in self._reports.items() if report.journal_waits])
+
+    def refusal(self) -> NotAvailable | None:
+        """Return the error for a request that needs a leader or an entry, if full disks are the obstacle."""
+        if self.cannot_commit:
+            return OutOfSpace(
+                f"MISCONF {self.own_reason}. Nothing can be written, not even the expiry of a key"
+            )
+        if reason := self.why_no_leader():
+            return NotAvailable(f"CLUSTERDOWN no leader can be elected: {reason}")
+        return None
+
+    @property
+    def own_reason(self) -> str:
+        """Why the disk of this node is too full, if it is."""
+        return self._persistence.lacking or "the disk is full"
+
+    def _explain(self, full: Collection[str]) -> str | None:
+        """Return the reports of these nodes if the connected voters are a majority only with them."""
+        if not full:
+            return None
+        up = set(self._connected())
+        if not self._is_majority(up) or self._is_majority(up.difference(full)):
+            return None
+        reasons = "; ".join(f"{node}: {self._reports[node].reason}" for node in sorted(full))
+        return f"too many disks are full ({reasons})"
+
+    def _connected(self) -> list[str]:
+        """Return this node and its connected peers, in a fixed order."""
+        links = self._env.links
+        return [self._me, *filter(links.online, sorted(links.peers))]
+
+    def _is_majority(self, nodes: Collection[str]) -> bool:
+        voters = self._env.driver.core.members.voters
+        return bool(voters.ids and voters.quorum_value(self._me in nodes, nodes.__contains__))
+
+    def _run_periodic(self) -> None:
+        if self._reports:
+            now_s = self._cron.now_s
+            self._reports = {node: each for node, each in self._reports.items() if now_s < each.valid_until_s}
+        journal_waits = self._persistence.writer.full
+        if journal_waits or self._persistence.lacking is not None:
+            for node in self._connected():
+                self._channel.send(node, [messages.DISK_FULL, self.own_reason, journal_waits])
+        if journal_waits:
+            self._env.driver.core.commit_alone()
+
+    def _on_report(self, peer: str, message: messages.Message) -> None:
+        _, reason, journal_waits, *_ = message
+        if type(reason) is not str or not reason.isprintable():
+            raise TypeError("a report of a full disk must have one line of text")
+        self._reports[peer] = _DiskReport(reason, bool(journal_waits), self._cron.now_s + VALID_S)
+        self._changed()

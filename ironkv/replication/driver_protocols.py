@@ -1,0 +1,68 @@
+"""What the driver needs from outside: a node provides it, and so does a simulation."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Protocol
+
+from ironkv.errors import FatalError
+from ironkv.raft.messages import Entry, Message, Persist
+
+
+class DriverEnv(Protocol):
+    """What the driver needs from outside."""
+
+    def monotonic_ms(self) -> float:
+        """Return the time of the monotonic clock (`clock.boot_ms`)."""
+
+    def wall_ms(self) -> float:
+        """Return the time of this machine's wall clock."""
+
+    def must_wait_for_disk(self, now_ms: float) -> bool:
+        """Return whether waiting batches must not be proposed yet (`replication.writes.write_pacing`)."""
+
+    def check_room(self, size: int) -> None:
+        """Raise OutOfSpace if this node's disk has no space for an entry of `size` bytes."""
+
+    def persist(self, persist: Persist) -> None:
+        """Start a journal write, and call `Driver.persisted` when it is durable."""
+
+    def has_persisted(self) -> bool:
+        """Return whether that write is durable already. `Driver.persisted` is not called then."""
+
+    def role_changed(self) -> None:
+        """Handle a change of role, term or leader."""
+
+    def members_changed(self) -> None:
+        """Handle another configuration in force (`RaftCore.configuration`), or one that was applied."""
+
+    def applied(self, index: int, size: int, took_ms: float) -> None:
+        """Handle applied entries up to `index`, which together have `size` bytes and took `took_ms`."""
+
+    def cannot_apply(self, entry: Entry, fault: FatalError) -> FatalError:
+        """Return the fatal error, extended by advice for the operator about the entry."""
+
+    def hold_writes(self, held: bool) -> None:
+        """Suspend clients' writes during a leadership transfer, or resume them."""
+
+    def may_apply(self) -> bool:
+        """Return whether the state may change. It must not while another thread reads it."""
+
+    def guard(self, work: Callable[[float], None], now: float) -> None:
+        """Run work whose failure must stop the node, also if a command has called the driver."""
+
+    def flush(self) -> None:
+        """Send the replies that are ready."""
+
+    def wake(self) -> None:
+        """Schedule a call of `Driver.on_client_requests`."""
+
+
+class DriverTransport(Protocol):
+    """What the driver needs of the connections between nodes."""
+
+    def send(self, messages: Iterable[Message], cluster_ms: float) -> None:
+        """Send each message to its receiver, with the cluster's time (ms) if this node leads, else 0."""
+
+    def is_busy(self, peer: str) -> bool:
+        """Return True if a silent peer is known to run."""

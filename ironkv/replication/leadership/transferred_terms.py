@@ -1,0 +1,52 @@
+"""Transferred terms: the latest terms whose leaders have handed over, as opposed to being lost.
+
+A request that was in flight at two lost leaders is not sent to a third, because it may be what crashes them
+(`request_rules.retry_limit`). A leader that has handed over on purpose must not count against the request.
+
+The successor tells the other nodes when it becomes a candidate. That is a round trip before it can lead, so
+they know of the transfer by the time they know the new leader. Raft's request for a vote says the same, but
+does not reach the members without a vote. A node that misses the message counts the leader as lost.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from ironkv.replication.peers import messages
+from ironkv.replication.peers.messages import Message
+
+if TYPE_CHECKING:
+    from ironkv.replication.group import Group
+
+TERMS_MAX: Final = 16
+"""Number of terms to remember. A request that is not blocked outlives only a few."""
+
+
+class TransferredTerms:
+    """Terms that have ended with a leadership transfer, as far as this node has heard."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._terms: deque[int] = deque(maxlen=TERMS_MAX)
+        group.channel.on([messages.TRANSFERRED], self._on_message)
+        group.events.role_changed.subscribe(self._announce)
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._terms)
+
+    def _announce(self) -> None:
+        group = self._group
+        core = group.driver.core
+        if core.taken_over_in == core.term and core.term - 1 not in self._terms:
+            self._terms.append(core.term - 1)
+            for peer in group.reachable():
+                group.channel.send(peer, [messages.TRANSFERRED, core.term - 1])
+
+    def _on_message(self, peer: str, message: Message) -> None:
+        _, term = message
+        if type(term) is not int:
+            raise TypeError("a term must be an integer")
+        if self._group.is_member(peer):
+            self._terms.append(term)

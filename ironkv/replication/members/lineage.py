@@ -1,0 +1,86 @@
+"""Lineage: the id of this node's log, and the earlier clusters that it descends from (`storage.origins`).
+
+Only the directories that a restore has written have the origins at first. Each node that knows them passes
+them on, because a node that has joined later may be the one that an uploader asks.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ironkv.replication.group import Group
+from ironkv.replication.peers import messages
+from ironkv.storage.origins import Ancestry, Origin, read_origins, shown_id, write_origins
+
+log = logging.getLogger(__name__)
+
+TELL_EVERY_S: Final = 2.0
+
+
+class Lineage:
+    """What this node knows about the descent of its cluster."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._directory = group.persistence.directory
+        self._origins = read_origins(self._directory.path, self._directory.incarnation)
+        self._saved = self._directory.incarnation, self._origins
+        if self._origins and not self._origins[0].continued_ms:
+            nearest = replace(self._origins[0], continued_ms=int(group.scheduler.wall_ms()))
+            self._origins = nearest, *self._origins[1:]
+        group.channel.on((messages.ORIGINS,), self._on_message)
+        group.events.serving_changed.subscribe(self._save)
+        group.cron.every(TELL_EVERY_S, self._tell_peers)
+
+    @property
+    def cluster_id(self) -> str:
+        """Id that no other log has, not even that of a cluster restored from this one; empty until known."""
+        number = self._directory.incarnation
+        if self._group.settings.cluster.enabled:
+            number = self._group.machine.membership[1].cluster_id
+        return shown_id(number) if number else ""
+
+    def packed(self) -> bytes:
+        """Return the `Ancestry` as JSON."""
+        return msgspec.json.encode(Ancestry(self.cluster_id, self._origins))
+
+    def _tell_peers(self) -> None:
+        if not (self._origins and self.cluster_id):
+            return
+        self._save()
+        group = self._group
+        for peer in group.reachable():
+            group.channel.send(peer, [messages.ORIGINS, self.packed()])
+
+    def _on_message(self, peer: str, message: messages.Message) -> None:
+        try:
+            told = msgspec.json.decode(message[1], type=Ancestry)
+        except msgspec.MsgspecError as error:
+            raise ValueError(f"not the origins of a cluster: {error}") from None
+        # A node without an id may yet found an empty cluster, which descends from nothing.
+        if not self._origins and told.cluster_id and told.cluster_id == self.cluster_id:
+            self._origins = told.origins
+            self._save()
+
+    def _save(self) -> None:
+        directory = self._directory
+        wanted: tuple[int, tuple[Origin, ...]] = directory.incarnation, self._origins
+        if not self._origins or wanted == self._saved:
+            return
+        self._saved = wanted
+
+        def written(error: BaseException | None) -> None:
+            if error is not None:
+                self._saved = 0, ()
+                log.warning(
+                    "the record of which cluster this data came from cannot be written to %s: %s. An "
+                    "archive (continuous backup) may refuse this cluster without it. Check the disk",
+                    directory.path,
+                    error,
+                )
+
+        self._group.persistence.in_thread(lambda: write_origins(directory.path, *wanted), written)

@@ -1,0 +1,125 @@
+"""Presence: which members can serve clients, as this node sees it.
+
+Clients of Redis Cluster and Sentinel send reads to the replicas that a node lists. A connection to a member
+does not show that the member would answer them. The kernel of a frozen process keeps the connection open, and
+a process accepts it while it still loads its state. Raft does not help either, because its followers never
+hear from each other.
+
+So each node tells all others once a second that it runs, and whether it is ready. The message also has the
+node's TLS port, which neither the log nor the settings of other nodes contain.
+
+Only what clients are told depends on this. No election or commit does.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
+
+from ironkv.replication.group import Group
+from ironkv.replication.peers import messages
+from ironkv.replication.peers.messages import Message
+from ironkv.replication.reads.startup_catch_up import CatchUp
+
+BEAT_S: Final = 1.0
+SILENT_BEATS: Final = 4
+"""Beats of this node without one from a member, after which that member counts as failed.
+
+Beats are counted instead of seconds, so that a pause of this node is not held against the others.
+"""
+
+
+class Health(Enum):
+    """State of a node. The values are those of the field `health` in CLUSTER SHARDS."""
+
+    ONLINE = "online"
+    LOADING = "loading"
+    """The process runs, but loads its state, has not caught up since its start, or doubts its state."""
+    FAILED = "fail"
+
+
+@dataclass(slots=True)
+class _Beat:
+    """The last message of a member."""
+
+    is_ready: bool
+    applied: int
+    age: int = 0
+    """Number of this node's beats since the message arrived."""
+
+
+class Presence:
+    """Beats of this node, and the health of the other members according to theirs."""
+
+    def __init__(self, group: Group, catch_up: CatchUp) -> None:
+        self._group = group
+        self._catch_up = catch_up
+        self._me = group.settings.node.id
+        self._beats: dict[str, _Beat] = {}
+        group.channel.on([messages.PRESENT], self._on_message)
+        group.events.peer_connected.subscribe(self._send)
+        group.events.peer_lost.subscribe(self._on_peer_lost)
+        group.events.serving_changed.subscribe(self._send_to_all)
+        catch_up.ended.subscribe(self._send_to_all)
+        group.cron.every(BEAT_S, self._beat)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether clients should be sent to this node."""
+        group = self._group
+        if not group.is_serving or group.address_book.is_removed:
+            return False
+        return group.leading or not self._catch_up.is_behind
+
+    def health(self, node: str) -> Health:
+        """Return the health of a member, which may be this node."""
+        group = self._group
+        if node == self._me:
+            return Health.ONLINE if self.is_ready else Health.LOADING
+        if group.loading or not group.links.online(node):
+            return Health.FAILED
+        # Raft replaces a leader that is silent for too long.
+        if node == group.leader():
+            return Health.ONLINE
+        beat = self._beats.get(node)
+        if beat is None:  # it has accepted the connection, and sends nothing until its state is loaded
+            return Health.LOADING
+        if beat.age >= SILENT_BEATS:
+            return Health.FAILED
+        return Health.ONLINE if beat.is_ready else Health.LOADING
+
+    def applied(self, node: str) -> int:
+        """Return the index that a member had applied at its last beat; 0 if that is unknown."""
+        if node == self._me:
+            return self._group.machine.applied
+        beat = self._beats.get(node)
+        return 0 if beat is None else beat.applied
+
+    def _beat(self) -> None:
+        for beat in self._beats.values():
+            beat.age += 1
+        self._send_to_all()
+
+    def _send_to_all(self) -> None:
+        for peer in self._group.reachable():
+            self._send(peer)
+
+    def _send(self, peer: str) -> None:
+        group = self._group
+        if group.links.online(peer):
+            beat = [messages.PRESENT, self.is_ready, group.machine.applied, group.settings.tls.port]
+            group.channel.send(peer, beat)
+
+    def _on_message(self, peer: str, message: Message) -> None:
+        _, is_ready, applied, tls_port, *_ = message
+        if (type(is_ready), type(applied), type(tls_port)) != (bool, int, int):
+            raise TypeError("a beat consists of a boolean and two integers")
+        is_first = peer not in self._beats
+        self._beats[peer] = _Beat(is_ready, applied)
+        self._group.address_book.learn_tls_port(peer, tls_port)
+        if is_first:  # the peer may have just started, and should not have to wait for this node's next beat
+            self._send(peer)
+
+    def _on_peer_lost(self, peer: str) -> None:
+        self._beats.pop(peer, None)

@@ -1,0 +1,194 @@
+"""Channel: carries forwarded requests, their replies and the other `messages` on the links between nodes.
+
+All messages of a loop turn to one node share a frame. Large messages are cut into pieces, so that Raft's
+messages can go in between. Messages that a link cannot take yet wait here. This queue needs no limit of its
+own: it holds at most the clients' requests, and the replies that the leader may send before their clients
+have read earlier ones.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from itertools import count
+from typing import Any, Final, Protocol
+
+from ironkv.message_pack import UnpackError, pack, unpack
+from ironkv.replication.peers import wire
+from ironkv.replication.peers.messages import Message
+
+FRAME_BYTES: Final = 256 << 10
+"""Bytes at which a frame is closed. A larger message is cut into pieces of this size."""
+
+
+class FrameTransport(Protocol):
+    """What the channel needs of the connections between nodes."""
+
+    def forward(self, peer: str, frame: bytes) -> bool:
+        """Send a frame. False if the peer is not connected, or if much waits to be sent to it."""
+
+
+class Channel:
+    """Messages that wait for each node, and incomplete ones that came from it."""
+
+    def __init__(self, transport: FrameTransport, wake: Callable[[], None], me: str) -> None:
+        """Create a channel. Messages to the node `me` come back to its own handlers."""
+        self._me = me
+        self._transport = transport
+        self._wake = wake
+        self._handlers: dict[int, Callable[[str, Message], None]] = {}
+        self._while_loading: set[int] = set()
+        """Kinds of messages whose handlers need neither the state nor the Raft core."""
+        self.outgoing: dict[str, deque[bytes]] = {}
+        """Encoded messages of this loop turn, by node."""
+        self.frames: dict[str, deque[bytes]] = {}
+        """Frames that the links have not taken yet, by node."""
+        self._pieces: dict[str, list[bytes] | None] = {}
+        """Fragments of the current message of each node; None if one of them was dropped."""
+        self._expected: dict[str, tuple[int, int]] = {}
+        """Position of the fragment that continues the current message of each node."""
+        self._numbers = count()
+
+    def on(
+        self, kinds: Iterable[int], handler: Callable[[str, Message], None], *, while_loading: bool = False
+    ) -> None:
+        """Call `handler` with the sender and each message of these kinds. Others are ignored.
+
+        It raises TypeError, ValueError or IndexError for a malformed message. Only with `while_loading` is it
+        also called while the node loads its state.
+        """
+        for kind in kinds:
+            assert kind not in self._handlers, f"two messages have the number {kind}"
+            self._handlers[kind] = handler
+            if while_loading:
+                self._while_loading.add(kind)
+
+    def send(self, peer: str, message: Message) -> None:
+        """Send a message at the end of this loop turn. All messages to one node stay in order.
+
+        After an exception, such as a MemoryError, no part of the message is sent.
+        """
+        data = pack(message)
+        outgoing = self.outgoing.get(peer)
+        if outgoing is None:
+            self._wake()
+            outgoing = self.outgoing[peer] = deque()
+        if len(data) <= FRAME_BYTES or peer == self._me:
+            outgoing.append(data)
+            return
+        # Cut the message now, not in `flush`. The pieces are another copy of it, and if the memory does not
+        # suffice for them, the exception must reach the sender.
+        pieces = _pieces(data, next(self._numbers))
+        self._close_frames(peer)
+        self.frames[peer] += pieces
+
+    def _close_frames(self, peer: str) -> None:
+        """Put the waiting messages for a peer into frames. After an exception, they still wait."""
+        frames = _frames(self.outgoing[peer])
+        self.frames.setdefault(peer, deque()).extend(frames)
+        del self.outgoing[peer]
+
+    def flush(self) -> None:
+        """Send as much as the links take."""
+        while self.outgoing:
+            peer = next(reversed(self.outgoing))
+            if peer == self._me:
+                self._dispatch(peer, [*map(_unpacked, self.outgoing.pop(peer))])
+            else:
+                self._close_frames(peer)
+        for peer, frames in [*self.frames.items()]:
+            while frames and self._transport.forward(peer, frames[0]):
+                frames.popleft()
+            if not frames:
+                del self.frames[peer]
+
+    def arrived(self, peer: str, frame: wire.Forwarded | wire.Fragment, *, is_wanted: bool = True) -> None:
+        """Handle a frame from a peer. Raises WireError.
+
+        A fragment that is not wanted drops its whole message: the rest alone could pass for another one.
+        """
+        if isinstance(frame, wire.Forwarded):
+            messages = frame.messages
+        else:
+            self._check_position(peer, frame)
+            pieces = self._pieces.setdefault(peer, [])
+            if pieces is not None and is_wanted:
+                pieces.append(frame.data)
+            else:
+                pieces = self._pieces[peer] = None
+            if frame.last:
+                self.forget_fragments(peer)
+            if pieces is None or not frame.last:
+                return
+            messages = [_unpacked(b"".join(pieces))]
+        self._dispatch(peer, messages)
+
+    def arrived_while_loading(self, peer: str, frame: wire.Forwarded) -> None:
+        """Handle those messages of a frame that a loading node can use. Raises WireError."""
+        self._dispatch(peer, frame.messages, is_loading=True)
+
+    def _dispatch(self, peer: str, messages: list[Message], *, is_loading: bool = False) -> None:
+        for message in messages:
+            try:
+                if is_loading and message[0] not in self._while_loading:
+                    continue
+                if (handler := self._handlers.get(message[0])) is not None:
+                    handler(peer, message)
+            except (TypeError, ValueError, IndexError) as error:
+                raise wire.WireError(f"malformed forwarded message: {error}") from error
+
+    def _check_position(self, peer: str, fragment: wire.Fragment) -> None:
+        """Raise FragmentsLost unless a fragment begins a message, or continues the current one.
+
+        Two nodes have two connections. If one of them breaks, either side drops the fragments that it has of
+        a message, while the other connection still delivers.
+        """
+        number, offset = fragment.position
+        if fragment.position != self._expected.get(peer):
+            self.forget_fragments(peer)
+            if offset:
+                raise wire.FragmentsLost("the start of a forwarded message was lost when a connection broke")
+        self._expected[peer] = number, offset + len(fragment.data)
+
+    def forget_fragments(self, peer: str) -> None:
+        """Drop the incomplete message of a peer."""
+        self._pieces.pop(peer, None)
+        self._expected.pop(peer, None)
+
+    def lost(self, peer: str) -> None:
+        """Drop all messages of a peer after its connection broke."""
+        self.outgoing.pop(peer, None)
+        self.frames.pop(peer, None)
+        self.forget_fragments(peer)
+
+
+def _unpacked(data: bytes) -> Any:
+    try:
+        return unpack(data, max_map_len=0, max_ext_len=0)
+    except (ValueError, UnpackError) as error:
+        raise wire.WireError(f"malformed forwarded message: {error}") from error
+
+
+def _frames(messages: deque[bytes]) -> list[bytes]:
+    """Return frames that hold these messages, in order."""
+    frames: list[bytes] = []
+    some: list[bytes] = []
+    size = 0
+    for message in messages:
+        some.append(message)
+        size += len(message)
+        if size >= FRAME_BYTES:
+            frames.append(wire.forwarded(some))
+            some = []
+            size = 0
+    if some:
+        frames.append(wire.forwarded(some))
+    return frames
+
+
+def _pieces(message: bytes, number: int) -> list[bytes]:
+    """Return the fragments of a large message."""
+    return [
+        wire.fragment(low + FRAME_BYTES >= len(message), message[low : low + FRAME_BYTES], (number, low))
+        for low in range(0, len(message), FRAME_BYTES)
+    ]

@@ -1,0 +1,138 @@
+"""Messages of the channel between nodes (`replication.peers.channel`). Most belong to `features.forwarding`.
+
+A message is a list that begins with its kind. `remote` is a random number from the sender of the requests. It
+names a remote connection, and is practically unique for the life of the cluster. `serial` numbers the RUNs
+and RESUMEs of that connection. A `ticket` is [session, lane, number] and names a request group
+(`state.tables.sessions`). docs/internals/forwarding.md shows the messages of one request.
+
+    to the leader
+        RUN      remote, serial, flags, database, protocol, [user, name, address], [request, …], record
+                 Asks the leader to run a request group. The list with the user is empty, except with NEW and
+                 after a change of the user. A request is a list of arguments. With TRANSACTION, the requests
+                 are those that EXEC runs, and there is one reply. A list of requests may stand in place of a
+                 request. It is a transaction, too, and has one reply. `record` is
+                 [ticket, term, number of replies to keep], or missing. WANTS_READS asks for KEYS_READ.
+        ACK      remote, bytes          The client's node has passed on so many bytes of PARTs.
+        UNWATCH  remote
+        EOF      remote                 The client sends no more. If it is blocked, it must not be served.
+        UNBLOCK  remote, serial, error  CLIENT UNBLOCK, with an error or as if the timeout was over.
+        CLOSE    remote                 The client has disconnected, or its node has left this leader.
+        LEFT     0                      Reply to LEAVING: no more requests follow.
+        TICK     time_ms                Asks for an entry with this timestamp or a later one (`ticks`).
+        OPEN     0                      Asks for a session.
+        RESUME   remote, serial, ticket, user   Asks which requests of a request group have run.
+        OFFER    priority, applied, is_fit   Whether the sender would lead (`priority`).
+                 If not, its priority is 0. Version 0.6.0 sends no `is_fit`.
+        FREE_MEMORY  applied, bytes, has_extra   What the sender's limit leaves, and whether a snapshot or
+                 garbage holds a part of the rest (`features.memory.free_memory`).
+        DISK_ALLOWANCE  applied, bytes   How much may be logged after that entry for now (`write_pacing`).
+        CHOSEN   term                   An operator has named the leader of this term (`priority`).
+    from the leader (`rollbacks`)
+        ROLLED_BACK                     The receiver has lost entries that it had acknowledged.
+    from a sick leader (`priority`)
+        OFFERS_WANTED                   Asks for an OFFER, whatever the receiver's priority is.
+    between any two nodes (`barriers`)
+        APPLY    number                 Asks for APPLIED once all that is committed now is applied.
+        APPLIED  number
+    between any two nodes (`features.pubsub.subscriber_counts`)
+        SUBSCRIBERS  number, all, [change, …]   The sender's subscriptions: all, or the latest changes.
+        COUNTED      number           Reply: the subscriptions count on this node.
+        RECOUNT      number           Reply after a missing message, or 0 at any time: send all subscriptions.
+    between any two nodes (`transferred_terms`)
+        TRANSFERRED  term             The leader of this term has handed over to the sender.
+    between any two nodes (`archive_marks`)
+        ARCHIVED  name, uploaded, needed   An uploader has reported. The name alone removes the mark.
+        ARCHIVE_TROUBLE  name, is_loss, reason   An uploader has failed, or has found objects to be lost.
+    between any two nodes (`archive_evidence`)
+        ARCHIVE_EVIDENCE  evidence    The sender's evidence for each archive, as JSON.
+    between any two nodes (`full_disks`)
+        DISK_FULL  reason, journal_waits   The sender is short of disk space. It repeats this while it is.
+    between any two nodes (`lineage`)
+        ORIGINS  ancestry             The cluster's id and its origins, as JSON.
+    between any two nodes (`features.health.exchange`)
+        ASK_FACTS  number
+        FACTS    number, facts        Reply: the sender's INFO fields, settings and members, as JSON.
+    between any two nodes (`features.health.last_backup`)
+        LAST_BACKUP  time             Unix time of the newest backup that the sender knows.
+    between any two nodes (`presence`, `features.cluster.topology`)
+        PRESENT  ready, applied, tls_port   The sender runs. `tls_port` is 0 if it has none.
+        TOPOLOGY bytes                The sender's view of all shards, for a node that is loading.
+    between any two nodes (`modules.shards.node.growth_check`)
+        REQUEST_COUNTS  round, bytes  The sender's counts of the preflight check for sharding.
+    from the leader; `index` is its applied index, and only present for a RUN with a record
+        PART     remote, serial, bytes, index   Part of large replies.
+        DONE     remote, serial, refused, bytes, index
+                 The rest of the replies. The last `refused` replies say that nothing was done, so that the
+                 next leader may be asked.
+        KEYS_READ  remote, serial, [key, …]   Directly before DONE: the keys that the scripts of a RUN with
+                 WANTS_READS have read; missing if they are too many.
+        REFUSED  remote, serial, ended  The RUN has not begun; `ended` says whether its session has ended.
+                 Without `ended`, it answers a RESUME.
+        BLOCKED  remote, serial         The command has run, and waits now.
+        CLOSED   remote                 The leader has closed the connection.
+        LEAVING  0                      The node is about to stop: ask another one.
+        OPENED   0, session             Empty if the leader cannot log one, and nil if the node does not lead.
+        RESUMED  remote, serial, [reply, …], index   The kept replies, or nil if the session has ended.
+        INTERRUPTED  remote             The connection was lost, and its request group must be resumed.
+        AUDIT    0, user, address, command, [argument, …], result
+                 A script of the receiver's client has called an audited command (`features.audit`).
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, TypeAlias
+
+RUN: Final = 0
+ACK: Final = 1
+UNWATCH: Final = 2
+EOF: Final = 3
+UNBLOCK: Final = 4
+CLOSE: Final = 5
+LEFT: Final = 6
+APPLY: Final = 7
+APPLIED: Final = 8
+TICK: Final = 9
+PART: Final = 10
+DONE: Final = 11
+REFUSED: Final = 12
+CLOSED: Final = 13
+LEAVING: Final = 14
+OPEN: Final = 15
+RESUME: Final = 16
+OPENED: Final = 17
+RESUMED: Final = 18
+INTERRUPTED: Final = 19
+SUBSCRIBERS: Final = 20
+COUNTED: Final = 21
+RECOUNT: Final = 22
+BLOCKED: Final = 28
+KEYS_READ: Final = 29
+OFFER: Final = 32
+CHOSEN: Final = 33
+TRANSFERRED: Final = 34
+FREE_MEMORY: Final = 35
+OFFERS_WANTED: Final = 44
+ROLLED_BACK: Final = 45
+AUDIT: Final = 48
+ARCHIVED: Final = 64
+ARCHIVE_TROUBLE: Final = 65
+ORIGINS: Final = 66
+ARCHIVE_EVIDENCE: Final = 67
+ASK_FACTS: Final = 112
+FACTS: Final = 113
+LAST_BACKUP: Final = 114
+PRESENT: Final = 96
+TOPOLOGY: Final = 97
+DISK_FULL: Final = 104
+DISK_ALLOWANCE: Final = 107
+REQUEST_COUNTS: Final = 120
+TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT, OPEN, RESUME)
+FROM_LEADER: Final = (PART, KEYS_READ, DONE, REFUSED, BLOCKED, CLOSED, LEAVING, OPENED, RESUMED, INTERRUPTED)
+
+NEW: Final = 1
+"""Flag of the first RUN of a remote connection. Without it, a RUN for an unknown one is refused."""
+TRANSACTION: Final = 2
+WANTS_READS: Final = 4
+
+Message: TypeAlias = list[Any]
+"""A message as MessagePack decodes it. Its receiver checks the types."""

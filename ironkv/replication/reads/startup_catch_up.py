@@ -1,0 +1,90 @@
+"""Catch-up: whether a node that has started is still missing entries that it may have applied before.
+
+After a crash, a node applies its last entries only once a leader has confirmed them. With an empty directory,
+it has none at all. Reads wait for a current state anyway. But the node checks logins against its own users,
+which may not even include a password that was set long ago.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.raft.messages import BATCH
+from ironkv.replication.events import Event
+from ironkv.replication.group import Group
+from ironkv.replication.reads.freshness_checks import Confirmations
+from ironkv.state.commands.scripting.effects import EFFECTS, FIRST_USERS
+from ironkv.state.commands.transactions import EXEC
+from ironkv.state.machine import entry_codec
+from ironkv.state.tables.users import DEFAULT_NAME
+
+READ_BYTES: Final = 1 << 20
+"""Bytes of the journal that are read at a time."""
+
+
+class CatchUp:
+    """Progress of this node after its start. Once it has caught up, `is_behind` stays False."""
+
+    def __init__(self, group: Group, confirmations: Confirmations) -> None:
+        self._group = group
+        self._confirmations = confirmations
+        self.is_behind = True
+        self.may_lack_password = False
+        """Whether it is behind, and an entry that it holds but has not applied changes the default user."""
+        self.ended: Event[[]] = Event()
+        group.events.serving_changed.subscribe(self._on_recovered)
+        group.events.raft_messages.subscribe(self._check)
+        group.events.applied.subscribe(self._on_applied)
+        group.cron.every(0.0, self._check)
+        # `_check` alone is not enough, because a node stays `recovering` while any other voter is down.
+        confirmations.advanced.subscribe(self._end)
+
+    def _on_recovered(self) -> None:
+        group = self._group
+        if not group.loading:
+            group.events.serving_changed.unsubscribe(self._on_recovered)
+            self.may_lack_password = self._holds_change_of_default_user()
+            self._check()
+
+    def _holds_change_of_default_user(self) -> bool:
+        journal = self._group.persistence.journal
+        index = self._group.machine.applied + 1
+        while index <= journal.last_index:
+            for entry in journal.entries(index, journal.last_index, READ_BYTES):
+                index += 1
+                if entry.kind is BATCH and DEFAULT_NAME in entry.data:
+                    _, items = entry_codec.decode(entry.data)
+                    if any(map(_changes_default_user, items)):
+                        return True
+        return False
+
+    def _on_applied(self, size: int) -> None:
+        self._check()
+
+    def _check(self) -> None:
+        group = self._group
+        if group.loading or not self.is_behind:
+            return
+        core = group.driver.core
+        applied = group.machine.applied
+        if applied >= core.commit and not (core.recovering or group.is_replay(applied + 1)):
+            self._end()
+
+    def _end(self) -> None:
+        self.is_behind = False
+        self.may_lack_password = False
+        self._group.events.raft_messages.unsubscribe(self._check)
+        self._group.events.applied.unsubscribe(self._on_applied)
+        self._confirmations.advanced.unsubscribe(self._end)
+        self.ended()
+
+
+def _changes_default_user(item: entry_codec.Item) -> bool:
+    """Return whether an item changes the default user. CONFIG SET requirepass is logged as ACL SETUSER."""
+    if isinstance(item, int):
+        return False
+    if item[0] == EXEC:
+        return any(map(_changes_default_user, item[2]))
+    if item[0] == EFFECTS:
+        return any(type(effect) is list and effect[0] == FIRST_USERS for effect in item[1])
+    return item[0] == b"ACL" and item[2:3] == [DEFAULT_NAME]

@@ -1,0 +1,91 @@
+"""Ticks on request: a follower asks the leader to log the time before it shows a key as expired.
+
+A *tick* is an entry without commands, which only advances the time of the state.
+
+A follower reads at the time that the leader sent with the read index. If a deadline lies between the time of
+the state and that time, the key is no longer alive, but it may not be reported as expired either: the clock
+of the next leader could be behind (docs/decisions/0003-reads-and-time.md). So the read waits for an entry
+with a later timestamp.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from ironkv.replication.group import Group
+from ironkv.replication.peers import messages
+from ironkv.state.expiry import BUCKET_MS
+
+
+class _TickWait(NamedTuple):
+    time_ms: int
+    """Cluster time of the read."""
+    gives_up_ms: float
+    """Time of the monotonic clock at which the read fails."""
+    done: Callable[[bool], None]
+
+
+class Ticks:
+    """Reads of this node that wait for a tick, and requests of other nodes for one."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._keyspace = group.keyspace
+        self.waiting: list[_TickWait] = []
+        self._asked_ms = 0
+        """Cluster time of the last request for a tick."""
+        self._released_at = 0
+        """Applied index at the last call of `release`."""
+        group.channel.on((messages.TICK,), lambda peer, message: self._on_request(message[1]))
+        group.cron.every(0.0, self._check)
+
+    def is_logged(self, time_ms: int) -> bool:
+        """Return whether every expiry up to this cluster time is certainly logged."""
+        return time_ms <= self._keyspace.stamp_ms or not self._keyspace.may_have_unlogged_expiry(time_ms)
+
+    def wait(self, time_ms: int, done: Callable[[bool], None]) -> None:
+        """Call `done` with True once `is_logged(time_ms)` holds, or with False after a timeout."""
+        group = self._group
+        self.waiting.append(
+            _TickWait(time_ms, group.scheduler.monotonic_ms() + group.patience_ms + BUCKET_MS, done)
+        )
+        if time_ms != self._asked_ms:
+            self.ask(time_ms)
+
+    def release(self) -> None:
+        """Resume the reads whose time is logged now."""
+        if self._released_at != self._keyspace.applied_index:
+            self._released_at = self._keyspace.applied_index
+            self._end(lambda wait: self.is_logged(wait.time_ms), is_logged=True)
+
+    def _end(self, is_over: Callable[[_TickWait], bool], *, is_logged: bool) -> None:
+        waits = self.waiting
+        self.waiting = []
+        for wait in waits:
+            if is_over(wait):
+                wait.done(is_logged)
+            else:
+                self.waiting.append(wait)
+
+    def _check(self) -> None:
+        """Repeat the request, which may be lost, and fail reads that have waited too long or in vain."""
+        if self.waiting:
+            now = self._group.scheduler.monotonic_ms()
+            is_in_vain = self._group.full_disks.cannot_commit
+            self._end(lambda wait: is_in_vain or now >= wait.gives_up_ms, is_logged=False)
+        if self.waiting:
+            self.ask(max(wait.time_ms for wait in self.waiting))
+
+    def ask(self, time_ms: int) -> None:
+        """Ask the leader for an entry with this timestamp or a later one."""
+        group = self._group
+        self._asked_ms = time_ms
+        if group.leading:
+            self._on_request(time_ms)
+        elif (leader := group.leader_to_ask()) is not None and group.links.online(leader):
+            group.channel.send(leader, [messages.TICK, time_ms])
+
+    def _on_request(self, time_ms: int) -> None:
+        if self._group.leading and not self.is_logged(time_ms):
+            self._group.append_tick()

@@ -1,0 +1,186 @@
+"""Barriers: delay the reply to a write until certain nodes have applied that write.
+
+A follower applies an entry a few milliseconds after the leader. Yet a node answers much from its own state:
+AUTH, ACL LIST, INFO, whether a request is allowed, whether a new client needs a password.
+
+    at, here     A node that forwarded a write returns the reply once it has applied the write itself.
+    everywhere   A change of users is answered once all connected nodes have applied it.
+    has_applied  The leader takes no login from a node that has not applied such a change.
+
+Without a barrier, a client could get OK for a new password, and then fail to log in with it.
+
+Unless the write's index is known, a barrier uses a ReadIndex round (`reads.read_index`). The barrier
+opens when all entries that were committed at its start are applied.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from ironkv.replication.events import Event
+from ironkv.replication.group import Group
+from ironkv.replication.peers.messages import APPLIED, APPLY, Message
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.reply_future import ReplyFuture
+
+
+class _Question(NamedTuple):
+    """A request to other nodes to apply all that is committed."""
+
+    peers: set[str]
+    """Nodes that have not answered."""
+    commit_index: int
+    """Commit index at the time of the request."""
+    work: Callable[[], None]
+    """Function to call after the last answer."""
+
+
+class Barriers:
+    """Barriers of this node, and its replies to those of other nodes."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._asked: dict[int, _Question] = {}
+        """Open questions by their number."""
+        self._applied: dict[str, int] = {}
+        """For each peer, an index that it has applied according to its answers on the current link."""
+        self._lagging: set[str] = set()
+        """Peers for which `at_peers` does not wait."""
+        self.answered: Event[[]] = Event()
+        """This node has told another one that it has applied all that was committed."""
+        self._last_number = random.SystemRandom().getrandbits(60)
+        group.channel.on((APPLY, APPLIED), self._on_message)
+        group.events.peer_connected.subscribe(self._on_peer_connected)
+        group.events.peer_lost.subscribe(self._on_peer_lost)
+        self.waiting: list[tuple[int, float, Callable[[], None]]] = []
+        """Calls of `at`: the index, the monotonic time in ms at which the wait times out, and the work."""
+        group.cron.every(0.0, self.release)
+
+    def at(self, index: int, work: Callable[[], None]) -> None:
+        """Call `work` once this node has applied entry `index`, at the latest after `Group.timeout_ms`."""
+        group = self._group
+        if index <= group.machine.applied:
+            work()
+        else:
+            self.waiting.append((index, group.scheduler.monotonic_ms() + group.timeout_ms, work))
+
+    def release(self) -> None:
+        """Run the calls of `at` that have reached their index or have timed out."""
+        if self.waiting:
+            applied = self._group.machine.applied
+            now = self._group.scheduler.monotonic_ms()
+            waiting = self.waiting
+            self.waiting = []
+            for wait in waiting:
+                if wait[0] <= applied or wait[1] <= now:
+                    wait[2]()
+                else:
+                    self.waiting.append(wait)
+
+    def here(self, work: Callable[[], None]) -> None:
+        """Call `work` once this node has applied all that is committed now.
+
+        Without a leader, `work` is called after `Group.timeout_ms`.
+        """
+        self._group.confirm(lambda is_current: work(), patience_ms=self._group.timeout_ms)
+
+    def at_peers(self, work: Callable[[], None]) -> None:
+        """Call `work` once the connected nodes have all committed entries and this node's published messages.
+
+        A node that does not answer within `Group.timeout_ms` is left out until it answers again. Otherwise a
+        node that is frozen or catches up would delay every call.
+        """
+        unanswered = set(self._group.reachable()) - self._lagging
+
+        def ended() -> None:
+            for peer in sorted(unanswered - self._lagging):
+                self._lagging.add(peer)
+                self._ask_while_lagging(peer)
+            work()
+
+        self._ask(unanswered, ended)
+
+    def _ask_while_lagging(self, peer: str) -> None:
+        self._lagging.intersection_update(self._group.reachable())  # a removed node never answers
+        if peer in self._lagging:
+            self._ask({peer}, partial(self._ask_while_lagging, peer))
+
+    def everywhere(self, future: ReplyFuture) -> ReplyFuture:
+        """Return a future for the same reply, resolved once all connected nodes have applied the change.
+
+        A node that does not answer delays the reply by at most `Group.timeout_ms`. It may be cut off, stopped
+        or loading.
+        """
+        held = ReplyFuture()
+        held.waits = False
+
+        def settled(reply: Reply) -> None:
+            if isinstance(reply, Exception):
+                held.resolve(reply)
+            else:
+                self._ask(set(self._group.reachable()), lambda: held.resolve(reply))
+
+        future.then(settled)
+        return held
+
+    def has_applied(self, peer: str, index: int) -> bool:
+        """Return whether a node had applied the committed entry `index` when it sent its latest message.
+
+        If that is not known, ask the node, so that a later call may return True.
+        """
+        if index <= self._applied.get(peer, 0) or peer == self._group.settings.node.id:
+            return True
+        if not any(
+            peer in question.peers and question.commit_index >= index for question in self._asked.values()
+        ):
+            self._ask({peer}, lambda: None)
+        return False
+
+    def _ask(self, peers: set[str], work: Callable[[], None]) -> None:
+        """Call `work` after the last answer or a timeout. `peers` then holds the nodes that are silent."""
+        group = self._group
+        if not peers:
+            work()
+            return
+        self._last_number = number = self._last_number + 1
+        self._asked[number] = _Question(peers, group.driver.core.log.commit, work)
+        for peer in sorted(peers):  # in a fixed order, so that a simulation can be repeated
+            group.channel.send(peer, [APPLY, number])
+        group.scheduler.call_later(group.timeout_ms / 1000, lambda: self._end(number))
+
+    def _end(self, number: int) -> None:
+        if (question := self._asked.pop(number, None)) is not None:
+            question.work()
+
+    # -- between nodes
+
+    def _on_message(self, peer: str, message: Message) -> None:
+        kind, number, *_ = message
+        if kind == APPLY:
+            self._group.confirm(partial(self._answer, peer, number), patience_ms=self._group.timeout_ms)
+        elif (question := self._asked.get(number)) is not None and peer in question.peers:
+            self._applied[peer] = max(question.commit_index, self._applied.get(peer, 0))
+            self._stop_waiting(peer, number)
+
+    def _answer(self, peer: str, number: int, is_current: bool) -> None:
+        if is_current:
+            self._group.channel.send(peer, [APPLIED, number])
+            self.answered()
+
+    def _on_peer_connected(self, peer: str) -> None:
+        self._applied.pop(peer, None)  # the node may have restarted with an older state, or with none
+
+    def _on_peer_lost(self, peer: str) -> None:
+        self._applied.pop(peer, None)
+        for number in [*self._asked]:
+            self._stop_waiting(peer, number)
+
+    def _stop_waiting(self, peer: str, number: int) -> None:
+        peers = self._asked[number].peers
+        peers.discard(peer)
+        self._lagging.discard(peer)
+        if not peers:
+            self._end(number)

@@ -1,0 +1,399 @@
+"""Batch: the items of one log entry, and the receivers of their replies.
+
+A batch only moves forward through the states of `BatchState`. It takes writes only while it is open, and only
+at its end. Nothing is computed from it before it is sealed. So no write can join, overtake or leave a batch
+after a script call, a decision or a timestamp has relied on its contents.
+
+Deferred replies are not logged and change nothing. They may join the end of a batch until it is resolved.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from enum import IntEnum
+from itertools import chain, islice, repeat
+from math import inf
+from typing import ClassVar, Final, TypeAlias
+
+from ironkv.errors import FatalError, ReplyError
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.costs.model import cost_of_request
+from ironkv.state.commands.table import Args, find
+from ironkv.state.machine.items import (
+    BatchItem,
+    Deferred,
+    Item,
+    KnownReply,
+    NeedsState,
+    Prepared,
+    Transaction,
+    commands_of,
+)
+from ironkv.state.machine.receipts import Receipt, Recorded, Recorder
+
+Decision: TypeAlias = Callable[[], Reply]
+"""Returns the reply to an item that must not be logged, else None. This is how WATCH aborts a transaction.
+
+It is called once, after all earlier entries are applied.
+"""
+
+
+class BatchState(IntEnum):
+    """State of a batch. It never decreases."""
+
+    OPEN = 0
+    """It takes writes."""
+    SEALED = 1
+    """It takes no further writes, and nothing was computed from it yet."""
+    RUNNING = 2
+    """Its items run on a draft, perhaps in a thread."""
+    PREPARED = 3
+    """Its decision is made and its items have run."""
+    CONFIRMING = 4
+    """It has nothing to log, and waits for a ReadIndex round."""
+    CONFIRMED = 5
+    """It has nothing to log, and the state that its script calls have read is known to be current."""
+    PROPOSED = 6
+    """It is an entry of the log."""
+
+
+OPEN, SEALED, RUNNING, PREPARED, CONFIRMING, CONFIRMED, PROPOSED = BatchState
+
+
+class ReplyReceiver:
+    """Receiver of the replies to items. This class itself only counts them."""
+
+    __slots__ = ("batch", "in_session", "pending", "recorder")
+
+    counts_bytes: ClassVar[bool] = False
+    """Whether the receiver reports the bytes of its items itself (`Proposals.count_bytes`).
+
+    The request loop does so for a whole chunk of requests at once. Otherwise `Proposals` measures each item.
+    """
+
+    def __init__(self) -> None:
+        self.batch: Batch | None = None
+        """Newest batch with an item of this receiver. It is unresolved while `pending` is not 0."""
+        self.pending = 0
+        """Number of replies that batches still owe to this receiver."""
+        self.recorder: Recorder | None = None
+        """Recorder of its current request group, from which `Proposals` takes the receipts; or None."""
+        self.in_session = False
+        """Whether it has a recorder. Code that only decides where a request runs asks this."""
+
+    @property
+    def next_reply_is_kept(self) -> bool:
+        """Whether a session keeps the reply to its next request.
+
+        Such a reply must be known when the entry is proposed, or be computed by every replica. So a
+        read cannot be deferred until the entry is applied: it runs on a draft.
+        """
+        return self.recorder is not None and self.recorder.covers(self.pending)
+
+    @property
+    def origin(self) -> ReplyReceiver:
+        """Receiver on whose behalf this one waits."""
+        return self
+
+    def deliver(self, replies: list[Reply]) -> None:
+        """Take the next owed replies, in order."""
+        self.pending -= len(replies)
+
+    def abandon(self) -> None:
+        """Handle an exception in `deliver`, after which some of its replies may be missing."""
+        if self.origin is not self:
+            self.origin.abandon()
+
+
+TORN: Final = (
+    "out of memory while adding to a batch of writes: exiting, because replies could reach the wrong clients"
+)
+
+TAKEN: Final = ReplyReceiver()
+"""Receiver of the replies to items that an observer has taken out of a refused batch."""
+
+
+class Batch:
+    """Items for one entry (`state.machine.items`), and the receivers of their replies."""
+
+    __slots__ = (
+        "began_ms",
+        "bytes",
+        "counts",
+        "database",
+        "deadline",
+        "decision",
+        "error",
+        "held_from_ms",
+        "index",
+        "is_late",
+        "items",
+        "memory",
+        "name",
+        "needs_dry_run",
+        "owners",
+        "receipts",
+        "replies",
+        "stamp_ms",
+        "state",
+        "term",
+        "ticks",
+        "typed",
+        "unpack_count",
+        "unprepared",
+        "work",
+    )
+
+    def __init__(self) -> None:
+        self.items: list[BatchItem] = []
+        self.name: bytes | None = None
+        """Name of the command if all calls are of the same one, else None."""
+        self.owners: list[ReplyReceiver] = []
+        self.counts: list[int] = []
+        """Number of consecutive replies for the receiver in `owners` with the same index.
+
+        A pipeline adds many writes in a row, which then need only one element in each list.
+        """
+        self.database = 0
+        self.typed = 0
+        """Number of instances of `Item`. Without any, the items are logged as they are."""
+        self.bytes = 0
+        """Approximate bytes of its items and receipts; once it is proposed, at least those of its entry."""
+        self.work = self.memory = 0
+        """Estimated nanoseconds and bytes that applying it takes (`server.admission`)."""
+        self.unpack_count = 0
+        """Sum of `Cost.unpack_count` for its items."""
+        self.needs_dry_run = False
+        """Whether it may have a write that must run on a draft before it is logged (`server.dry_runs`)."""
+        self.ticks = False
+        """Whether to log the batch even if it has no write."""
+        self.index = self.term = self.stamp_ms = 0
+        self.is_late = False
+        """Whether an item has run in a thread, so that `stamp_ms` is too old for reads that arrive now."""
+        self.held_from_ms = inf
+        """Monotonic time in ms at which `replication.writes.write_pacing` first held the batch back."""
+        self.began_ms = 0.0
+        """Monotonic time in ms of the proposal."""
+        self.deadline = inf
+        """Monotonic time in ms at which the outcome is reported as unknown.
+
+        It is set when this node steps down.
+        """
+        self.replies: list[Reply] | None = None
+        """Replies, or None while the outcome is not known."""
+        self.error: ReplyError | None = None
+        """Reason why the batch was not applied, or None.
+
+        With an error, `replies` stays empty until the replies of all earlier batches are delivered.
+        """
+        self.receipts: Sequence[Receipt] = ()
+        self.decision: Decision | None = None
+        """Decides whether the first item is logged, once all earlier entries are applied; or None."""
+        self.unprepared = 0
+        """Number of `NeedsState` items."""
+        self.state = OPEN
+
+    def expect_replies(self, owner: ReplyReceiver, count: int) -> None:
+        """Assign the next `count` replies to `owner`."""
+        if self.owners and self.owners[-1] is owner:
+            self.counts[-1] += count
+        else:
+            try:
+                self.owners.append(owner)
+                self.counts.append(count)
+            except MemoryError as error:
+                raise FatalError(TORN) from error
+        owner.batch = self
+        owner.pending += count
+
+    def append(self, owner: ReplyReceiver, item: Item) -> None:
+        """Add an item at the end."""
+        assert self.state is OPEN or isinstance(item, Deferred), "a sealed batch takes no writes"
+        self.items.append(item)
+        self.typed += 1
+        self.unprepared += isinstance(item, NeedsState)
+        self.expect_replies(owner, 1)
+
+    def append_deferred(self, owner: ReplyReceiver, item: Deferred) -> None:
+        """Add a deferred reply at the end of `owner.batch`, which may be sealed."""
+        self.items.append(item)
+        self.typed += 1
+        if self.owners and self.owners[-1] is owner:  # a pipeline: this saves a call
+            self.counts[-1] += 1
+            owner.pending += 1
+        else:
+            self.expect_replies(owner, 1)
+
+    def release(self) -> None:
+        """Drop the contents once all replies are delivered.
+
+        Receivers keep their last batch because they need its index. Its commands must not stay in memory, and
+        a batch that still named its receivers would form a cycle with them.
+        """
+        self.items = []
+        self.owners = []
+        self.counts = []
+        self.replies = []
+        self.receipts = ()
+
+    def answered(self) -> Iterator[Args | Item]:
+        """Return the items that get a reply."""
+        return (item for item in self.items if not isinstance(item, int))
+
+    def logged(self) -> list[object]:
+        """Return the items for the log entry."""
+        forms = [
+            item.logged() if isinstance(item, Item) else item
+            for item in self.items
+            if not isinstance(item, Deferred)
+        ]
+        return [form for form in forms if form is not None]
+
+    def owned(self) -> Iterator[tuple[ReplyReceiver, Args | Item, int]]:
+        """Yield the items that get a reply, each with its receiver and the index of its database."""
+        owners = chain.from_iterable(map(repeat, self.owners, self.counts))
+        database = 0
+        for item in self.items:
+            if isinstance(item, int):
+                database = item
+            else:
+                yield next(owners), item, database
+
+    def owner_at(self, position: int) -> ReplyReceiver:
+        """Return the receiver of the item at a position."""
+        earlier = sum(type(item) is not int for item in self.items[:position])
+        return next(islice(self.owned(), earlier, None))[0]
+
+    def recorded(self) -> dict[Recorder, Recorded]:
+        """Return the items of each recorded request group, in the form that `Recorder.receipt` takes."""
+        found: dict[Recorder, Recorded] = {}
+        numbered: Recorded = []
+        end = 0
+        for owner, count in zip(self.owners, self.counts, strict=True):
+            end += count
+            recorder = owner.recorder or owner.origin.recorder
+            if recorder is None:
+                continue
+            numbered = numbered or self._numbered()
+            items = numbered[end - count : end]
+            if owner.recorder is None:  # the receiver is the waiter of a blocked client
+                items = [*map(_as_attempt, items)]
+            if recorder in found:
+                found[recorder] += items
+            else:
+                found[recorder] = items
+        return found
+
+    def _numbered(self) -> Recorded:
+        """Return all items that get a reply, as `Recorded` describes them. None counts as an attempt."""
+        if not self.typed:
+            return [*range(sum(self.counts))]
+        numbered: Recorded = []
+        number = 0
+        for item in self.items:
+            if type(item) is list or type(item) is Transaction:
+                numbered.append(number)
+                number += 1
+            elif isinstance(item, Item):
+                numbered.append((item, number, False))
+                number += item.is_logged
+        return numbered
+
+    @property
+    def changes_something(self) -> bool:
+        """Whether the batch has anything to log. Its `NeedsState` items must have run."""
+        if self.ticks or not self.typed:
+            return True
+        for item in self.items:
+            if isinstance(item, Prepared):
+                if item.encoded:
+                    return True
+            elif not isinstance(item, Deferred | int):
+                return True
+        return False
+
+    # -- preparing
+
+    def replace(self, position: int, item: Args | Item) -> None:
+        """Replace an item by its outcome."""
+        before = self.items[position]
+        self.items[position] = item
+        self.typed += isinstance(item, Item) - isinstance(before, Item)
+        self.unprepared += isinstance(item, NeedsState) - isinstance(before, NeedsState)
+
+    def decide(self) -> None:
+        """Make the decision, if there is one. Replace an item that must not be logged by its reply."""
+        decision = self.decision
+        self.decision = None
+        refusal = None if decision is None else decision()
+        if refusal is not None:
+            self.replace(1 if type(self.items[0]) is int else 0, KnownReply(refusal))
+
+    def insert(self, position: int, database: int, other: Batch) -> None:
+        """Insert the items of another batch after that at `position`. `database` is selected there."""
+        replies = sum(type(item) is not int for item in self.items[: position + 1])
+        self.items[position + 1 : position + 1] = [0, *other.items, database]
+        self.bytes += other.bytes
+        self.typed += other.typed
+        self.unprepared += other.unprepared
+        self.needs_dry_run |= other.needs_dry_run
+        at = 0
+        for number, count in enumerate(self.counts):
+            if at + count >= replies:
+                behind = at + count - replies
+                self.counts[number] = count - behind
+                more = [(self.owners[number], behind)] if behind else []
+                self.owners[number + 1 : number + 1] = [*other.owners, *(owner for owner, _ in more)]
+                self.counts[number + 1 : number + 1] = [*other.counts, *(count for _, count in more)]
+                break
+            at += count
+        for owner in other.owners:
+            owner.batch = self
+
+    def split(self, position: int, database: int) -> Batch:
+        """Move the items from `position` on to a new, sealed batch. `database` is selected there."""
+        rest = Batch()
+        rest.state = SEALED
+        replies = sum(type(item) is not int for item in self.items[:position])
+        rest.items = [database, *self.items[position:]]
+        rest.database = self.database
+        rest.unprepared = self.unprepared
+        self.unprepared = 0
+        rest.needs_dry_run = self.needs_dry_run
+        rest.unpack_count = self.unpack_count
+        rest.work = self.work  # the clients of the rest must still wait for their turn
+        del self.items[position:]
+        rest.memory = _memory_of(rest.items)  # the other writes behind it run on the draft
+        rest.typed = sum(isinstance(item, Item) for item in rest.items)
+        self.typed -= rest.typed
+        for owner, count in zip(self.owners, self.counts, strict=True):
+            if count > replies:
+                rest.owners.append(owner)
+                rest.counts.append(count - replies)
+                if owner.batch is self:
+                    owner.batch = rest
+            replies = max(0, replies - count)
+        left = sum(rest.counts)
+        while left:
+            taken = min(left, self.counts[-1])
+            self.counts[-1] -= taken
+            left -= taken
+            if not self.counts[-1]:
+                del self.counts[-1], self.owners[-1]
+        return rest
+
+
+def _memory_of(items: list[BatchItem]) -> int:
+    """Return the bytes that the writes among some items may add, by the sizes of their requests."""
+    writes = (commands_of(item) for item in items if isinstance(item, list | Transaction))
+    return sum(
+        cost_of_request(find(args), args).memory for each in writes for args in each if isinstance(args, list)
+    )
+
+
+def _as_attempt(each: int | tuple[object, int, bool]) -> tuple[object, int, bool]:
+    """Return an element of `Recorded`, marked as an attempt of a blocking command."""
+    if isinstance(each, int):
+        return None, each, True  # an ordinary write is always logged, so the recorder needs only its number
+    item, number, _ = each
+    return item, number, True

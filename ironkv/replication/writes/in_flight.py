@@ -1,0 +1,239 @@
+"""Batches in flight: applies committed entries, and delivers the replies for batches that this node proposed.
+
+Normally a batch is committed as proposed. After a change of leader, only the committed log can tell what
+became of the batch. Suppose that this node proposed a batch as entry 10 in term 3:
+
+    entry 10 commits with term 3                 The batch is applied. The replies are valid under any leader.
+    entry 10 or an earlier one commits with      The batch will never be applied, so a retry is safe.
+    term 4 or later
+    neither happens soon after stepping down     This node cannot know the outcome: OutcomeUnknown.
+    a snapshot replaces entry 10                 OutcomeUnknown as well.
+
+If entry 10 merely disappears from this node's log, that proves nothing. Another node may still have the
+entry, become leader, and commit it.
+
+Replies are delivered batch by batch, in the order of the proposals. So each receiver (usually a client) gets
+replies in the order of its requests, even if some batches fail.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from itertools import islice, takewhile
+from typing import Final
+
+from ironkv.errors import LOADING, UNKNOWN, NotAvailable, OutcomeUnknown, OutOfSpace, ReplyError
+from ironkv.raft.messages import BATCH, Entry
+from ironkv.replication.events import GroupEvents
+from ironkv.replication.stats import ReplicationStats
+from ironkv.replication.writes.batch import TAKEN, Batch, ReplyReceiver
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.table import Args
+from ironkv.state.machine.items import Deferred, Item
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.system import clock
+
+_SUSPECT: Final = (
+    "UNKNOWN this node's data may differ from the other replicas: the write may have happened in part"
+)
+
+
+class InFlight:
+    """Batches that were proposed or rejected, and whose replies are not delivered yet."""
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        events: GroupEvents,
+        stats: ReplicationStats,
+        no_quorum: Callable[[], NotAvailable],
+        report: Callable[[object, Exception], None],
+    ) -> None:
+        """Create an empty queue.
+
+        `no_quorum` returns the error for a deferred read whose preceding writes have failed. `report` logs an
+        unexpected exception (`Scheduler.report`).
+        """
+        self._report = report
+        self._machine = machine
+        self._events = events
+        self._stats = stats
+        self._no_quorum = no_quorum
+        self.batches: deque[Batch] = deque()
+        """The batches, oldest first."""
+        self.bytes = 0
+        """Request bytes in all batches that are not answered yet, including those not yet proposed."""
+        self._orphaned = False
+        """Whether there may be *orphans*: batches that this node proposed before it lost leadership."""
+        self._running: Batch | None = None
+        """Batch that is being applied, or None."""
+        self._delivering = Batch(), 0
+        """Batch whose replies are being delivered, and how many of those went to earlier receivers."""
+
+    # -- batches without an entry
+
+    def answer(self, batch: Batch) -> None:
+        """Deliver the replies of a batch that changes nothing. The state must be current."""
+        keyspace = self._machine.keyspace
+        keyspace.now_ms = max(keyspace.stamp_ms, batch.stamp_ms)
+        batch.index = self._machine.applied
+        batch.term = 0
+        self.batches.append(batch)
+        batch.replies = [item.reply(None) for item in batch.items if isinstance(item, Item)]
+        self._deliver_replies()
+
+    def refuse(self, batches: list[Batch], error: NotAvailable) -> None:
+        """Deliver an error for batches that were not proposed."""
+        for batch in batches:
+            self._stats.proposals_refused += 1
+            self.batches.append(batch)
+            self._fail(batch, error)
+        self._deliver_replies()
+
+    def reply_after_failure(self, item: Deferred) -> Reply:
+        """Return the reply for a deferred item whose batch was not applied."""
+        return self._no_quorum() if item.reads else item.reply(None)
+
+    def _fail(self, batch: Batch, error: ReplyError) -> None:
+        batch.decide()  # a transaction's decision also releases its watched keys
+        batch.error = error
+        batch.replies = []
+
+    def _replies_after_failure(self, batch: Batch, error: ReplyError) -> list[Reply]:
+        """Return the replies for the oldest batch, which has failed.
+
+        Observers get a chance to take over the requests first, for example to send them to the new leader.
+        """
+        if isinstance(error, NotAvailable) and not isinstance(error, OutOfSpace):
+            failed = takewhile(lambda each: type(each.error) is NotAvailable, self.batches)
+            self._events.refused([batch, *failed])
+        owned = [*batch.owned()]
+        batch.error = None
+        return [
+            self.reply_after_failure(item) if isinstance(item, Deferred) and owner is not TAKEN else error
+            for owner, item, _ in owned
+        ]
+
+    # -- committed entries
+
+    def apply(self, entry: Entry, not_done: Callable[[], NotAvailable]) -> None:
+        """Apply a committed entry. If this node proposed the entry, deliver the replies.
+
+        `not_done` returns the error for writes whose entry was overwritten by another leader.
+        """
+        batches = self.batches
+        if self._orphaned:
+            self._apply_among_orphans(entry, not_done)
+        elif batches and batches[0].index == entry.index and batches[0].term == entry.term:
+            self._run(batches[0])
+        else:
+            self._apply_without_batch(entry)
+            return
+        self._deliver_replies()
+
+    def _apply_among_orphans(self, entry: Entry, not_done: Callable[[], NotAvailable]) -> None:
+        open_ended = [batch for batch in self.batches if batch.replies is None]
+        mine = [batch for batch in open_ended if batch.index == entry.index and batch.term == entry.term]
+        if mine:
+            self._run(mine[0])
+        else:
+            self._apply_without_batch(entry)
+        for batch in open_ended:
+            if (batch.index == entry.index and batch.term != entry.term) or (
+                batch.index > entry.index and batch.term < entry.term
+            ):
+                self._fail(batch, not_done())
+
+    def _apply_without_batch(self, entry: Entry) -> None:
+        self._machine.apply(entry)
+        if self._events.applied_without_batch.callbacks and entry.kind is BATCH:
+            self._events.applied_without_batch()
+
+    def _run(self, batch: Batch) -> None:
+        stats = self._stats
+        machine = self._machine
+        stats.last_commit_ms = took_ms = stats.now_ms - batch.began_ms
+        stats.commits.add(int(1000 * took_ms))
+        failures = machine.failures
+        began = clock.stopwatch_ns()
+        self._running = batch
+        batch.replies = machine.run(batch.index, batch.stamp_ms, batch.items, batch.receipts)
+        self._running = None
+        self._events.batch_applied(batch, clock.stopwatch_ns() - began, machine.failures != failures)
+        if machine.suspect_index:
+            batch.replies = [*map(_withheld, batch.answered(), batch.replies)]
+
+    @property
+    def author(self) -> ReplyReceiver | None:
+        """Receiver of the command that is being applied.
+
+        None if the command came through another node, or if the entry is expiring keys at the moment.
+        """
+        if self._running is None or self._machine.replies is None:
+            return None
+        before = len(self._machine.replies)
+        for owner, count in zip(self._running.owners, self._running.counts, strict=True):
+            before -= count
+            if before < 0:
+                return owner
+        return None
+
+    # -- replies
+
+    def _deliver_replies(self) -> None:
+        """Deliver the replies of the oldest batches, up to the first batch whose outcome is still open."""
+        batches = self.batches
+        while batches and (replies := batches[0].replies) is not None:
+            batch = batches.popleft()
+            if batch.error is not None:
+                replies = batch.replies = self._replies_after_failure(batch, batch.error)
+            self.bytes -= batch.bytes
+            at = 0
+            for owner, count in zip(batch.owners, batch.counts, strict=True):
+                self._delivering = batch, at
+                try:
+                    owner.deliver(replies[at : at + count])
+                except Exception as error:  # the entry is fully applied, so only this receiver is affected
+                    self._report(owner.deliver, error)
+                    owner.abandon()
+                at += count
+            batch.release()
+        if not batches:
+            self._orphaned = False
+
+    def delivered_request(self, position: int) -> Args:
+        """Return the request that belongs to reply `position` of the `deliver` call in progress."""
+        batch, before = self._delivering
+        item = next(islice(batch.answered(), before + position, None))
+        return item.request if isinstance(item, Item) else item
+
+    # -- losing leadership
+
+    def orphan(self, deadline: float) -> None:
+        """Handle the loss of leadership. Batches that the log has not resolved by `deadline` time out."""
+        for batch in self.batches:
+            batch.deadline = min(batch.deadline, deadline)
+        self._orphaned = bool(self.batches)
+
+    def give_up(self, error: OutcomeUnknown) -> None:
+        """Fail all batches whose outcome is still open, although this node still leads."""
+        for batch in self.batches:
+            if batch.replies is None:
+                self._fail(batch, error)
+        self._deliver_replies()
+
+    def expire(self, now: float) -> None:
+        """Fail with OutcomeUnknown the batches that have timed out, or that a snapshot has skipped over."""
+        if self._orphaned:
+            for batch in self.batches:
+                if batch.replies is None and (batch.deadline <= now or batch.index <= self._machine.applied):
+                    self._fail(batch, OutcomeUnknown(UNKNOWN))
+            self._deliver_replies()
+
+
+def _withheld(item: Args | Item, reply: Reply) -> Reply:
+    """Return the reply to use instead of one from a state that may differ from the other replicas."""
+    if not isinstance(item, Deferred):
+        return OutcomeUnknown(_SUSPECT)
+    return LOADING if item.reads else reply

@@ -1,0 +1,165 @@
+"""Write pacing: slows writes down to the progress of a snapshot, so that overwrites do not fill a disk.
+
+A node counts each logged byte as new data until a snapshot has shown otherwise (`disk.disk_monitor`).
+With 240 MB of data on a disk of 1 GB, the node has space for about 80 MB of such unsaved entries. A client
+can overwrite that much in less time than a snapshot takes, and would then get MISCONF although the data has
+not grown. So each node derives an *allowance* from its snapshot's progress: the bytes that may be logged for
+now. The leader proposes no entry while its own allowance is used up, or that of too many followers for a
+majority.
+
+Waiting writes are released in portions, oldest first, because together they may exceed all of the free space:
+50 clients with values of 1 MB have 50 MB waiting.
+
+Pacing only keeps a node away from its limit, and never replaces the refusal. A portion is released at least
+every `WAIT_MAX_MS`, and no write is held for longer than `QUEUED_MAX_MS`. So if a snapshot is stuck, or the
+data really grows, the limit is reached and writes are refused before they are logged. Nodes of version 0.6.0
+neither send allowances nor obey them.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from ironkv.replication.cron import Cron
+from ironkv.replication.disk.disk_monitor import CHECK_BYTES, UNPACED
+from ironkv.replication.disk.full_disks import FullDisks
+from ironkv.replication.disk.persistence import Persistence, PersistenceEnv
+from ironkv.replication.peers import messages
+from ironkv.replication.peers.channel import Channel
+from ironkv.replication.writes.batch import Batch
+from ironkv.replication.writes.proposals import Proposals
+
+WAIT_MAX_MS: Final = 800.0
+"""Longest time for which the leader holds back all writes."""
+PORTION_BYTES: Final = 1 << 20
+"""Bytes of waiting writes that are released together, rounded up to whole batches."""
+QUEUED_MAX_MS: Final = 5_000.0
+"""Longest time for which a write waits behind other portions: half of the default failover timeout."""
+REPORTED_MAX: Final = 256 << 20
+"""Allowance in bytes above which a follower sends no report. No leader logs that much between two reports."""
+VALID_S: Final = 1.0
+"""Seconds for which a report counts. A follower that has crashed must not slow down the others."""
+
+
+class _DiskAllowance(NamedTuple):
+    until_bytes: int
+    """Position in the leader's log, in bytes (`LogPosition.bytes`), at which the allowance is used up."""
+    valid_until_s: float
+
+
+class WritePacing:
+    """Reports of this node while it follows, and the decision whether writes wait while it leads."""
+
+    def __init__(
+        self,
+        env: PersistenceEnv,
+        persistence: Persistence,
+        full_disks: FullDisks,
+        channel: Channel,
+        cron: Cron,
+    ) -> None:
+        self._env = env
+        self._persistence = persistence
+        self._full_disks = full_disks
+        self._channel = channel
+        self._cron = cron
+        self._reports: dict[str, _DiskAllowance] = {}
+        self._reported = 0, UNPACED
+        """Applied index and allowance of this node's last report."""
+        self._held_from_ms: float | None = None
+        """Monotonic time since which all writes are held back, or None."""
+        self._first_unreleased: Batch | None = None
+        """First batch after the released ones, until those are all proposed."""
+        channel.on([messages.DISK_ALLOWANCE], self._on_report)
+        cron.every(0.0, self._run_periodic)
+
+    def must_wait(self, proposals: Proposals, now_ms: float) -> bool:
+        """Return whether the oldest waiting batch must not be proposed yet. The Raft timer asks again."""
+        if self._first_unreleased is not None:
+            # Batches with scripts are proposed one at a time, and must not each wait again.
+            if self._first_unreleased in (*proposals.closed, proposals.open_batch)[1:]:
+                return False
+            self._first_unreleased = None
+        is_limited = self._persistence.disk.may_pace or self._reports
+        if (is_limited or proposals.in_flight.bytes > CHECK_BYTES) and self._is_used_up(proposals):
+            if self._held_from_ms is None:
+                self._held_from_ms = now_ms
+            queued_ms = now_ms - _mark_as_held(proposals, now_ms)
+            if queued_ms < QUEUED_MAX_MS and now_ms - self._held_from_ms < WAIT_MAX_MS:
+                return True
+        if self._held_from_ms is not None:
+            # The limit matters if this node has lost the leadership in between.
+            proposals.stats.waited_s["write_pacing"] += min(now_ms - self._held_from_ms, WAIT_MAX_MS) / 1000
+            self._held_from_ms = None
+            proposals.close_batch()
+            self._first_unreleased = _behind_first_portion(proposals)
+        return False
+
+    def _is_used_up(self, proposals: Proposals) -> bool:
+        """Return whether the proposed entries have used up this node's allowance, or that of a majority."""
+        # An allowance counts only the entries that are applied.
+        unapplied = sum(batch.bytes for batch in proposals.in_flight.batches if batch.replies is None)
+        if self._persistence.allowance() <= unapplied:
+            return True
+        return bool(self._reports) and self._of_majority() <= unapplied
+
+    def _of_majority(self) -> int:
+        """Return the bytes that a majority of the voters still allows, if this leader is among them.
+
+        As with a full disk, one slow follower holds nobody up while the others can commit without it. That is
+        not so once another follower is down or refuses data.
+        """
+        voters = self._env.driver.core.members.voters
+        applied_bytes = self._persistence.compaction.applied.bytes
+
+        def allowance(peer: str) -> int:
+            if not self._env.links.online(peer) or self._full_disks.is_short(peer):
+                return -UNPACED
+            return self._reports[peer].until_bytes - applied_bytes if peer in self._reports else UNPACED
+
+        allowed = voters.quorum_value(UNPACED, allowance)
+        # Without a usable majority, waiting gains nothing: new data is refused, and deletes must go on.
+        return UNPACED if allowed == -UNPACED else allowed
+
+    def _run_periodic(self) -> None:
+        if self._reports:
+            now_s = self._cron.now_s
+            self._reports = {peer: each for peer, each in self._reports.items() if now_s < each.valid_until_s}
+        leader = self._env.leader()
+        if self._env.driver.leading or leader is None or not self._env.links.online(leader):
+            return
+        allowance = self._persistence.allowance()
+        report = self._persistence.compaction.applied.index, allowance
+        if allowance > REPORTED_MAX and self._reported[1] > REPORTED_MAX:
+            return
+        if report != self._reported or allowance <= 0:  # an idle cluster stays silent
+            self._reported = report
+            self._channel.send(leader, [messages.DISK_ALLOWANCE, *report])
+
+    def _on_report(self, peer: str, message: messages.Message) -> None:
+        _, applied, allowance, *_ = message
+        if type(applied) is not int or type(allowance) is not int:
+            raise TypeError("a report of a disk's allowance consists of two integers")
+        if self._env.driver.leading:
+            until_bytes = self._persistence.compaction.bytes_at(applied) + allowance
+            self._reports[peer] = _DiskAllowance(until_bytes, self._cron.now_s + VALID_S)
+
+
+def _mark_as_held(proposals: Proposals, now_ms: float) -> float:
+    """Record that the waiting batches are held back, and return the earliest time at which one was."""
+    earliest_ms = now_ms
+    for batch in (*proposals.closed, proposals.open_batch):
+        if batch.items:
+            batch.held_from_ms = min(batch.held_from_ms, now_ms)
+            earliest_ms = min(earliest_ms, batch.held_from_ms)
+    return earliest_ms
+
+
+def _behind_first_portion(proposals: Proposals) -> Batch:
+    """Return the first batch behind `PORTION_BYTES` of closed batches, or else the open batch."""
+    size = 0
+    for batch in proposals.closed:
+        if size >= PORTION_BYTES:
+            return batch
+        size += batch.bytes
+    return proposals.open_batch
