@@ -74,7 +74,7 @@ from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.wait import Waits
 from ironkv.replication.divergence.comparison import ReplicaComparison
 from ironkv.replication.divergence.rollbacks import Rollbacks
-from ironkv.replication.leadership.automatic_transfer import Priority
+from ironkv.replication.leadership.automatic_transfer import AutomaticTransfer
 from ironkv.replication.members.feature_level import FeatureLevel
 from ironkv.replication.members.lineage import Lineage
 from ironkv.replication.writes.stuck_writes import StuckWrites
@@ -125,7 +125,7 @@ class Features:
         """Build the features. `stop` makes the node stop in good order."""
         self.feature_level = FeatureLevel(server.group)
         self.comparison = ReplicaComparison(server.group)
-        self.priority = Priority(server.group, lambda: self.warm_up.is_active)
+        self.automatic_transfer = AutomaticTransfer(server.group, lambda: self.warm_up.is_active)
         self.lineage = Lineage(server.group)
         self.rollbacks = Rollbacks(server.group)
         self.stuck_writes = StuckWrites(server.group)

@@ -39,7 +39,7 @@ async def hand_over(server: Server, features: Features) -> None:
     """Transfer leadership, answer the clients and close them. The client ports must already be closed."""
     group = server.group
     features.recent.note_stop()
-    features.priority.leave()
+    features.automatic_transfer.leave()
     resignation = _Resignation(group)
     if resignation.is_pending:
         await wait_until(group, lambda: not (resignation.is_pending or features.pause.is_transferring))

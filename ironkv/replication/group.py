@@ -35,7 +35,7 @@ from ironkv.replication.peers.links import Links
 from ironkv.replication.raft_core import build_core
 from ironkv.replication.reads.read_index import PatientReader, ReadIndexQueue, mode_of
 from ironkv.replication.scheduler import Scheduler
-from ironkv.replication.wiring import Environment
+from ironkv.replication.wiring import Wiring
 from ironkv.replication.writes.batch import Decision, ReplyReceiver
 from ironkv.replication.writes.proposals import Proposals
 from ironkv.replication.writes.write_pacing import WritePacing
@@ -123,11 +123,11 @@ class Group:
         self._wakes = False
         self.cron = Cron(scheduler, self._run_raft_timer, settings.raft.heartbeat_ms)
         self.stall_meter = StallMeter(scheduler)
-        self.environment = Environment(self, requests_seen)
-        self.persistence = Persistence(settings, self.machine, self.environment, first)
+        self.wiring = Wiring(self, requests_seen)
+        self.persistence = Persistence(settings, self.machine, self.wiring, first)
         self.address_book = AddressBook(settings)
         self.relocation = Relocation(
-            self.environment, settings.node.id, self.address_book, self.persistence.directory.path
+            self.wiring, settings.node.id, self.address_book, self.persistence.directory.path
         )
         self.membership_record = MembershipRecord(settings)
         self.redirects = Redirects(settings, self.address_book, self.leader, self._why_no_leader)
@@ -167,27 +167,27 @@ class Group:
         self.cron.every(1.0, self._warn_without_leader)
         self.full_disks: FullDisks = FullDisks(
             settings.node.id,
-            self.environment,
+            self.wiring,
             self.persistence,
             self.channel,
             self.cron,
             changed=self.events.disk_changed,
         )
         self.write_pacing: WritePacing = WritePacing(
-            self.environment, self.persistence, self.full_disks, self.channel, self.cron
+            self.wiring, self.persistence, self.full_disks, self.channel, self.cron
         )
 
     def start(self) -> None:
         """Build the Raft core from the recovered state."""
         settings = self.settings
         persistence = self.persistence
-        environment = self.environment
+        wiring = self.wiring
         self.address_book.learn(persistence.directory.first)
         self._replayed_term = persistence.journal.term(persistence.journal.last_index)
         core = build_core(settings, persistence, self.machine.applied, self.read_mode != "read_index")
         self.peer_events.introduce(core)
         self.driver = Driver(
-            environment,
+            wiring,
             self.links,
             core,
             self.machine,
@@ -198,13 +198,13 @@ class Group:
             self.patience_ms,
             persistence.journal.term(self.machine.applied),
         )
-        self.membership = Membership(environment, self.links, self.driver)
+        self.membership = Membership(wiring, self.links, self.driver)
         if settings.cluster.enabled:
             self.stall_meter.start()
         self.machine.check_every_ms = 1000 * settings.cluster.compare_every_s
         self.machine.on_check = persistence.check
         if settings.cluster.enabled:
-            environment.members_changed()
+            wiring.members_changed()
 
     def serve(self) -> None:
         """Clear `loading`, so that clients are served."""

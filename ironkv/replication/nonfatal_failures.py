@@ -1,4 +1,4 @@
-"""Obstacles: failures of work that did not touch the replicated state, so that the node keeps running.
+"""Nonfatal failures: work has failed without touching the replicated state, so the node keeps running.
 
 A node that stopped for such a failure would only pass it on: the next leader takes up the same work, and
 fails in the same way (docs/decisions/0026-faults-of-a-node.md). So the node logs the failure, shows it in
@@ -27,7 +27,7 @@ class _LastFailure(NamedTuple):
     logged_at_s: float
 
 
-class Obstacles:
+class NonfatalFailures:
     """Recent failures of this node, by the name of the work that has failed."""
 
     def __init__(self) -> None:

@@ -22,7 +22,7 @@ from functools import partial
 from typing import Any, NoReturn, TypeVar
 
 from ironkv.errors import FatalError
-from ironkv.replication.nonfatal_failures import Obstacles
+from ironkv.replication.nonfatal_failures import NonfatalFailures
 from ironkv.storage.io_thread import IoThread
 from ironkv.system import clock
 
@@ -40,7 +40,7 @@ class Scheduler:
         self._script_thread: IoThread
         """Thread for long scripts. It always exists, because a new one cannot always be started."""
         self._closed = False
-        self.obstacles = Obstacles()
+        self.nonfatal_failures = NonfatalFailures()
 
     def start(self) -> None:
         """Use the running event loop."""
@@ -139,7 +139,7 @@ class Scheduler:
         while isinstance(work, partial):
             work = work.func
         name = getattr(work, "__qualname__", type(work).__name__)
-        self.obstacles.add(name.partition(".<locals>")[0], error)
+        self.nonfatal_failures.add(name.partition(".<locals>")[0], error)
 
     def fail(self, fault: FatalError) -> NoReturn:
         """Exit the process immediately with status 70.

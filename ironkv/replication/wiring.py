@@ -1,4 +1,4 @@
-"""Environment: connects the components of a Raft group, which only know small protocols of each other."""
+"""Wiring: connects the components of a Raft group, which only know small protocols of each other."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 
-class Environment:
+class Wiring:
     """Implements `DriverEnv`, `MembershipEnv`, `PersistenceEnv` and `RelocationEnv` for one Raft group."""
 
     def __init__(self, group: Group, requests_seen: Callable[[], int]) -> None:

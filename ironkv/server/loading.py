@@ -4,7 +4,7 @@ The check is a *gate*, which every request must pass before it runs. The gate is
 
 - The node is recovering its data from disk.
 - The node suspects that its data differs from that of the other replicas.
-- The node may not have applied the entry that sets a password yet (`CatchUp.may_lack_password`). Otherwise,
+- The node may not have applied the entry that sets a password yet (`startup_catch_up`). Otherwise,
   after a power failure, the first node to restart would show its data to any client until a majority is back.
 """
 
@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from ironkv.errors import LOADING, WAITING, NotAvailable
-from ironkv.replication.reads.startup_catch_up import CatchUp
+from ironkv.replication.reads.startup_catch_up import StartupCatchUp
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
@@ -30,7 +30,7 @@ REPORTS_ROLES: Final = OwnTrait("reports_roles")
 class LoadingGate(Gate):
     """Gate that passes only the requests that do not need the state."""
 
-    def __init__(self, clients: Clients, catch_up: CatchUp) -> None:
+    def __init__(self, clients: Clients, catch_up: StartupCatchUp) -> None:
         self._clients = clients
         self._catch_up = catch_up
         catch_up.ended.subscribe(self._follow)

@@ -11,9 +11,9 @@ from ironkv.config.settings import LIVE
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
 from ironkv.replication.leadership.transferred_terms import TransferredTerms
-from ironkv.replication.members.member_health import Presence
-from ironkv.replication.reads.freshness_checks import Confirmations
-from ironkv.replication.reads.startup_catch_up import CatchUp
+from ironkv.replication.members.member_health import MemberHealth
+from ironkv.replication.reads.freshness_checks import FreshnessChecks
+from ironkv.replication.reads.startup_catch_up import StartupCatchUp
 from ironkv.replication.reads.ticks import Ticks
 from ironkv.replication.writes.barriers import Barriers
 from ironkv.server.admission import Admission
@@ -68,9 +68,9 @@ class Server:
         """Getters of the dicts in which features keep data of past requests, for the defragmenter."""
         self.ticks = Ticks(group)
         self.barriers = Barriers(group)
-        self.confirmations = Confirmations(group)
-        self.catch_up = CatchUp(group, self.confirmations)
-        self.presence = Presence(group, self.catch_up)
+        self.freshness_checks = FreshnessChecks(group)
+        self.catch_up = StartupCatchUp(group, self.freshness_checks)
+        self.member_health = MemberHealth(group, self.catch_up)
         self.transferred_terms = TransferredTerms(group)
         self.admission = Admission(group)
         self.backpressure = Backpressure(group)

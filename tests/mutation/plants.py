@@ -1852,7 +1852,7 @@ PLANTS: Final = (
     Plant(
         "a node that lags answers WRONGPASS to a valid user",
         "features/acl/stale_denials.py",
-        "return not self._group.loading and (client.is_confirmed or self._confirmations.is_needless)",
+        "return not self._group.loading and (client.is_confirmed or self._freshness_checks.is_needless)",
         "return True",
         REFUSALS,
     ),
@@ -2252,7 +2252,7 @@ PLANTS: Final = (
     Plant(
         "a stop ends a script before the hand-over",
         "node/graceful_stop.py",
-        "features.priority.leave()",
+        "features.automatic_transfer.leave()",
         "group.end_hold(group.redirects.write_lost())",
         ("tests/proxy/test_orderly_stop.py",),
     ),
@@ -3557,7 +3557,7 @@ PLANTS: Final = (
     Plant(
         "V3: a follower forwards the requests of a provisional login",
         "features/forwarding/forwarder.py",
-        "return provisional_login(client, self._confirmations) is not None",
+        "return provisional_login(client, self._freshness_checks) is not None",
         "return False",
         ("tests/features/acl/test_stale_logins.py",),
     ),

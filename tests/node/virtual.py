@@ -132,13 +132,13 @@ class OpenNode(Node):
         self.stats = group.stats
         self.peer_events = group.peer_events
         self.address_book = group.address_book
-        self._add_obstacle = self.scheduler.obstacles.add
-        self.scheduler.obstacles.add = self._check_obstacle  # type: ignore[method-assign]
+        self._add_obstacle = self.scheduler.nonfatal_failures.add
+        self.scheduler.nonfatal_failures.add = self._check_obstacle  # type: ignore[method-assign]
         for part, names in (
             (self.links, ("send", "send_snapshot_part", "send_frame", "forward", "publish")),
             (self.links, ("online", "is_busy", "reconnect_as")),
             (self.scheduler, ("run_in_thread", "guard", "fail", "wall_ms")),
-            (group.environment, ("persist", "applied", "members_changed", "role_changed")),
+            (group.wiring, ("persist", "applied", "members_changed", "role_changed")),
         ):
             for name in names:
                 if hasattr(self, name):
@@ -320,7 +320,7 @@ class VirtualNode(OpenNode):
         ended: SimpleQueue[BaseException | None] = SimpleQueue()
         self.persistence.writer.write(persist, ended.put)  # in the journal's thread, which also trims
         error = ended.get()
-        self.guard(lambda: self.group.environment.on_persisted(persist, error))
+        self.guard(lambda: self.group.wiring.on_persisted(persist, error))
         return True
 
     def trim(self) -> None:

@@ -7,7 +7,7 @@ from importlib.resources import files
 
 import pytest
 
-from ironkv.replication.wiring import Environment
+from ironkv.replication.wiring import Wiring
 from ironkv.state.commands.table import TABLE, WRITE
 from tests.node.virtual import Cluster, Maker
 from tests.replication.test_time import HOUR, YEAR, off_by, right_now
@@ -187,15 +187,15 @@ def test_a_pause_between_two_readings_is_not_taken_for_a_step(
 ) -> None:
     cluster = make_cluster(1).boot()
     cluster.elect().client().ask("SET lock 1 EX 30")
-    wall_ms = Environment.wall_ms
+    wall_ms = Wiring.wall_ms
     pauses_ms = [20_000]
 
-    def after_a_pause(environment: Environment) -> float:
+    def after_a_pause(wiring: Wiring) -> float:
         if pauses_ms and any(not node.group.loading for node in cluster.nodes.values()):
             cluster.now += pauses_ms.pop()
-        return wall_ms(environment)
+        return wall_ms(wiring)
 
-    monkeypatch.setattr(Environment, "wall_ms", after_a_pause)
+    monkeypatch.setattr(Wiring, "wall_ms", after_a_pause)
     if is_election:
         restart(cluster)
     cluster.advance(300)

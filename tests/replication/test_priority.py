@@ -117,5 +117,5 @@ def test_drained_node_takes_over_only_after_its_restart(cluster: Cluster) -> Non
 
 def test_stopping_node_does_not_take_over(cluster: Cluster) -> None:
     cluster.advance(STABLE_MS - 100)
-    cluster.nodes["node1"].features.priority.leave()
+    cluster.nodes["node1"].features.automatic_transfer.leave()
     assert leader_after(cluster, SOON_MS) == "node2"

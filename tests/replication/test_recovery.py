@@ -176,7 +176,7 @@ def test_node_recovers_from_a_crash_before_the_journal_is_cleared(make_cluster: 
         client.ask(f"SET key{n} {n}")
     leader.persistence.begin()
     cluster.advance(2_000)
-    follower.group.environment.install = lambda manifest, keyspace: _die()  # type: ignore[method-assign]
+    follower.group.wiring.install = lambda manifest, keyspace: _die()  # type: ignore[method-assign]
     cluster.heal(lose=True)
     with pytest.raises(Died):
         cluster.advance(5_000)
@@ -208,7 +208,7 @@ def test_journal_beyond_the_snapshot_in_another_term_is_dropped(make_cluster: Ma
         client.ask(f"SET key{n} {n}")
     leader.persistence.begin()
     cluster.advance(2_000)
-    old.group.environment.install = lambda manifest, keyspace: _die()  # type: ignore[method-assign]
+    old.group.wiring.install = lambda manifest, keyspace: _die()  # type: ignore[method-assign]
     cluster.heal(lose=True)
     with pytest.raises(Died):
         cluster.advance(5_000)

@@ -126,7 +126,7 @@ def test_exception_behind_the_submission_leaves_the_true_reply(
     leader = cluster.leader()
     monkeypatch.setattr(leader.server.admission, "close_if_full", failing(Planted()))
     assert ask(leader.client(), "SUNIONSTORE k set", "ECHO behind") == [1, b"behind"]
-    assert leader.scheduler.obstacles.count == 1
+    assert leader.scheduler.nonfatal_failures.count == 1
 
 
 def test_hook_that_names_filled_keys_cannot_keep_a_blocked_client_waiting(
@@ -222,7 +222,7 @@ def test_periodic_job_survives_an_exception_at_any_call(make_cluster: Maker) -> 
                 raising(job, lambda: Countdown(next(calls) // len(jobs), PlantedMemoryError())),
             )
     cluster.advance(2000)
-    assert leader.scheduler.obstacles.count > 20
+    assert leader.scheduler.nonfatal_failures.count > 20
     assert not leader.faults
     assert ask(cluster.nodes["node2"].client(), "APPEND k w") == [2]
 

@@ -29,7 +29,7 @@ class StaleDenials:
     def __init__(self, server: Server) -> None:
         self._group = server.group
         self._reads = server.reads
-        self._confirmations = server.confirmations
+        self._freshness_checks = server.freshness_checks
 
     def holds(self, client: Client) -> bool:
         """Return whether a request that would be denied must wait, and run again.
@@ -52,4 +52,4 @@ class StaleDenials:
         return NotAvailable(str(LOADING) if is_starting else UNCONFIRMED)
 
     def _are_users_current(self, client: Client) -> bool:
-        return not self._group.loading and (client.is_confirmed or self._confirmations.is_needless)
+        return not self._group.loading and (client.is_confirmed or self._freshness_checks.is_needless)

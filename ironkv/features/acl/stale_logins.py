@@ -26,7 +26,7 @@ from typing import Final
 
 from ironkv.features.monitor import Monitoring
 from ironkv.features.tracking.tracked_client import TrackedClient
-from ironkv.replication.reads.freshness_checks import Confirmations
+from ironkv.replication.reads.freshness_checks import FreshnessChecks
 from ironkv.resp.quoting import decode_text
 from ironkv.server.client import Client
 from ironkv.server.console_client import ConsoleClient
@@ -58,15 +58,15 @@ class ProvisionalLogin(State):
 
     def __init__(self, confirmation: int, password_hash: bytes | None) -> None:
         self.confirmation = confirmation
-        """Number for `Confirmations.has`. Once that is true, this state has no effect any more."""
+        """Number for `FreshnessChecks.has`. Once that is true, this state has no effect any more."""
         self.password_hash = password_hash
         """None if the client has given no password."""
 
 
-def provisional_login(client: Client, confirmations: Confirmations) -> ProvisionalLogin | None:
+def provisional_login(client: Client, freshness_checks: FreshnessChecks) -> ProvisionalLogin | None:
     """Return a client's login if this node may still learn that it was made with a revoked password."""
     login = client.state(ProvisionalLogin)
-    return None if login is None or confirmations.has(login.confirmation) else login
+    return None if login is None or freshness_checks.has(login.confirmation) else login
 
 
 class StaleLogins(Observer):
@@ -75,7 +75,7 @@ class StaleLogins(Observer):
     def __init__(self, server: Server, accounts: Accounts) -> None:
         self._clients = server.clients
         self._group = server.group
-        self._confirmations = server.confirmations
+        self._freshness_checks = server.freshness_checks
         self._barriers = server.barriers
         self._accounts = accounts
         self._doubts: list[Callable[[], bool]] = []
@@ -91,8 +91,8 @@ class StaleLogins(Observer):
 
     def on_login(self, client: Client, password: bytes | None) -> None:
         """Handle a client that has got a user, with or without a password."""
-        confirmation = self._confirmations.request()
-        if self._confirmations.has(confirmation):
+        confirmation = self._freshness_checks.request()
+        if self._freshness_checks.has(confirmation):
             client.leave(ProvisionalLogin)
         else:
             client.enter(ProvisionalLogin(confirmation, None if password is None else hashed(password)))
@@ -151,7 +151,7 @@ class StaleLogins(Observer):
             # At an empty node, anybody may do everything, and may have begun something that lasts.
             is_restricted_now = before.unrestricted and not after.unrestricted
             is_stale = has_skipped and (is_restricted_now or _accepts_less(before, after))
-            if (login := provisional_login(client, self._confirmations)) is not None:
+            if (login := provisional_login(client, self._freshness_checks)) is not None:
                 is_stale |= is_restricted_now or not _accepts(after, login)
             if is_stale or _watches_without_right(client, after):
                 log.info(

@@ -156,9 +156,9 @@ class Info(Feature):
         yield "total_forks", 0
         yield "latest_fork_usec", 0
         yield "total_error_replies", sum(statistics.errors.values())
-        obstacles = self.group.scheduler.obstacles
-        yield "ironkv_total_obstacles", obstacles.count
-        yield "ironkv_obstacles", ", ".join(obstacles.current())
+        failures = self.group.scheduler.nonfatal_failures
+        yield "ironkv_total_obstacles", failures.count
+        yield "ironkv_obstacles", ", ".join(failures.current())
 
     @reports("cpu")
     def _cpu(self) -> Fields:

@@ -118,8 +118,10 @@ def peers(server: Server) -> list[Peer]:
             is_me=member.id == me,
             is_master=member.id == master,
             votes=member.vote == "voter",
-            health=server.presence.health(member.id),
-            offset=raft.applied if member.id == me else (member.match or server.presence.applied(member.id)),
+            health=server.member_health.health(member.id),
+            offset=raft.applied
+            if member.id == me
+            else (member.match or server.member_health.applied(member.id)),
             lag_ms=member.lag_ms or 0,
         )
         for member in raft.nodes

@@ -80,7 +80,7 @@ class Roles(Feature):
 
     def _online_followers(self, raft: RaftStatus) -> list[MemberStatus]:
         others = [member for member in raft.nodes if member.id != self.settings.node.id]
-        return [member for member in others if self.server.presence.health(member.id) is Health.ONLINE]
+        return [member for member in others if self.server.member_health.health(member.id) is Health.ONLINE]
 
 
 def _bulk(value: object) -> bytes:

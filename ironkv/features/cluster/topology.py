@@ -79,12 +79,12 @@ class Topology(Feature):
 
     @property
     def _knows_by_itself(self) -> bool:
-        return self.server.presence.is_ready and self.group.redirects.last_leader is not None
+        return self.server.member_health.is_ready and self.group.redirects.last_leader is not None
 
     def _seen_from_here(self, peer: Peer) -> Peer:
         if peer.id != self._id:
             return replace(peer, is_me=False)
-        return replace(peer, is_me=True, health=self.server.presence.health(peer.name))
+        return replace(peer, is_me=True, health=self.server.member_health.health(peer.name))
 
     # -- on a node that has just started
 
@@ -126,7 +126,7 @@ class Topology(Feature):
             self._send(peer)
 
     def _send(self, peer: str) -> None:
-        if self._knows_by_itself and self.server.presence.health(peer) is Health.LOADING:
+        if self._knows_by_itself and self.server.member_health.health(peer) is Health.LOADING:
             views = self.own_views.current()
             if any(view.slots for view in views) and self._may_be_shown():
                 self.group.channel.send(peer, [messages.TOPOLOGY, pack_fast(views)])

@@ -1,4 +1,4 @@
-"""Priority: the leader hands over to a node with a higher `raft.priority`, or to a healthy one if it is sick.
+"""Automatic transfer: the leader hands over to a preferred node, or to a healthy node if it is sick.
 
 Elections ignore priorities, so the cluster never waits for a preferred node. Instead, a follower with a
 priority *offers* to lead, once per election timeout. The leader accepts when the offers have come without a
@@ -64,7 +64,7 @@ class _OfferSeries:
     """Leader's commit index at `confirmed_ms`, which the follower must reach for its next confirmation."""
 
 
-class Priority:
+class AutomaticTransfer:
     """Offers of this node, and those that it gets as leader."""
 
     def __init__(self, group: Group, is_warming_up: Callable[[], bool]) -> None:

@@ -1,4 +1,4 @@
-"""Presence: which members can serve clients, as this node sees it.
+"""Member health: which members can serve clients, as this node sees it.
 
 Clients of Redis Cluster and Sentinel send reads to the replicas that a node lists. A connection to a member
 does not show that the member would answer them. The kernel of a frozen process keeps the connection open, and
@@ -20,7 +20,7 @@ from typing import Final
 from ironkv.replication.group import Group
 from ironkv.replication.peers import messages
 from ironkv.replication.peers.messages import Message
-from ironkv.replication.reads.startup_catch_up import CatchUp
+from ironkv.replication.reads.startup_catch_up import StartupCatchUp
 
 BEAT_S: Final = 1.0
 SILENT_BEATS: Final = 4
@@ -49,10 +49,10 @@ class _Beat:
     """Number of this node's beats since the message arrived."""
 
 
-class Presence:
+class MemberHealth:
     """Beats of this node, and the health of the other members according to theirs."""
 
-    def __init__(self, group: Group, catch_up: CatchUp) -> None:
+    def __init__(self, group: Group, catch_up: StartupCatchUp) -> None:
         self._group = group
         self._catch_up = catch_up
         self._me = group.settings.node.id

@@ -54,7 +54,7 @@ and RESUMEs of that connection. A `ticket` is [session, lane, number] and names 
         FACTS    number, facts        Reply: the sender's INFO fields, settings and members, as JSON.
     between any two nodes (`features.health.last_backup`)
         LAST_BACKUP  time             Unix time of the newest backup that the sender knows.
-    between any two nodes (`presence`, `features.cluster.topology`)
+    between any two nodes (`member_health`, `features.cluster.topology`)
         PRESENT  ready, applied, tls_port   The sender runs. `tls_port` is 0 if it has none.
         TOPOLOGY bytes                The sender's view of all shards, for a node that is loading.
     between any two nodes (`modules.shards.node.growth_check`)

@@ -1,4 +1,4 @@
-"""Confirmations: tell when this node has applied all that the cluster had acknowledged at some moment.
+"""Freshness checks: tell when this node has applied all that the cluster had acknowledged at some moment.
 
 A change of users is acknowledged once all reachable nodes have applied it (`barriers`). A node that is down,
 cut off, paused or merely slow is passed over, and goes on accepting a revoked password. The node cannot tell
@@ -16,7 +16,7 @@ from ironkv.replication.events import Event
 from ironkv.replication.group import Group
 
 
-class Confirmations:
+class FreshnessChecks:
     """Confirmations of this node. They are numbered, and each one implies all earlier ones."""
 
     def __init__(self, group: Group) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 from ironkv.raft.messages import BATCH
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
-from ironkv.replication.reads.freshness_checks import Confirmations
+from ironkv.replication.reads.freshness_checks import FreshnessChecks
 from ironkv.state.commands.scripting.effects import EFFECTS, FIRST_USERS
 from ironkv.state.commands.transactions import EXEC
 from ironkv.state.machine import entry_codec
@@ -22,12 +22,12 @@ READ_BYTES: Final = 1 << 20
 """Bytes of the journal that are read at a time."""
 
 
-class CatchUp:
+class StartupCatchUp:
     """Progress of this node after its start. Once it has caught up, `is_behind` stays False."""
 
-    def __init__(self, group: Group, confirmations: Confirmations) -> None:
+    def __init__(self, group: Group, freshness_checks: FreshnessChecks) -> None:
         self._group = group
-        self._confirmations = confirmations
+        self._freshness_checks = freshness_checks
         self.is_behind = True
         self.may_lack_password = False
         """Whether it is behind, and an entry that it holds but has not applied changes the default user."""
@@ -37,7 +37,7 @@ class CatchUp:
         group.events.applied.subscribe(self._on_applied)
         group.cron.every(0.0, self._check)
         # `_check` alone is not enough, because a node stays `recovering` while any other voter is down.
-        confirmations.advanced.subscribe(self._end)
+        freshness_checks.advanced.subscribe(self._end)
 
     def _on_recovered(self) -> None:
         group = self._group
@@ -75,7 +75,7 @@ class CatchUp:
         self.may_lack_password = False
         self._group.events.raft_messages.unsubscribe(self._check)
         self._group.events.applied.unsubscribe(self._on_applied)
-        self._confirmations.advanced.unsubscribe(self._end)
+        self._freshness_checks.advanced.unsubscribe(self._end)
         self.ended()
 
 

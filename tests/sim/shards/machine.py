@@ -14,7 +14,7 @@ from ironkv.errors import FatalError
 from ironkv.raft.messages import Message, Persist
 from ironkv.replication.disk.recovery import recover
 from ironkv.replication.peers import wire
-from ironkv.replication.wiring import Environment
+from ironkv.replication.wiring import Wiring
 from ironkv.server.connection import Connection
 from ironkv.state.tables import feature_level
 from ironkv.storage import codec
@@ -267,7 +267,7 @@ class Process(OpenNode):
         self.scheduler.run_later(before_ms, run)
 
     def role_changed(self) -> None:
-        Environment.role_changed(self.group.environment)
+        Wiring.role_changed(self.group.wiring)
         if self.leading:
             self.cluster.elected(self.machine)
 

@@ -17,7 +17,7 @@ from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import Message, Role
 from ironkv.replication.disk.recovery import recover
 from ironkv.replication.peers import wire
-from ironkv.replication.wiring import Environment
+from ironkv.replication.wiring import Wiring
 from ironkv.state.tables import feature_level
 from ironkv.storage import codec
 from tests import versions
@@ -410,7 +410,7 @@ class Process(OpenNode):
         Otherwise a snapshot would be taken in one time slice.
         """
         self._creep += CREEP_MS
-        return self.group.environment.monotonic_ms() + self._creep
+        return self.group.wiring.monotonic_ms() + self._creep
 
     def begin(self) -> None:
         """Do what `Node._start` does, without the sockets."""
@@ -542,7 +542,7 @@ class Process(OpenNode):
     def members_changed(self) -> None:
         computer = self.computer
         before = set(self.address_book.peers)
-        Environment.members_changed(self.group.environment)
+        Wiring.members_changed(self.group.wiring)
         relocation.check_dialled(self)
         if self.loading:
             return
@@ -557,7 +557,7 @@ class Process(OpenNode):
 
     def role_changed(self) -> None:
         self._sent_ms = 0.0
-        Environment.role_changed(self.group.environment)
+        Wiring.role_changed(self.group.wiring)
         core = self.driver.core
         self.computer.cluster.tell(
             f"{self.computer.name} is {core.role.name} in term {core.term}, leader {core.leader}"
@@ -566,7 +566,7 @@ class Process(OpenNode):
             self.computer.cluster.checks.elected(self.computer)
 
     def applied(self, index: int, size: int, took_ms: float) -> None:
-        Environment.applied(self.group.environment, index, size, took_ms)
+        Wiring.applied(self.group.wiring, index, size, took_ms)
         self._creep = 0.0
         must(index == self.state_machine.applied, "the machine and the driver disagree")
         self.computer.cluster.checks.members(self.computer)

@@ -32,7 +32,7 @@ from ironkv.modules.shards.node.messages import (
 from ironkv.modules.shards.node.own_log import OwnLog
 from ironkv.modules.shards.node.shard_links import ShardLinks
 from ironkv.modules.shards.state.shard_map import Shard, ShardMember
-from ironkv.replication.members.member_health import Presence
+from ironkv.replication.members.member_health import MemberHealth
 from ironkv.replication.peers.wire import WireError
 from ironkv.server.extension_point import ExtensionPoint
 
@@ -59,10 +59,10 @@ class Heard(NamedTuple):
 class Directory:
     """This node's messages to and from other shards, and what it has learned from their heartbeats."""
 
-    def __init__(self, own: OwnLog, presence: Presence) -> None:
+    def __init__(self, own: OwnLog, member_health: MemberHealth) -> None:
         self._own = own
         self._group = own.group
-        self._presence = presence
+        self._member_health = member_health
         self._began_ms = own.group.scheduler.monotonic_ms()
         self.links = ShardLinks(own.group.links)
         self.heard: dict[str, Heard] = {}
@@ -266,9 +266,9 @@ class Directory:
         )
 
     def _report(self, node: str) -> MemberReport:
-        presence = self._presence
+        member_health = self._member_health
         return MemberReport(
-            presence.health(node), self._group.address_book.ports(node), presence.applied(node)
+            member_health.health(node), self._group.address_book.ports(node), member_health.applied(node)
         )
 
     def poll(self) -> None:

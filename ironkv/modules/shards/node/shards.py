@@ -205,7 +205,7 @@ class ShardNode:
         self._neighbours = neighbours
         self.own = own = OwnLog(server.group, server.admission, self.poll)
         self.token = own.sharding.token
-        self.directory = directory = Directory(own, server.presence)
+        self.directory = directory = Directory(own, server.member_health)
         self.gate = SlotGate(server.clients, directory)
         self.history_check = HistoryCheck(own, directory, self._stop)
         self.export = Export(own, directory, self._on_freezing)
