@@ -1,13 +1,14 @@
-"""`ironkv proxy`: one address that follows the leader, and keeps its clients connected while nodes die.
+"""`ironkv proxy`: one address that follows the leader, and keeps its clients connected when nodes fail.
 
-Each client of the proxy has a connection of its own to the leader, its *request link*, which is logged in as
-that client. The proxy sends the client's requests in *request groups*, one group at a time. A group with
-writes gets a number within the proxy's *session*, and the cluster keeps the replies of that group. So after a
-failover, the next leader can say which requests have taken effect, and the proxy sends only the others again.
+For each client, the proxy opens a separate connection to the leader, the *request link*, and logs in there as
+that client. It sends the client's requests in *request groups*: consecutive requests that go out together,
+one group at a time. A group that contains writes gets a number in the proxy's *session*, a replicated record
+in which the cluster stores the group's replies. After a failover, the proxy *resumes* the group: it asks the
+next leader which requests have taken effect, and sends only the others again.
 
-docs/internals/proxy.md shows the structure, and follows a pipeline and a subscriber through a failover.
+docs/internals/proxy.md shows the structure, and follows a pipeline and a subscriber through a failover. Read
+the code in this order:
 
-Reading order
     client/    what the proxy does for one client; start with `client.client` and `client.backend`
     cluster/   what all clients share: the leaders, the sessions, and the means to connect to a node
     core       has the options, the clock, the list of clients and the limit on memory
@@ -17,6 +18,6 @@ Reading order
     program/   the process: sockets, TLS, signals and metrics
 
 Only `program` touches sockets and clocks. All other code uses `cluster.link.ProxyNetwork`, so that tests and
-the simulation run the real proxy in virtual time. Each subpackage says what it may import, and
+the simulation can run the real proxy in virtual time. Each subpackage says what it may import, and
 `tests/test_layers.py` checks that.
 """

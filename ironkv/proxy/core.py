@@ -1,7 +1,8 @@
-"""Core: what all clients of a proxy share, namely the options, shards, the clock and the bound on memory.
+"""The state that all clients of a proxy share: the options, the shards, the clock and the memory limit.
 
-Clients have no timers for their deadlines and retries. A client that has to wait asks for the next *tick*,
-and then looks again at what it can do. So nothing has to be cancelled when a wait ends for another reason.
+The proxy has one periodic timer, whose firing is called a *tick*. Clients have no timers of their own for
+deadlines and retries. A client that has to wait asks to be called at the next tick, and then checks again
+what it can do. So no timer has to be cancelled when a wait ends early.
 """
 
 from __future__ import annotations
@@ -194,9 +195,10 @@ class ProxyCore:
         return any(shard.is_ready for shard in self.shards.all) and not self.is_draining
 
     def failures(self) -> list[tuple[str, str]]:
-        """Return (id of a node, text) for each recent failure to connect, the most important one first.
+        """Return (node id, description) for each recent failure to connect, the most important one first.
 
-        The id is empty for a failed lookup, and for a server that is no node, such as a migration's source.
+        The node id is empty for a failed DNS lookup, and for a server outside the cluster, such as the Redis
+        server from which data is being migrated.
         """
         shards = sorted(self.shards.all, key=lambda shard: -shard.silent_s)
         found = [failure for shard in shards for failure in shard.tracker.failures().items()]
@@ -267,7 +269,7 @@ class ProxyCore:
         self._queued[client] = None
 
     def reconnect_later(self, client: ServedClient) -> None:
-        """Call the `reconnect` of an idle client once there is a leader, and the busy clients had a start."""
+        """Schedule an idle client's `reconnect` for when there is a leader, after the busy clients."""
         self._idle[client] = None
 
     def _tick(self) -> None:
@@ -314,9 +316,11 @@ class ProxyCore:
             self.guard(client, client.on_tick)
 
     def guard(self, client: ServedClient, work: Callable[[], None]) -> None:
-        """Do one client's part of an event that concerns many. An exception closes only that client.
+        """Call `work` for one client. If it raises an exception, log that, and close only this client.
 
-        Nothing repeats such an event. A client that missed a change of leader would wait for the old one.
+        Use this in loops that notify many clients of an event, such as a change of leader. The event is not
+        repeated, so if an exception ended the loop, the remaining clients would keep waiting for the old
+        leader.
         """
         try:
             work()
@@ -336,13 +340,14 @@ class ProxyCore:
             self.network.call_later(0, self.wake)
 
     def is_behind_subscription(self, since: float) -> bool:
-        """Return whether a write that has waited since the time `since` must wait on for a SUBSCRIBE.
+        """Return whether a write that arrived at the time `since` must wait for another client's SUBSCRIBE.
 
         Celery subscribes to the result of a task, and sends the task on another connection without waiting
         for the confirmation. With Redis, that is safe in practice. Through the proxy, a subscription takes
-        several round trips, so the result could be published first, and Celery would wait for it for ever.
+        several round trips, so the result could be published first, and Celery would wait for it forever. So
+        writes wait for unfinished subscriptions, for at most `SUBSCRIBING_MAX_S`.
 
-        A SUBSCRIBE that has arrived after the write does not count. Otherwise a steady stream of subscribers
+        Only a SUBSCRIBE that arrived before the write counts. Otherwise a steady stream of new subscribers
         could hold back all writes.
         """
         for client, arrived_at in self.subscribing.items():
@@ -359,10 +364,11 @@ class ProxyCore:
         return sum(client.memory for client in self.clients)
 
     def charge_buffer(self, size: int) -> None:
-        """Record that a buffer has grown by `size` bytes, and enforce `maxmemory_clients`.
+        """Record that a client's buffer has grown by `size` bytes, and enforce `maxmemory_clients`.
 
-        Adding up the memory of all clients is slow, so that happens only after a sixteenth of the bound has
-        passed through the proxy. As in Redis, the clients that hold most are closed first.
+        Adding up the memory of all clients is slow, so it is done only each time that the recorded growth
+        reaches a sixteenth of the limit. If the total exceeds the limit, the clients with the largest buffers
+        are closed first, as in Redis.
         """
         self.grown += size
         if self.grown < self.options.maxmemory_clients // 16:

@@ -1,4 +1,8 @@
-"""Frontend: decides who serves a new connection. A module may bring its own (`Module.proxy_options`)."""
+"""The hook that decides how the proxy serves a new connection.
+
+By default, all requests go to the cluster. An optional module can supply its own frontend
+(`Module.proxy_options`), for example to send them to a Redis server during a migration.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +17,10 @@ from ironkv.system.certificates import ContextSource
 
 
 class Frontend:
-    """The usual frontend, which has every connection served from the cluster.
+    """The default frontend, which serves every connection from the cluster.
 
-    A subclass that keeps a connection for itself must pass it to `ProxyCore.admit`. The limits and the
-    orderly stop of the proxy then cover that connection, too.
+    A subclass that serves a connection itself must register it with `ProxyCore.admit`, so that the proxy's
+    limits and its graceful shutdown apply to that connection, too.
     """
 
     def __init__(self, make_socket: MakeSocket, proxy: ProxyCore) -> None:

@@ -56,12 +56,14 @@ _NOT_SERVED: Final = re.compile(
 
 
 def is_not_served(wire: bytes) -> bool:
-    """Return whether a node has refused a request because it does not lead, or has no state to serve.
+    """Return whether the reply `wire` says that the node is not the leader, or cannot serve data right now.
 
-    Such a request has not happened, and another node can serve it. Scripts can return any error, and
-    applications use codes such as TRYAGAIN for their own purposes. For those codes the text must match, too,
-    or the proxy would hide the application's error and try the request again. If even the text matches, the
-    node sends `proxy_notices.FINAL_NOTICE` first.
+    Examples are NOTLEADER, MOVED and LOADING. The request has not run then, and can be sent to another node.
+
+    A script can return any error, and applications use codes such as TRYAGAIN for their own purposes. The
+    proxy must not hide such an error and run the script again, so for those codes the text must match, too.
+    If a script's error matches even the text, the node marks it by sending `proxy_notices.FINAL_NOTICE`
+    first, and the caller must not use this test.
     """
     return wire[0] == ERROR and _NOT_SERVED.match(wire) is not None
 
@@ -72,7 +74,7 @@ def is_unknown(wire: bytes) -> bool:
 
 
 def lacks_items(wire: bytes) -> bool:
-    """Return whether a kept reply to EXEC has UNKNOWN in place of the reply to a command such as AUTH."""
+    """Return whether a stored reply to EXEC has the error UNKNOWN as the result of some command."""
     if wire[0] != ARRAY or b"\r\n-UNKNOWN " not in wire:
         return False
     return any(item.startswith(b"-UNKNOWN ") for item in items_of(wire))  # a value may have these bytes, too
@@ -117,11 +119,11 @@ def as_loading(error: bytes) -> bytes:
 
 
 def without_addresses(error: bytes, hosts: Iterable[str]) -> bytes:
-    """Return an encoded error with `<hidden>` in place of each HOST:PORT and each of the `hosts`.
+    """Return an encoded error with `<hidden>` in place of each HOST:PORT and each name in `hosts`.
 
-    The filter works on the finished text, because an error quotes reasons from many sources: the resolver,
-    the certificate check, and the nodes' own errors. For example, `n1:6379: cannot resolve n1: no answer`
-    becomes `<hidden>: cannot resolve <hidden>: no answer`.
+    For example, `n1:6379: cannot resolve n1: no answer` becomes `<hidden>: cannot resolve <hidden>: no
+    answer`. The finished text is filtered because an error can quote many sources that name addresses: the
+    DNS resolver, the certificate check, and the nodes' own errors.
     """
     names = [rb"(?<![\w.-])%b(?![\w.-])" % re.escape(host.encode()) for host in sorted(hosts)]
     return re.sub(b"|".join([rb"[^\s(]+:\d+\b", *names]), b"<hidden>", error)
@@ -159,10 +161,10 @@ _INFO_FIELDS: Final = (
 
 
 def as_standalone(command: Command, wire: bytes) -> bytes:
-    """Return the reply to HELLO, ROLE, INFO or a command of CLUSTER as a master without replicas gives it.
+    """Rewrite the reply to HELLO, ROLE, INFO or CLUSTER, so that the proxy looks like a single Redis master.
 
-    Many libraries look for a cluster or for replicas in these replies, and then connect to the nodes that
-    they find. They would bypass the proxy, and lose their connections at the next failover.
+    Many libraries look for a cluster or for replicas in these replies, and then connect directly to the nodes
+    that they find. They would bypass the proxy, and lose their connections at the next failover.
     """
     if wire[0] == ERROR or wire == QUEUED:
         return wire

@@ -208,9 +208,9 @@ class ClusterCommands(Feature):
     def links(self, client: Client, args: Args) -> Reply:
         """Reply with two maps for each other node, which describe the outgoing and incoming connection.
 
-        Redis has only one connection in each direction. An IronKV node can have a second one, which peers use
-        to test reachability (`replication.peers.probes`). In that case, the connection with more unsent bytes
-        is shown.
+        Redis has only one connection in each direction. An IronKV node also accepts a second one from each
+        peer, for liveness probes (`replication.peers.probes`). Of the two, the connection with more unsent
+        bytes is shown.
         """
         self._check_enabled()
         fullest_last = sorted(self.group.links.view(), key=lambda link: (link.unsent, -link.made_ms))

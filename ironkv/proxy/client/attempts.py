@@ -1,9 +1,12 @@
-"""Attempts: which leaders have had a client's open requests without answering them.
+"""Counts, for each unanswered request of a client, the leaders that failed while they were running it.
 
-A request that has crashed one leader would also crash the next. So the proxy refuses a request once two
-leaders were lost while they ran it (`retry_limit`). The count is kept for each request and not for
-each request group, because groups do not survive a failover: the first requests of a group may have their
-replies already, and the rest may be sent again together with newer requests.
+A request that has crashed one leader would probably crash the next one, too. So the proxy stops retrying a
+request once two leaders have failed while running it (`retry_limit`). An *attempt* is one such try, and is
+recorded by the leader's Raft term.
+
+The proxy sends requests in groups, but counts attempts for each request. That is because a group does not
+survive a failover: its first requests may already be answered, and the rest may be sent again together with
+newer requests.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ class RequestAttempts:
         self._tried_in: list[Terms] = []
         """For each of these requests, in the order of the queue: the terms whose leaders have had it."""
         self.undelivered_s = 0.0
-        """Seconds that the requests have waited on a dead link before their deadline could begin."""
+        """Seconds that the requests have spent on a dead connection. They count towards the timeout."""
 
     def __len__(self) -> int:
         """Return the number of open requests that have had an attempt."""
@@ -51,9 +54,11 @@ class RequestAttempts:
         del self._tried_in[:count]
 
     def exhausted(self, term: int, transferred: Iterable[int]) -> int:
-        """Return how many of the first requests must not be sent to the leader of `term`.
+        """Return how many requests at the head of the queue have used up their attempts.
 
-        `transferred` holds the terms that ended with a leadership transfer, which do not count.
+        These requests must not be sent to the current leader, whose term is `term`. `transferred` holds the
+        terms that ended with a planned leadership transfer. Attempts in those terms do not count, because
+        their leaders did not fail.
         """
         harmless = set(transferred)
         count = 0
@@ -64,10 +69,12 @@ class RequestAttempts:
         return count
 
     def before_next_read(self, requests: Iterable[Args]) -> int | None:
-        """Return the position of the next request that has had an attempt and may be a read, or None.
+        """Return the position of the next retried request that may be a read, or None if there is none.
 
-        The search begins behind the first request. Whether the result really is a read depends on the
-        transaction that is open when its turn comes, so the caller ends the group there and asks `is_read`.
+        The reads of a client that may have disconnected are not retried. The caller ends the request group at
+        this position, so that the possible read comes first in the next group, where `is_read` decides. It
+        cannot be decided earlier, because it depends on whether a transaction is open by then. The search
+        skips the first request, which the caller has already checked.
         """
         for position, args in islice(enumerate(requests), 1, len(self)):
             command = command_of(args)
@@ -77,9 +84,10 @@ class RequestAttempts:
 
 
 def is_read(args: Args, transaction: OpenTransaction | None) -> bool:
-    """Return whether a request reads data and changes nothing.
+    """Return whether a request only reads data. `transaction` is the client's open transaction, if any.
 
-    Within a transaction, a command is only queued. So only EXEC can be a read, if no queued command writes.
+    Inside a transaction, a command is merely queued, and so is not a read. EXEC counts as a read if none of
+    the queued commands writes or changes the connection's state.
     """
     command = command_of(args)
     if command is None:

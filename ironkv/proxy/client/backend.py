@@ -1,14 +1,24 @@
-"""Backend: one client's request link to the leader, and the request group that is open on that link.
+"""One client's connection to the leader of a shard, which the proxy replaces after each failover.
 
-A backend replaces its link whenever the leader changes or the link breaks. A new link first resumes the group
-that was open on the old link, and then restores the connection state (`Stage`).
+The connection is called a *link*, and the `Backend` outlives its links. The client's requests are sent in
+*request groups*, one group at a time. For a group with writes, the cluster stores the replies in the proxy's
+*session*. A group is *open* until the replies to all its writes have arrived.
 
-Resuming comes first, because the kept replies may change the connection state. If the lost group contained a
-SELECT that has taken effect, the new link must be restored with the new database.
+When the leader changes or the link breaks, the backend opens a new link and does two things (see `Stage`):
 
-The proxy sends its own requests one at a time. In a pipeline, the node could refuse one of them and still run
-the next, which would then meet a connection in the wrong state. After a refusal that may pass, such as a rate
-limit, the backend tries again until the client's deadline (`Backend.is_overdue`).
+- It *resumes* the open group: it asks the leader for the stored replies, and so learns which requests have
+  run.
+- It *restores* the client's connection state, such as the user and the database, with IRONKV RESTORE.
+
+Resuming comes first because the stored replies may change that state. For example, if the group contained a
+SELECT that has run, the new link must get the new database.
+
+The proxy sends such requests of its own one at a time. In a pipeline, the node could reject one and still run
+the next, in the wrong state. After a temporary rejection, such as a rate limit, the backend retries until the
+client's deadline (`Backend.is_overdue`).
+
+The *leader tracker* is the component that polls all nodes to find the leader. The *link queue* limits how
+many links are opened at the same time.
 """
 
 from __future__ import annotations
@@ -49,10 +59,10 @@ from ironkv.resp.proxy_notices import BLOCKED_NOTICE, FINAL_NOTICE, STOP_NOTICE
 from ironkv.state.commands.table import Args
 
 HARMLESS_BYTES: Final = 64 << 10
-"""Bytes up to which an IRONKV RESTORE is sent however many leaders were lost while they ran it.
+"""Size up to which an IRONKV RESTORE is always retried, however many leaders have failed while running it.
 
-A leader has accepted each part of the state before. But a long transaction now arrives as a single request,
-which could stall one leader after the other. So a larger state falls under the rule of `retry_limit`.
+A leader has accepted each piece of the state before. But a long transaction now arrives as a single request,
+which could stall one leader after the other. So a larger state is subject to the `retry_limit`.
 """
 GRACE_S: Final = 1.0
 """Seconds to wait for a former leader's replies to requests whose outcome no other node knows."""
@@ -73,15 +83,17 @@ STALLED_S: Final = 3.0
 STOPPED: Final = (
     b"-TRYAGAIN no shard serves the slot right now, or the shards disagree about the slot map\r\n"
 )
-"""The refusal that `STOP_NOTICE` stands for. A client sees it only after the whole failover timeout."""
+"""Error that replaces a shard's `STOP_NOTICE`. A client sees it only after the whole failover timeout."""
 NEVER: Final = 0
-"""Value of `unseen_from` for a group of which the proxy must look at each reply (`Backend.send`)."""
+"""Value of `unseen_from` for a group whose replies must all be inspected (see `Backend.send`)."""
 
 
 class Stage(Enum):
-    """Stage of a backend's link. A link that is closed in any stage leaves the backend `UNLINKED`.
+    """State of a backend's link to the leader.
 
-    UNLINKED -> RESUMING -> RESTORING -> READY <-> ASKING
+    A new link goes through the states in this order, and closing it in any state leads back to `UNLINKED`:
+
+        UNLINKED -> RESUMING -> RESTORING -> READY <-> ASKING
     """
 
     UNLINKED = auto()
@@ -99,13 +111,13 @@ UNLINKED, RESUMING, RESTORING, READY, ASKING = Stage
 
 
 class GroupReceiver(Protocol):
-    """Holder of the requests of a group: the client itself, or its share of a wave that spans shards."""
+    """Receiver of a request group's replies: the client, or a `Wave` if its requests span several shards."""
 
     def on_reply(self, wire: bytes) -> None:
         """Handle the reply to the first request in flight."""
 
     def on_plain_replies(self, data: bytes, count: int) -> None:
-        """Pass on the replies to the first `count` requests of a plain group, without looking at them."""
+        """Pass on `data`, which holds the replies to the first `count` requests, without inspecting it."""
 
     def takes_parts(self) -> bool:
         """Return whether the reply to the first request in flight may be passed on before it is complete."""
@@ -114,11 +126,11 @@ class GroupReceiver(Protocol):
         """Handle a part of a large reply."""
 
     def on_kept(self, kept: list[bytes | None], unknown: bytes = replies.LINK_LOST) -> None:
-        """Answer the first requests, which must not be sent again. Each None gets the error `unknown`."""
+        """Answer the first requests with the cluster's stored replies. Each None becomes `unknown`."""
 
 
 class BackendOwner(PipelineSender, Protocol):
-    """Client of a backend. It has the connection state, and learns of all that concerns the link itself."""
+    """The client to which a backend belongs. It supplies the connection state, and is told of link events."""
 
     @property
     def state(self) -> ConnectionState:
@@ -241,7 +253,7 @@ class Backend(LinkOwner):
 
     @property
     def is_busy(self) -> bool:
-        """Whether open requests may have taken effect here, so that no other shard may get them."""
+        """Whether unanswered requests may have run on this shard, so that no other shard may get them."""
         return bool(self.in_flight) or self._group is not None
 
     @property
@@ -276,7 +288,12 @@ class Backend(LinkOwner):
 
     @property
     def closes_if_unknown(self) -> bool:
-        """Whether the client must be closed in place of UNKNOWN. A poison request would be sent for ever."""
+        """Whether to close the client's connection instead of replying that a write's outcome is UNKNOWN.
+
+        The setting `server.on_unknown_outcome` asks for this. It is not done for a request that may have
+        crashed two leaders, because the client's library would reconnect and send that request again,
+        forever.
+        """
         return self.shard.tracker.closes_if_unknown and not self.has_suspect_request
 
     @property
@@ -291,14 +308,14 @@ class Backend(LinkOwner):
         self._receiver = receiver
 
     def is_overdue(self, waited_s: float) -> bool:
-        """Return whether requests that have waited so long for a link must fail.
+        """Return whether requests that have waited `waited_s` seconds for a link to the leader must fail.
 
-        Normally they fail after the failover timeout. But with thousands of clients, the new leader may have
-        been known for seconds while a link is still in the proxy's own queue. As long as that queue advances,
-        the requests get more time (`QUEUED_TIMEOUT_FACTOR`).
+        Normally they fail after the failover timeout. There are two exceptions:
 
-        While a large state is restored in parts, the timeout applies to each part. Otherwise every request
-        would make the restoration start over.
+        - With thousands of clients, a link can wait for seconds in the link queue although the new leader is
+          known. While that queue makes progress, the timeout is extended by `QUEUED_TIMEOUT_FACTOR`.
+        - A large connection state, such as 100,000 subscriptions, is restored in several requests. The
+          timeout then applies to each of them, or the restore might be aborted every time and never finish.
         """
         if self.attempts is not None:
             waited_s += self.attempts.undelivered_s
@@ -321,10 +338,11 @@ class Backend(LinkOwner):
             self._waits_since = self._proxy.network.now() - waited_s
 
     def reason_for_timeout(self) -> bytes:
-        """Return the CLUSTERDOWN error that tells best why no leader has served the client.
+        """Return an encoded CLUSTERDOWN error that explains why no leader has served the client in time.
 
-        A client that has not logged in gets the same causes, but not the addresses of the nodes. It may be a
-        stranger who can reach only the proxy. This includes every client that connects during an outage.
+        If the client has not logged in, the addresses of the nodes are hidden, because the client may be a
+        stranger who can reach only the proxy. This applies to every client that connects during an outage,
+        since no node can check its login.
         """
         error = self._detailed_reason()
         if self._owner.state.is_logged_in:
@@ -346,16 +364,18 @@ class Backend(LinkOwner):
     # -- a new link
 
     def connect(self, urgency: Urgency = Urgency.REQUEST) -> None:
-        """Open a link to the leader if that is possible now. Otherwise the client asks again at a later tick.
+        """Open a link to the leader if that is possible now. Otherwise the caller must try again later.
 
-        A node that dies and a node that closes a client on purpose (CLIENT KILL, `timeout`) look the same on
-        the link. If the proxy always reconnected, no operator could ever kill a client. So after losing a
-        link, the backend waits until the leader has answered a new poll of the leader tracker. If that answer
-        comes from the same `KnownLeader`, on a connection that has never broken, then the node is well and
-        has meant it, and the client is closed, too. A reset may also come from a firewall, and closing the
-        client at once would make its library repeat a write in flight. So that client first gets its replies.
+        If a link is already waiting in the link queue, a call with the default `urgency` moves it ahead.
 
-        A link that is waiting with a lower `urgency` moves ahead at a later call with the default.
+        This method also makes CLIENT KILL and the node's idle `timeout` work through the proxy. A node that
+        closes a link on purpose looks like a node that has crashed, and if the proxy always reconnected, no
+        client could be killed. So after losing a link, the backend waits until the leader has answered a new
+        poll of the leader tracker. If it is the same leader, and the tracker's connection to it has never
+        broken, the close was deliberate, and the client's connection is closed, too.
+
+        If the link ended with a TCP reset, the cause may also be a firewall. The client then first gets the
+        replies to its current pipeline, because its library might otherwise repeat a write.
         """
         if self._owner.is_closing:  # dropping another link may just have closed the client
             return
@@ -468,10 +488,10 @@ class Backend(LinkOwner):
     # -- the proxy's own requests
 
     def ask(self, request: Args, then: OnReply) -> None:
-        """Send a request of the proxy itself, and call `then` with the reply.
+        """Send one of the proxy's own requests, such as IRONKV SESSION-OPEN, and call `then` with the reply.
 
-        A refusal that may pass is not reported: the request is repeated, or the link is replaced. If the link
-        closes, `then` is never called, and the next link starts again from the client's state.
+        Temporary errors are not passed to `then`. The request is retried instead, or the link is replaced. If
+        the link closes, `then` is never called, and the next link is set up from the beginning.
         """
         link = self.link
         assert link is not None
@@ -502,10 +522,11 @@ class Backend(LinkOwner):
         send()
 
     def ask_for_first(self, request: Args, then: OnReply) -> None:
-        """Like `ask`, for a request that the proxy has derived from the client's first one.
+        """Like `ask`, for a helper request that the proxy sends on behalf of the client's next request.
 
-        The client determines how costly such a request is. So if the leader is lost before it answers, that
-        counts as an attempt of the client's request.
+        An example is the lookup of the last stream ids for an XREAD with `$`. The client's arguments
+        determine how costly the helper request is. So if the leader fails before it answers, that counts
+        against the retry limit of the client's request.
         """
 
         def answered(wire: bytes) -> None:
@@ -544,11 +565,11 @@ class Backend(LinkOwner):
     # -- the session
 
     def prepare_session(self) -> bool:
-        """Open the proxy's session if there is none. Return whether a group with writes may be sent now.
+        """Open the proxy's session if it has none yet. Return whether writes may be sent now.
 
-        The result is False while this backend or another one waits for IRONKV SESSION-OPEN. If the leader has
-        refused a session, the result is True: a write that a failover might leave unknown is better than no
-        write at all.
+        The result is False while this backend or another one waits for the reply to IRONKV SESSION-OPEN. If
+        the leader has refused to open a session, the result is True, and writes are sent without one. A
+        failover can then leave their outcome unknown, but that is better than not writing at all.
         """
         session = self.shard.session
         if session.id:
@@ -572,10 +593,11 @@ class Backend(LinkOwner):
     # -- request groups
 
     def send(self, wire: bytes, size: int, *, unseen_from: int) -> None:
-        """Send a group of `size` requests that can safely be sent again, such as reads.
+        """Send `size` encoded requests that are safe to repeat after a failover, such as reads.
 
-        A chunk with at least `unseen_from` whole replies and no error is passed on without a look at each
-        reply. That number is 1 for ordinary reads and writes, `size` for whole transactions, or `NEVER`.
+        `unseen_from` controls a fast path for the replies. If one read from the socket delivers at least that
+        many whole replies and no error, the bytes go to the client without being inspected. Pass 1 for
+        ordinary reads and writes, `size` for whole transactions, and `NEVER` if each reply must be inspected.
         """
         assert self.link is not None
         self.in_flight = size
@@ -594,7 +616,11 @@ class Backend(LinkOwner):
         self.send(wire, size, unseen_from=unseen_from)
 
     def send_once(self, wire: bytes, size: int, unrepeatable: int, *, unseen_from: int) -> None:
-        """Send a group of `size` requests. If the link is lost, the first `unrepeatable` get UNKNOWN."""
+        """Send `size` requests without a session, so that they cannot be resumed after a failover.
+
+        If the link is lost, those of the first `unrepeatable` requests that are still unanswered get the
+        error UNKNOWN, and are not sent again.
+        """
         self._group = OpenRequestGroup(unrepeatable)
         self.send(wire, size, unseen_from=unseen_from)
 
@@ -621,14 +647,14 @@ class Backend(LinkOwner):
         self.attempts.add(count, self._term)
 
     def withheld(self, *, is_abandoned_read: bool) -> tuple[int, NotAvailable]:
-        """Return how many of the first open requests must not be sent again, and the error for them.
+        """Return how many requests at the head of the queue must not be retried, and the error for them.
 
-        A request is refused if two leaders were lost while they ran it. A read is already refused after one,
-        if the client has closed its sending side: that client has usually left, and would not get the reply.
-        `is_abandoned_read` says that the first request is such a read.
+        A request is not retried if two leaders have failed while running it. A read is given up after only
+        one failure if the client has closed its sending side, because that client has usually gone and would
+        not get the reply. The caller sets `is_abandoned_read` if the first request is such a read.
 
-        The error says that nothing was done, and that is true. Either resuming has shown that the request has
-        not taken effect, or a leader has refused it, or it only reads.
+        The error says that the request was not executed. That is certain: either resuming has shown it, or a
+        leader has rejected the request, or the request only reads.
         """
         assert self.attempts is not None
         count = self.attempts.exhausted(self._term, self.shard.tracker.transferred_terms())
@@ -647,7 +673,7 @@ class Backend(LinkOwner):
                 self.attempts = None
 
     def abandon_group(self, unknown: bytes = replies.LINK_LOST) -> None:
-        """Give up on the open group: each of its requests that has no reply yet gets the error `unknown`."""
+        """Give up the open request group, and answer its unanswered requests with the error `unknown`."""
         if self._group is not None:
             self._receiver.on_kept([None] * self._group.unanswered, unknown)
             self._end_group()
@@ -663,7 +689,7 @@ class Backend(LinkOwner):
         return self._owner.is_push(wire)
 
     def take_chunk(self, data: bytes) -> bool:
-        """Pass on a chunk as it is, if it consists of whole replies that need no look. Most chunks do."""
+        """Pass the received bytes on unchanged, if they are whole replies that need no inspection."""
         if self._unseen_from == NEVER or not self.in_flight:
             return False
         if self._awaits_header:
@@ -706,7 +732,7 @@ class Backend(LinkOwner):
             self._receiver.on_reply(wire)
 
     def _on_stopped(self) -> None:
-        """Handle the shard's promise that the open requests have not run. They may go to any shard now."""
+        """Handle a shard's notice that it has stopped this link, and has not run the unanswered requests."""
         if self.stage is READY and not self.in_flight:
             # Nothing was asked, so the shard's `timeout` has expired.
             self._owner.on_idle_timeout(self)
@@ -735,11 +761,12 @@ class Backend(LinkOwner):
             self.try_again(wire)
 
     def _needs_other_leader(self, error: bytes) -> bool:
-        """Return whether an error should be hidden from the client, and its request tried on a new link.
+        """Return whether to hide a node's error from the client, and to retry the request on a new link.
 
-        With a session, this is safe even after UNKNOWN, because the next leader says what has happened.
-        Without one, it is safe only if the node has refused the request and no later write is in flight.
-        Such a write may have taken effect, and sending the rest of the group again would double it.
+        This concerns errors that say that the node does not lead, or that a write's outcome is UNKNOWN. If
+        the request group is in a session, a retry is safe in both cases, because the next leader reports what
+        has run. Without a session, it is safe only if the node has rejected the request and no later write is
+        in flight. Such a later write may have succeeded, and the retry would run it twice.
         """
         group = self._group
         if group is not None and group.session:
@@ -760,11 +787,12 @@ class Backend(LinkOwner):
     # -- the end of a link
 
     def check_link(self) -> None:
-        """Watch a link that has waited for a reply since the last check, and drop the link if it is dead.
+        """Detect a link that has died silently while it waits for a reply, and drop it. Called each second.
 
-        The leader tracker cannot vouch for this link: a firewall may forget only some connections, and a
-        wrong MTU stops only large requests. The time without a reply proves nothing either, because the
-        leader may be busy, or the command may block. So the node's kernel decides (`system.keepalive`).
+        A healthy connection of the leader tracker proves nothing about this link: a firewall may forget only
+        some connections, and a wrong MTU stops only large requests. A long wait for the reply proves nothing
+        either, because the leader may be busy, or the command may block. So the test is whether the node's
+        kernel still acknowledges TCP packets (`system.keepalive`).
         """
         link = self.link
         if link is None:
@@ -781,17 +809,19 @@ class Backend(LinkOwner):
             self._owner.guard(lambda: self._drop_dead(link, dead_s))
 
     def _drop_dead(self, link: NodeLink, dead_s: float) -> None:
-        """Drop a dead link. Its time counts against the requests, which the next link may fail to deliver."""
+        """Drop a dead link, and count the `dead_s` seconds lost on it towards the requests' timeout."""
         self._sent_at = self._proxy.now  # a long time in flight would earn the requests a new deadline
         link.fail_as_dead()
         if self.attempts is not None:
             self.attempts.undelivered_s = dead_s
 
     def on_term(self, term: int) -> None:
-        """Leave a former leader. The term is 0 if there has been no leader for the whole failover timeout.
+        """Drop the link if it leads to the leader of another term than `term`.
 
-        A leader that is frozen or cut off never closes its connections, so the backend cannot wait for that.
-        Only a group outside the session gets a short grace period: no other node knows its outcome.
+        `term` is the new leader's term, or 0 if there has been no leader for the whole failover timeout. The
+        backend cannot wait for the old link to close, because a leader that is frozen or cut off never closes
+        its connections. The old leader gets `GRACE_S` more seconds only if writes are in flight without a
+        session, because no other node can tell their outcome.
         """
         self._forget_refusals()
         link = self.link

@@ -1,13 +1,14 @@
-"""Client: one application's connection to the proxy.
+"""One application's connection to the proxy.
 
-`ProxyClient.advance` decides what happens next, and is the place to start reading. The work is done by parts
-that share a `ClientContext`. Each uses only parts that are further down in this list:
+Start reading at `ProxyClient.advance`, which decides what happens next. The work is done by the components
+below, which share a `ClientContext`. Each component uses only those that are further down in the list. A
+*link* is a connection from the proxy to a node.
 
-    dispatcher      finds the shard and the link for the first requests, or fails them after the timeout
-    group_sender    makes a request group of them, and sends it
-    link_keeper     sets up the client's links, passes on messages, and handles the end of a link
-    responder       gives the requests their replies, and follows the connection state
-    invalidations   empties the application's cache if invalidations may have been lost
+    dispatcher      chooses the shard and the link for the next requests, or fails them after the timeout
+    group_sender    sends these requests together, as a request group
+    link_keeper     sets up new links, passes on push messages, and handles the loss of a link
+    responder       passes on the replies, and tracks the connection state, such as the database
+    invalidations   empties the application's client-side cache if invalidations may have been lost
 """
 
 from __future__ import annotations
@@ -62,9 +63,11 @@ class ProxyClient(ClientPart):
 
     @classmethod
     def take_over(cls, socket: ClientSocket, state: ConnectionState, queue: RequestQueue) -> ProxyClient:
-        """Continue a connection that a `Frontend` has served. No request in `queue` may have happened.
+        """Create a client for a connection that a `Frontend` has served until now, as during a migration.
 
-        The leader checks the login and restores the state as after a failover, or the connection is closed.
+        The requests in `queue` are sent to the cluster, so none of them may have been executed yet. The
+        leader checks the login and restores `state`, just as after a failover. If that fails, the connection
+        is closed.
         """
         client = cls(socket.proxy, lambda *_: socket, state, queue)
         socket.owner = client
@@ -124,7 +127,7 @@ class ProxyClient(ClientPart):
         self._socket.evict()
 
     def on_leave(self) -> None:
-        """Count the client if a write is open. The write may still happen, and its library may repeat it."""
+        """Update the statistics if the application has disconnected while a write is unanswered."""
         if not self._has_abandoned and self._state.reply_mode == b"ON" and any(map(is_write, self._requests)):
             self._has_abandoned = True
             self._proxy.count_abandoning_client()
@@ -169,16 +172,16 @@ class ProxyClient(ClientPart):
         self.advance()
 
     def _has_only_blocked(self) -> bool:
-        """Return whether the first request of a pipeline waits, so that the client can repeat all of it."""
+        """Return whether the client is blocked in the first request of its pipeline, so a retry is safe."""
         wave = self._client.wave
         is_blocked = self._queue.is_blocked or (wave is not None and wave.is_blocked)
         return is_blocked and not self._queue.is_amid_pipeline
 
     def advance(self) -> None:
-        """Do whatever can be done next, until the client has to wait.
+        """Send the client's next requests, or do whatever else is possible, until the client has to wait.
 
-        Every event of the socket, the backend or the clock leads here. The decision depends only on the
-        present state and never on the event, so a call too many does no harm.
+        This is called after every event: new input, a reply, a lost link or a timer tick. It decides only by
+        the current state, and not by the event, so an extra call does no harm.
         """
         socket = self._socket
         shards = self._proxy.shards

@@ -1,4 +1,4 @@
-"""Client context: the state of one client, on which all parts of `client.ProxyClient` work."""
+"""The state of one proxy client, which the components of `client.ProxyClient` share."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ironkv.request_rules.retry_limit import log_refusal
 
 
 class ClientContext:
-    """State of one client. It decides nothing, and knows none of the parts that do."""
+    """State of one client. It holds no logic, and does not know the components that use it."""
 
     __slots__ = (
         "backends", "id", "is_at_rest", "is_target", "proxy", "queue", "served", "socket", "state",
@@ -46,18 +46,19 @@ class ClientContext:
         self.is_target = False
         """Whether this client receives the invalidations of another one (CLIENT TRACKING ON REDIRECT)."""
         self.is_at_rest = False
-        """Whether the client has become idle, and has since used only `GroupSender.send_from_rest`.
+        """Whether the client is on the fast path: idle, or using only `GroupSender.send_from_rest`.
 
-        Such requests and their replies need no call of `ProxyClient.advance`. Any other event calls it, and
-        that call ends the rest.
+        Such requests and their replies need no call of `ProxyClient.advance`. Any other event calls
+        `advance`, which clears this flag.
         """
 
     @property
     def passes_unseen(self) -> bool:
-        """Whether the replies to plain requests can be passed on without a look at each.
+        """Whether the replies to ordinary reads and writes can go to the client without being inspected.
 
-        They cannot if they change the connection state, as QUEUED does, if messages may stand between them,
-        if some of them must be dropped, or if the client already has the beginning of the first one.
+        They must be inspected inside a transaction, where each QUEUED changes the saved state, and for a
+        subscriber or a client in MONITOR, because messages may come between them. They must also be inspected
+        if CLIENT REPLY drops some of them, or if the client already has the beginning of the first one.
         """
         state = self.state
         if state.transaction or state.is_monitor or self.subscriptions.is_active:
@@ -66,9 +67,9 @@ class ClientContext:
 
     @property
     def takes_any_command(self) -> bool:
-        """False if the node refuses nearly all commands of this client, including those for sessions.
+        """Whether the node accepts ordinary commands, and the proxy's session commands, from this client.
 
-        It does so before the login, and while a RESP2 client is subscribed.
+        That is not the case before the client has logged in, or while a RESP2 client is subscribed.
         """
         return self.state.is_logged_in and not (self.state.proto == 2 and self.subscriptions.is_active)
 
@@ -104,7 +105,7 @@ class ClientContext:
 
 
 class ClientPart:
-    """Base of the parts of a client. It keeps those members of the context at hand that never change."""
+    """Base class of a client's components. It caches the attributes of the context that never change."""
 
     __slots__ = (
         "_backends",

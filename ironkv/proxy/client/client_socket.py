@@ -1,13 +1,13 @@
-"""Client socket: the connection to an application, with its buffers and their limits.
+"""The proxy's socket to an application, with its input and output buffers and their limits.
 
-Input stays unparsed until its turn, because parsed requests take many times the memory. Back-pressure works
-in both directions: the proxy stops reading from a client that is far ahead of the leader, and stops reading
-from the leader for a client that does not read its replies.
+Input is kept unparsed until it is needed, because parsed requests take many times the memory. Backpressure
+works in both directions. The proxy stops reading from a client that sends faster than the leader answers, and
+it stops reading from the leader for a client that does not read its replies.
 
-Together, these two rules can deadlock. Many libraries send a whole pipeline before they read any reply. Such
-a client waits for the proxy to read, while the proxy waits for the client to read. Redis avoids this by
-buffering without limit. The proxy instead reads on, step by step, while a client makes no progress and memory
-is left (`ClientSocket.check_progress`).
+Together, these two rules could deadlock. Many libraries send a whole pipeline before they read any reply, so
+the client would wait for the proxy to read, while the proxy waits for the client to read. Redis avoids this
+by buffering without limit. The proxy instead reads `STEP_BYTES` more each time that such a client is stuck,
+as long as memory is available (`ClientSocket.check_progress`).
 """
 
 from __future__ import annotations
@@ -68,12 +68,12 @@ def peer_of(transport: asyncio.BaseTransport) -> tuple[str, bool]:
 
 
 class PartialReply:
-    """Large reply of which the client already has the beginning.
+    """Tracks a large reply that is streamed to the client, so that it can be continued after a failover.
 
-    If the leader is lost in the middle of the reply, the request is sent again, and the next leader sends its
-    reply from the first byte. The value may have changed in between, and joining the two halves would give
-    the client a value that never existed. So the proxy keeps a hash of the bytes that it has passed on, and
-    continues only if the new reply begins with the same bytes.
+    If the leader fails in the middle of the reply, the request is sent again, and the next leader sends its
+    reply from the first byte. The value may have changed in between, and joining the two halves would then
+    give the client a value that never existed. So the proxy keeps a hash of the bytes that it has passed on,
+    and continues only if the new reply begins with the same bytes.
     """
 
     __slots__ = ("_hash", "_passed_on", "_passed_on_digest", "_received")
@@ -287,9 +287,10 @@ class ClientSocket(asyncio.Protocol):
         self.parser.trusted = is_trusted
 
     def parse(self) -> list[Args]:
-        """Parse chunks until one completes a request, and return the requests.
+        """Parse buffered input until it yields at least one whole request, and return the requests.
 
-        After a protocol error, `parser.error` is set, and no further requests are returned.
+        The list is empty if no request is complete yet. After a protocol error, `parser.error` is set, and no
+        further requests are returned.
         """
         parser = self.parser
         if parser.error is not None:
@@ -317,10 +318,14 @@ class ClientSocket(asyncio.Protocol):
             self._transport.resume_reading()
 
     def check_progress(self) -> None:
-        """Read more from a client that may be stuck in sending. Evict it if there is no memory for that.
+        """Resolve a deadlock with a client that is still sending its pipeline, and reads no replies yet.
 
-        A client can be stuck only if its replies or its blocking command hold up the queue. If it merely
-        waits for a slow leader, reading more would fill the memory without helping it.
+        This applies while the proxy has stopped reading from the client. If the client has made no progress
+        for `STALL_S`, the proxy reads another `STEP_BYTES`. If it has no memory for that, it closes the
+        client after `LINGER_S`.
+
+        Only a client with unread replies or a blocked command can be deadlocked. If the client merely waits
+        for a slow leader, reading more would fill the memory without helping.
         """
         if self._is_reading or self.closing:
             return
@@ -345,7 +350,7 @@ class ClientSocket(asyncio.Protocol):
     # -- replies
 
     def write(self, wire: bytes) -> None:
-        """Add a whole reply to the output. If the client has a part of a reply, this must be that reply."""
+        """Add a whole reply to the output. If a streamed reply was interrupted, `wire` must repeat it."""
         if self.partial is None:
             self._out.append(wire)
         else:
@@ -371,7 +376,7 @@ class ClientSocket(asyncio.Protocol):
             self._pushes = []
 
     def push(self, wire: bytes) -> None:
-        """Add a message to the output. In the middle of a reply it would corrupt the stream, so it waits."""
+        """Add a push message to the output. It is held back while a reply is only partly written."""
         if self.partial is None:
             self._out.append(wire)
         else:

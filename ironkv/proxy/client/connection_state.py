@@ -1,8 +1,12 @@
-"""Connection state: what a client has set up at the leader, and the requests that set it up again.
+"""Records a client's connection state, so that the proxy can restore it at a new leader after a failover.
 
-The state follows the leader's replies, and never the requests alone. A SELECT changes the database only once
-the leader has answered OK. So the proxy checks no arguments and no permissions, and cannot come to a
-different verdict than the leader.
+The state includes the user, the protocol version, the database, CLIENT TRACKING, watched keys and an open
+transaction. The proxy replays it with IRONKV RESTORE on each new *link*, which is its connection to a node
+for this client.
+
+The state is updated from the leader's replies, never from the requests alone. For example, a SELECT changes
+the recorded database only when the leader has answered OK. So the proxy need not check arguments or
+permissions, and cannot come to a different result than the leader.
 """
 
 from __future__ import annotations
@@ -90,12 +94,14 @@ class TrackingOptions:
 
 
 class SavedWatch:
-    """Watched keys, and the position in the log up to which they are known to be unchanged.
+    """A client's watched keys, and the Raft log position up to which they are known to be unchanged.
 
-    Merely repeating WATCH at the next leader would miss a change during the failover, and EXEC would succeed
-    when it must not. So the leader answers a proxy's WATCH with its position, and the next leader searches
-    the log from there (`features.proxied_clients`). A watch without a position is *lost*: it still works on
-    the present link, but after a failover EXEC returns null, as if a key had changed.
+    Simply repeating WATCH at the next leader would miss a change during the failover, and EXEC would wrongly
+    succeed. So the leader adds its log position to its reply to a proxy's WATCH, and the next leader searches
+    the log from that position for changes (`features.proxied_clients`).
+
+    If the watch cannot be saved, for example because a key is too long, it is marked as *lost*. A lost watch
+    still works on the current link, but after a failover EXEC returns null, as if a key had changed.
     """
 
     __slots__ = ("is_lost", "keys", "position")
@@ -134,7 +140,7 @@ class ConnectionState:
         self._is_open = False
         """Whether the default user needs no password."""
         self.changes = 0
-        """Number of changes that links to other shards lack. A watch or a transaction is no such change."""
+        """Counter of the state changes that links to other shards need, too. WATCH and MULTI do not count."""
         self._reset()
 
     def _reset(self) -> None:
@@ -170,7 +176,9 @@ class ConnectionState:
     def observe(self, command: Command | None, args: Args, reply: bytes) -> Consequence:
         """Update the state from a request and its encoded reply. `command` is None for an invalid request.
 
-        Return the consequence of an error. Only `Consequence.CLOSE` is left to the caller.
+        If the reply is an error, return what it means for the client's later requests, for example that the
+        transaction has failed. This method records that itself. The caller has to act only on
+        `Consequence.CLOSE`, by closing the connection.
         """
         consequence = Consequence.NOTHING
         if reply[0] == ERROR:
@@ -284,10 +292,11 @@ class ConnectionState:
             self.transaction.fail(error)
 
     def _log_in(self, user: bytes, password: bytes) -> None:
-        """Record a login, and keep the previous one if restoring may need its permissions.
+        """Record a successful login, and keep the previous user's password if a restore may need it.
 
-        A client may select a database as one user, and then log in as another that may not send SELECT. The
-        connection stays in that database, but the new user alone could not restore it.
+        For example, a client selects a database as one user, and then logs in as another user who may not run
+        SELECT. The connection stays in that database, but after a failover the second user alone could not
+        select it again.
         """
         # A client without credentials was the default user, which then accepted any password.
         former_user, former_password = self._credentials or (b"default", b"")
@@ -319,9 +328,10 @@ class ConnectionState:
             self.reply_mode = b"SKIP NEXT"  # CLIENT REPLY SKIP drops its own reply, too
 
     def wants_reply(self) -> bool:
-        """Return whether CLIENT REPLY lets the client have the reply that was just observed.
+        """Return whether the current reply should be sent to the client, according to CLIENT REPLY.
 
-        Call this exactly once for each reply, because it counts the skipped ones.
+        Call this exactly once for each reply, after `observe`, because each call uses up a pending CLIENT
+        REPLY SKIP.
         """
         mode = self.reply_mode
         if mode == b"SKIP NEXT":
@@ -366,10 +376,11 @@ class ConnectionState:
         return [*self.login(), *former]
 
     def logins_for_later_parts(self) -> list[Args]:
-        """Return the AUTH requests that each further IRONKV RESTORE on a restored link must begin with.
+        """Return the AUTH requests for the second and later IRONKV RESTORE of a long list of subscriptions.
 
-        The link is logged in already, so it needs them only if a former user may have made a subscription.
-        That cannot be the case with RESP2, in which a subscriber may not send AUTH.
+        The first IRONKV RESTORE has already logged the link in, so the list is usually empty. The logins are
+        repeated only if the client may have subscribed as an earlier user, whose permissions are then needed.
+        That can happen only with RESP3, because a RESP2 subscriber cannot send AUTH.
         """
         if self._former_users and self.proto == 3:
             return self.logins()
@@ -381,11 +392,14 @@ class ConnectionState:
         return self._watch is not None and self._watch.is_lost
 
     def requests(self, subscriptions: list[Args], *, is_bound: bool) -> list[Args]:
-        """Return the requests that set the state up again after the logins.
+        """Return the requests that restore this state on a new link, after the AUTH requests.
 
-        Their order matters. SELECT precedes WATCH, which applies to the selected database. The
-        `subscriptions` come late, because a RESP2 subscriber may send little else. MULTI comes last, because
-        all requests behind it are queued. Only a link that `is_bound` gets the watch and the transaction.
+        `subscriptions` holds the client's SUBSCRIBE requests. The watch and the open transaction exist on
+        only one shard, and are included only if `is_bound` says that the link leads to that shard.
+
+        The order matters. SELECT precedes WATCH, which applies to the selected database. The subscriptions
+        come late, because a RESP2 subscriber can send few other commands. MULTI comes last, because all
+        requests after it are queued.
         """
         requests: list[Args] = []
         if self.proto == 3 or self._name:  # every user may send HELLO, but not CLIENT SETNAME
@@ -418,10 +432,11 @@ class ConnectionState:
     # -- answering without a node
 
     def answer_alone(self, args: Args, error: bytes) -> bytes:
-        """Return the reply to a request that no node has answered, and for which the proxy has `error`.
+        """Return the proxy's own reply to a request that has failed with `error`, for example in an outage.
 
-        The proxy can keep a transaction by itself, so only EXEC shows the error. MULTI and the queued
-        commands seem to succeed, and the transaction fails as a whole. WATCH gets OK, and its watch is lost.
+        Usually that is `error` itself. But a transaction must fail as a whole, so only its EXEC shows the
+        error. MULTI gets OK, and the following commands get QUEUED. WATCH also gets OK, and the watch then
+        counts as lost, so that EXEC returns null.
         """
         command = command_of(args)
         transaction = self.transaction

@@ -1,7 +1,9 @@
-"""Dispatcher: finds the shard and the link for the first requests in a client's queue.
+"""Decides where the requests at the head of a client's queue go, and fails them if no leader is found.
 
-Requests for one shard go to the `group_sender` once the backend there has a link. Requests that span shards
-become a `Wave`. Requests for which no leader has been found within the failover timeout fail here.
+Requests for a single shard are passed to the `group_sender`, as soon as the client has a *link* (a connection
+of its own) to that shard's leader. Requests for several shards become a `Wave`, which sends them to the
+shards in parallel. If no leader serves the requests within the failover timeout, the client gets errors, or
+its connection is closed.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from ironkv.state.commands.table import Args
 
 
 class Dispatcher(ClientPart):
-    """Chooser of the way for one client's requests. Implements `WaveOwner`."""
+    """Routes one client's requests. Implements `WaveOwner`."""
 
     __slots__ = ("_opened_at", "_responder", "_sender")
 
@@ -159,9 +161,10 @@ class Dispatcher(ClientPart):
         return self._get_link()
 
     def _get_link(self) -> bool:
-        """Get a new link: at once if the client needs one, and otherwise after the clients that do.
+        """Ask for a new link to the leader, or fail the waiting requests if their time is up.
 
-        After the failover timeout, fail the first requests instead, and return True.
+        An idle client's link is opened later, so that clients with requests go first. Return True if requests
+        have failed, so that the caller can continue with the next ones. Return False if the client must wait.
         """
         backend = self._backends.current
         urgency = Urgency.REQUEST
@@ -183,9 +186,10 @@ class Dispatcher(ClientPart):
         return False
 
     def _is_blocked_for_long(self) -> bool:
-        """Return whether the first request may block for longer than the failover timeout from now on.
+        """Return whether the client waits in a command such as `BLPOP jobs 0`, so its link is not urgent.
 
-        The application is prepared to wait that long in any case, so a late link causes no timeout there.
+        That is the case if the command's remaining timeout exceeds the failover timeout. The application is
+        prepared to wait that long anyway, so it does not notice if the link comes late.
         """
         if self._queue.blocked_at is None:
             return False
@@ -197,11 +201,12 @@ class Dispatcher(ClientPart):
         return block_timeout_s(self._requests[0]) - blocked_s > self._proxy.options.failover_timeout_s
 
     def _is_out_of_time(self) -> bool:
-        """Return whether the client should get errors instead of waiting any longer for a leader.
+        """Return whether the client has waited too long for a leader, and must now get errors.
 
-        A request's deadline begins when that request first has to wait. If it began when the client connected
-        or lost its link, a pooled connection that was idle for an hour would fail at once. A new client also
-        has a deadline for being accepted, which is separate, because its first request may come much later.
+        A request's timeout starts when that request first has to wait. It does not start when the link is
+        lost, because the first request on a pooled connection that was idle for an hour would then fail
+        immediately. A new client has a separate timeout, from the moment it connects until a leader accepts
+        it, since its first request may come much later.
         """
         proxy = self._proxy
         if self._queue.stuck_at is None and (
@@ -217,11 +222,12 @@ class Dispatcher(ClientPart):
         return self._backends.current.is_overdue(waited_s)
 
     def _fail_first_requests(self) -> None:
-        """Fail the first requests, as far as they need the present shard. Without shards, these are all.
+        """Fail the requests at the head of the queue, because their shard has not served them in time.
 
-        In an outage, the connection is closed if that is safe. Otherwise requests that may have taken effect
-        get UNKNOWN, and the others CLUSTERDOWN. If only a hand-over is stuck, the shard still serves the
-        requests for other slots.
+        Requests for other shards are not affected. If the shard has no leader, and the client's library can
+        safely repeat its pipeline, the connection is usually closed, because libraries then reconnect and
+        retry. Otherwise, requests that may have run get UNKNOWN, and the others get CLUSTERDOWN. If the shard
+        works, and only a slot move is stuck, only the requests for the moving slots fail.
         """
         backend = self._backends.current
         error = backend.reason_for_timeout()
@@ -252,10 +258,12 @@ class Dispatcher(ClientPart):
                 self._responder.refuse(plan.size, error)
 
     def _is_retry_safe(self) -> bool:
-        """Return whether the client's library may send its whole pipeline again.
+        """Return whether it is safe to close the connection, so that the library repeats its whole pipeline.
 
-        None of the pipeline's writes may have happened. There are two exceptions: a blocking pop only asks
-        for the next job, and `on_unknown_outcome = "close"` accepts the risk (`request_rules.planned_close`).
+        It is safe if no write of the pipeline can have run. It also counts as safe if the pipeline begins
+        with a blocking pop, whose retry merely asks for the next job, or if `on_unknown_outcome = "close"`
+        accepts the risk (`request_rules.planned_close`). It is never safe for a request that may have crashed
+        two leaders.
         """
         backend = self._backends.current
         if backend.has_suspect_request:
@@ -265,6 +273,6 @@ class Dispatcher(ClientPart):
         return not (backend.is_busy or backend.has_answered_write)
 
     def _needs_other_shards(self) -> bool:
-        """Return whether threads may share the connection, and have requests for shards that still serve."""
+        """Return whether to keep the connection open, because other shards can still serve its requests."""
         others = [shard for shard in self._proxy.shards.all if shard is not self._backends.current.shard]
         return any(shard.tracker.leader is not None for shard in others) and not self._client.is_blocked_first

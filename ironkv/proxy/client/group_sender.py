@@ -1,11 +1,13 @@
-"""Group sender: makes a request group of the first requests in a client's queue, and sends it.
+"""Sends the requests at the head of a client's queue to the leader, together as one *request group*.
 
-The router has chosen the shard, and the backend there is ready. What remains is to decide where the group
-ends, whether the cluster must keep its replies, and whether a request must be changed or withheld.
+At this point, the router has chosen the shard, and the client's *link* (its connection to that shard's
+leader) is ready. This file decides where the group ends, whether the cluster must store its replies in case
+of a failover, and whether a request must be rewritten or must not be retried.
 
-Every request is encoded again, and no byte of a client reaches a node as it came. The node might divide
-malformed bytes into other requests than the proxy did. If it were left within a SET, for example, it would
-store the proxy's next header as the value, and with it the secret id of the session.
+Every request is parsed and encoded again. The client's bytes are never passed through, because the node might
+split malformed input into different requests than the proxy did. For example, if the node still expected the
+value of a SET, it would store the proxy's next IRONKV SESSION-RUN as that value, and so reveal the secret id
+of the proxy's session.
 """
 
 from __future__ import annotations
@@ -55,11 +57,12 @@ class GroupSender(ClientPart):
         self._responder = responder
 
     def send_from_rest(self, data: bytes) -> bool:
-        """Send a chunk of a client at rest as one group, if none of its replies will need a look.
+        """Send an idle client's input directly to the leader, as a fast path. Return whether it was sent.
 
-        Most chunks are a single read or write, a short pipeline of these, or a whole transaction. For any
-        other chunk, or if the group would have to wait, do nothing and return False. The chunk then joins the
-        client's input, and reaches `send_group` in its turn.
+        `data` has just been read from the client's socket. The fast path handles the common cases, whose
+        replies need no inspection: a single read or write, a short pipeline of these, or a whole transaction.
+        For any other input, or if the requests would have to wait, nothing is done and the result is False.
+        The input is then buffered, and later takes the normal path through `send_group`.
         """
         proxy = self._proxy
         if self._backends.followed != proxy.shards.generation:  # its shard may have left the map
@@ -100,7 +103,7 @@ class GroupSender(ClientPart):
         return True
 
     def _unseen_from(self, handling: Handling, size: int) -> int:
-        """Return how many replies of a group a chunk needs to be passed on unseen (`Backend.send`)."""
+        """Return the argument `unseen_from` of `Backend.send` for a request group of `size` requests."""
         if handling is PLAIN:
             return 1
         # EXEC clears a watch, so the proxy must see the reply if the client has one.
@@ -219,10 +222,11 @@ class GroupSender(ClientPart):
         )  # then `leave_blocked` tells the node that the client left
 
     def _refuse_through_leader(self, error: bytes) -> Args:
-        """Arrange that the first request gets `error`, and return the request to send in its place.
+        """Reject the first request with `error`, and return an invalid request to send to the leader instead.
 
-        A refused request must fail an open transaction. If the proxy answered alone, the leader would not
-        know of the refusal, and would run the rest of the transaction at EXEC.
+        A rejected command must make an open transaction fail. If the proxy answered on its own, the leader
+        would not know of the rejection, and would run the rest of the transaction at EXEC. The invalid
+        request makes the transaction fail on the leader, too. Its reply is then replaced by `error`.
         """
         self._queue.own_reply = error
         return INVALID
@@ -251,10 +255,11 @@ class GroupSender(ClientPart):
         self._queue.blocked_at = self._proxy.network.now()
 
     def leave_blocked(self) -> None:
-        """Tell the node that a blocked client has closed its sending side, by half-closing the link.
+        """Tell the node that a blocked client has sent EOF, by closing the sending side of the link.
 
-        Otherwise the command would keep waiting, and would pop an element that nobody receives. Half-closing
-        lets the node treat the client as it treats its own, and still deliver a reply that is under way.
+        Otherwise a command such as BLPOP would keep waiting, and would pop an element that nobody receives.
+        The link stays open for reading, so a reply that is already on its way still reaches the client. A TLS
+        link cannot be half-closed, and is closed completely.
         """
         link = self._backends.current.link
         if link is not None and link.end_requests():
@@ -271,9 +276,11 @@ class GroupSender(ClientPart):
             self._backends.current.drop_link()
 
     def prolongs_wait(self, began_at: float) -> bool:
-        """Return whether the WAIT of a half-closed client still gets time. If so, await a tick.
+        """Return whether a WAIT may continue although its client has sent EOF. If so, schedule another check.
 
-        A node grants this time on a half-closed link. A wave or a link with TLS can only be closed.
+        The client may still read replies, so a WAIT gets `WAIT_GRACE_S` seconds from `began_at`. Normally the
+        node grants this time, on a half-closed link. The proxy must grant it itself if it cannot half-close
+        the link: with TLS, or when the WAIT goes to several shards.
         """
         if self._proxy.network.now() - began_at >= WAIT_GRACE_S:
             return False

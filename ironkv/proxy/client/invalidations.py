@@ -1,4 +1,8 @@
-"""Invalidations: keeps the cache of an application true while its links come and go (CLIENT TRACKING)."""
+"""Keeps an application's client-side cache (CLIENT TRACKING) correct when a connection to a node is lost.
+
+The node sends invalidations on the client's *link*, which is the proxy's connection to the node for that
+client. With CLIENT TRACKING REDIRECT, it sends them to another client instead, the *target*.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ from ironkv.proxy.core import ServedClient
 
 
 class Invalidations(ClientPart):
-    """One client as a tracked connection, and as the receiver of invalidations."""
+    """Sends invalidations to one client, or to the client to which it has redirected them."""
 
     __slots__ = ()
 
@@ -28,10 +32,11 @@ class Invalidations(ClientPart):
             self._client.wait_for_tick()
 
     def invalidate_caches(self) -> None:
-        """Empty each cache that relies on this client's link.
+        """Tell the application to empty every cache that depends on this client's link.
 
-        Only the old connection knew which keys the client has read, and invalidations may have been lost with
-        it. A cache that stayed filled could return stale values for ever.
+        This is needed when the link is replaced. Only the old connection knew which keys the client has read,
+        and some invalidations may have been lost with it. A cache that was not emptied could return stale
+        values forever.
         """
         target = self.target()
         if (

@@ -1,7 +1,8 @@
-"""Link keeper: does for one client all that concerns its request links, and not a particular request.
+"""Manages one client's *links*, which are its connections from the proxy to the leader of each shard.
 
-It says how a new link gets the connection state, and judges the leader's answer. It also passes on the
-messages that arrive between replies, and prepares the client for the next link when one has closed.
+For a new link, it builds the requests that restore the client's connection state, and handles the leader's
+answer. It passes on the push messages that arrive between replies. When a link closes, it prepares the client
+for the next one.
 """
 
 from __future__ import annotations
@@ -186,7 +187,7 @@ class LinkKeeper(ClientPart):
     # -- the end of a link
 
     def on_idle_timeout(self, backend: Backend) -> None:
-        """Close the client only if its last request went to this shard, so that it has been idle at all."""
+        """Close the client after a shard's idle `timeout`, unless it has since used another shard."""
         if backend is self._backends.current and not self._requests:
             self._socket.close()
 
@@ -228,9 +229,11 @@ class LinkKeeper(ClientPart):
         self._socket.owner.advance()
 
     def follow_shards(self) -> bool:
-        """Bring the links in line with the map and the connection state. Return False after a close.
+        """Update the client's links after the list of shards or the connection state has changed.
 
-        What cannot be done yet is retried at the next tick, and does not delay requests.
+        Links to removed shards, and links with an outdated state, are closed. A subscriber or a client with
+        CLIENT TRACKING gets links to new shards. Steps that are not possible yet are retried at the next
+        timer tick, and do not delay requests. Return False if the client's connection has been closed.
         """
         shards = self._proxy.shards
         backends = self._backends

@@ -1,7 +1,8 @@
-"""Restoring: the request that sets up a link to a node, and which of its refusals are worth another attempt.
+"""Builds the IRONKV RESTORE request that gives a new connection to a node the client's state.
 
-The node's side is `features.connection_restore`, which explains why a pipeline of ordinary commands is not
-safe.
+That state includes the user, the database and the subscriptions. This file also says which of the node's
+errors are temporary, and so worth a retry. The node's side is `features.connection_restore`, which explains
+why a pipeline of ordinary commands would not be safe.
 """
 
 from __future__ import annotations
@@ -42,14 +43,14 @@ def restore_request(requests: list[Args]) -> Args:
 
 
 def in_parts(requests: list[Args]) -> list[list[Args]]:
-    """Divide requests into parts, each of which is sent in an IRONKV RESTORE of its own.
+    """Split the requests that restore a connection into parts, each for a separate IRONKV RESTORE.
 
-    A Celery client can have 100,000 subscriptions. A node needs seconds to restore these, and in one request
-    it would look as if it were frozen. With parts, each reply shows that the node makes progress.
+    A Celery client can have 100,000 subscriptions. A node needs seconds to restore these, and with a single
+    request, the proxy could not tell that from a frozen node. With parts, each reply shows progress.
 
-    Only a change of subscriptions begins a new part, so a transaction is never divided. The other state is
-    small or quick to restore: a watch has at most 256 keys, and all prefixes of CLIENT TRACKING are one
-    command, which the node would have to check against all earlier prefixes again for each part.
+    A new part begins only at a SUBSCRIBE or UNSUBSCRIBE, so a transaction is never split. The remaining state
+    is not worth splitting. A watch has at most 256 keys. The prefixes of CLIENT TRACKING are fastest in one
+    command, because the node checks each such command against all earlier prefixes.
     """
     parts: list[list[Args]] = [[]]
     size = 0
@@ -69,9 +70,9 @@ def needs_login_first(request: Args) -> bool:
 
 
 def is_passing(wire: bytes) -> bool:
-    """Return whether a node has refused one of the proxy's own requests for a reason that may pass.
+    """Return whether `wire` is a temporary error in reply to one of the proxy's own requests.
 
-    This includes an unknown outcome, because all of the proxy's own requests can safely be repeated. At
+    The error UNKNOWN counts as temporary, too, because all of the proxy's own requests are safe to repeat. At
     worst, a session is opened twice, and the unused one expires.
     """
     return wire.startswith(_PASSING) or replies.is_not_served(wire) or replies.is_unknown(wire)

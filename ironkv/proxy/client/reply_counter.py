@@ -1,7 +1,7 @@
-"""Reply counter: lets hiredis count the replies in a chunk, so that the proxy can pass it on as it is.
+"""Counts the replies in the bytes from one socket read (a *chunk*), so that they can be passed on unchanged.
 
-Most chunks from the leader consist of whole replies that the proxy has no reason to look at. It only has to
-know how many requests they answer, and hiredis finds that out several times as fast as `resp.spans`.
+Most chunks from the leader consist of whole replies that the proxy need not inspect. It only has to know how
+many requests they answer, and hiredis finds that out several times as fast as the splitter in `resp.spans`.
 """
 
 from __future__ import annotations
@@ -35,9 +35,10 @@ class ReplyCounter:
         self._reader = hiredis.Reader(notEnoughData=_INCOMPLETE)
 
     def count(self, data: bytes) -> int:
-        """Return the number of replies in a chunk that begins with a reply.
+        """Return the number of replies in `data`, which must begin at the start of a reply.
 
-        Return 0 if the chunk ends within a reply, or if it contains an error or a push.
+        Return 0 if the fast path does not apply: if `data` ends in the middle of a reply, or contains an
+        error or a push message.
         """
         if data[0] == _BULK_STRING:
             # The reply to a single GET is the most common chunk. Its header alone shows that it is whole.

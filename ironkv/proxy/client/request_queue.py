@@ -1,8 +1,9 @@
-"""Request queue: the parsed requests of one client that have no reply yet.
+"""The queue of one client's parsed requests that have not been answered yet.
 
-A request stays in the queue until its reply is passed on. So when a link is lost, the queue holds exactly the
-requests that are still open. Those that have taken effect get the replies that the cluster has kept, and the
-others are sent again, as far as `attempts` allows. Only a write whose outcome no node knows gets UNKNOWN.
+A request stays in the queue until its reply is passed to the client, even while it is in flight. So when the
+connection to the leader is lost, the queue holds exactly the requests that still need a reply. Those that
+have run get the replies that the cluster has stored. The others are sent again, within the retry limit (see
+`attempts`). A write gets the error UNKNOWN only if no node knows its outcome.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from ironkv.state.commands.table import Args
 
 
 class RoutingChoice(NamedTuple):
-    """A backend for the first request, with all that can make the router choose another one for it."""
+    """The backend that was chosen for the first request, with the inputs on which that choice depends."""
 
     backend: Backend
     table: RoutingTable
@@ -43,7 +44,7 @@ class RequestQueue:
         self.answered = 0
         """Number of requests that have left the queue."""
         self.stuck_move: tuple[Move, bytes] | None = None
-        """A move for which one of the requests has timed out, and the error for all others that need it."""
+        """A slot move on which a request has timed out, and the error for other requests for those slots."""
         self.has_unparsed_subscribe = False
         """Whether a SUBSCRIBE may be among the input that has not joined the queue yet."""
 

@@ -1,8 +1,9 @@
-"""Responder: gives the first requests of a client's queue their replies, and follows the connection state.
+"""Passes replies to a proxy client, and updates the client's recorded connection state from them.
 
-A reply may come from the leader, from the replies that the cluster has kept, or from the proxy itself. All
-three pass through `Responder.answer`, so each has the same effect on the state. Only replies that cannot
-change the state are passed on without a look.
+A reply comes from one of three sources: from the leader, from the replies that the cluster has stored in case
+of a failover, or from the proxy itself. All three go through `Responder.answer`, so that a reply such as the
+OK of a SELECT has the same effect on the state wherever it comes from. Only replies that cannot change the
+state bypass that method.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Responder(ClientPart):
             self._backends.current.drop_link()
 
     def takes_parts(self) -> bool:
-        """Return False if the proxy may have to read, change or drop the next reply, and needs it whole."""
+        """Return whether the next reply can be streamed, because it need not be read or changed."""
         state = self._state
         if state.reply_mode != b"ON" or self._subscriptions.come_as_arrays:
             return False

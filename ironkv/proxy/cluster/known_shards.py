@@ -1,10 +1,12 @@
-"""Known shards: the newest map that the proxy has, and a `ProxyShard` for each shard in it.
+"""Keeps the proxy's copy of the slot map up to date, with a `ProxyShard` for each shard in the map.
 
-A cluster without shards is the case of one shard, the first, and no map. The map is only a hint. A shard
-checks each request itself, and stops the link if the proxy was wrong (`modules.shards.node.gate`). So an old
-map costs time, and never lets a request run in the wrong place.
+The proxy polls all nodes, and a node's answer includes its map if that is newer than the proxy's. So the
+proxy does not depend on any particular node. A cluster without shards has no map, and is treated as a single
+shard, the *first shard*. In a sharded cluster, the first shard is the one that manages the map.
 
-Each answer to a poll brings the node's map if that is newer, so no node in particular must be up.
+The map is only a hint. Each shard checks every request itself, and stops the connection if the proxy has sent
+a request to the wrong shard (`modules.shards.node.gate`). So an outdated map costs time, but never lets a
+request run in the wrong place.
 """
 
 from __future__ import annotations
@@ -93,10 +95,11 @@ class KnownShards:
     # -- following the map
 
     def _on_report(self, report: MapReport) -> None:
-        """Adopt what a node says about shards, unless the proxy knows something newer.
+        """Adopt the slot map from a node's answer to a poll, unless the proxy already has a newer one.
 
-        Versions order the maps of one sharded cluster. But the first shard may give up its map and later have
-        one again, and only the position in its log tells which of these states is the newest.
+        Normally the map with the higher version is newer. But sharding can be turned off and on again, which
+        removes the map and then creates one with a new id. Versions cannot order these states. In that case,
+        the first shard's report with the highest applied log index wins.
         """
         is_newest = False
         if report.is_first and report.applied:

@@ -1,22 +1,22 @@
-"""Leader tracker: finds the leader by polling every node with IRONKV LEADER, ten times a second.
+"""Finds the leader by polling every node with IRONKV LEADER, ten times a second.
 
 A node counts as the leader only if it says so itself, and no node knows a leader of a later term. The tracker
-polls all nodes all the time, and not just after an error. A leader that is frozen or cut off causes no error:
-its connections stay open and silent, and only the other nodes can tell that it has been replaced.
+polls all the time, not just after an error, because a leader that is frozen or cut off causes no error. Its
+connections stay open and silent, and only the other nodes can tell that it has been replaced.
 
-The tracker starts with the addresses on the command line, the *seeds*, and learns the members from their
-answers. Any of these addresses may lead to a different server: 127.0.0.1 does from another machine, and the
-machine of a removed member may run a test restore. So the tracker serves one cluster, which it chooses when
-it starts, and an answer counts only if it has that cluster's id. Otherwise the proxy could write to a
-stranger's database. Another cluster is followed only if it has taken the known one's place, as after a
+The tracker starts with the addresses from the command line, the *seeds*, and learns the other members from
+their answers. Any address may lead to a *stranger*, a server outside the cluster. For example, a member may
+announce 127.0.0.1, or the machine of a removed member may now run a test restore. To keep the proxy from
+writing to the wrong database, the tracker chooses one cluster id at startup, and ignores answers with another
+id. It switches to another cluster only if that cluster has taken over the known one's addresses, as after a
 restore in place.
 
-Only the tracker looks up the names of nodes. It gives the clients the IP address at which a node has shown
-the cluster's id, so they connect without DNS. Because of that id, the tracker itself can use the last known
-address of a name while DNS is down (`system.resolver`).
+Only the tracker resolves host names. It gives the clients the IP address at which a node has shown the right
+cluster id, so they connect without DNS. Because it checks the id, the tracker can also use a name's last
+known (*stale*) address while DNS is down (`system.resolver`).
 
-With shards, each shard has a tracker. The seeds serve the first shard. The other trackers get their addresses
-from the map, and accept only nodes that name their shard.
+In a sharded cluster, each shard has its own tracker. The seeds serve the first shard. The other trackers get
+their addresses from the slot map, and accept only nodes that belong to their shard.
 """
 
 from __future__ import annotations
@@ -51,10 +51,11 @@ _OTHER_CLUSTER: Final = "belongs to another cluster (to switch to that cluster, 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class KnownLeader:
-    """Leader as the tracker knows it.
+    """The current leader, as the tracker knows it.
 
-    The tracker makes a new object whenever it has lost the leader, even if it then finds the same node in the
-    same term. So an identical object means unbroken contact, on which `Backend.connect` relies.
+    The tracker creates a new object whenever it has lost contact with the leader, even if it then finds the
+    same node in the same term. So if the object is still the same one, contact was never broken.
+    `Backend.connect` uses this to tell a CLIENT KILL from a crash.
     """
 
     address: NodeAddress
@@ -78,9 +79,9 @@ class MapReport(NamedTuple):
 
 
 class SubscriberLimit(NamedTuple):
-    """A node's `client-output-buffer-limit` of the class `pubsub`, in bytes of unsent output; 0 for no limit.
+    """A node's `client-output-buffer-limit pubsub`, in bytes of unsent output. 0 means no limit.
 
-    The defaults stand in for nodes of version 0.6.0, which do not report the setting.
+    The default values are used for nodes of version 0.6.0, which do not report the setting.
     """
 
     hard: int = 32 << 20
@@ -134,10 +135,11 @@ def _parse(wire: bytes) -> _PollAnswer | None:
 
 
 def next_timeout_s(waited_s: float) -> float:
-    """Return the timeout of a poll, if the previous one was answered or given up after `waited_s`.
+    """Return the timeout for the next poll of a node, given that the previous poll took `waited_s` seconds.
 
-    An overloaded node needs several times as long for a new TLS connection as for a reply. With a fixed
-    timeout, it would miss every poll after the first late one, and spend its time on handshakes.
+    The timeout grows for a slow node. After a timeout, the tracker reconnects, and an overloaded node needs
+    several times as long for a TLS handshake as for a reply. With a fixed timeout, such a node would miss
+    every poll after the first late one, and would spend its time on handshakes.
     """
     return min(max(4 * waited_s, SILENT_S), SILENT_MAX_S)
 
@@ -352,10 +354,10 @@ class LeaderTracker:
         return bool(self.cluster or self.shard_key)
 
     def request_poll(self) -> int:
-        """Poll at the next tick, and return the number of that poll.
+        """Request a poll at the next tick, and return the number that this poll will have.
 
-        Once `confirmed_poll` has reached this number, the leader has answered a poll that was sent after this
-        call. An answer that was already under way would not show that the leader is still alive.
+        Use this to check that the leader is alive now. Once `confirmed_poll` reaches the returned number, the
+        leader has answered a poll that was sent after this call, and not just one that was already in flight.
         """
         self._requested_poll = self._last_poll + 1
         return self._requested_poll
@@ -411,9 +413,10 @@ class LeaderTracker:
         return {address.host for address in self._polled}
 
     def failures(self) -> dict[str, str]:
-        """Return why the proxy cannot connect to members, by their ids. The leader comes first.
+        """Return a map from node id to the reason why the proxy cannot connect to that member.
 
-        A member counts if it does not answer the polls, or if it does and the links of clients fail.
+        A member is listed if it does not answer the polls, or if it answers them but the connections for
+        clients fail. The leader, if it is listed, comes first.
         """
         reached = self.nodes()
         recent = self.network.failures.recent()
@@ -431,10 +434,11 @@ class LeaderTracker:
         return leader
 
     def tick(self, now: float, session: bytes, describe: Callable[[], bytes], map_label: bytes) -> None:
-        """Poll all nodes if it is time.
+        """Poll all nodes if a poll is due. `now` is the current time in seconds (`ProxyCore.now`).
 
-        The poll also keeps the `session` of an idle proxy from expiring, and carries the report that
-        `describe` returns. `map_label` names the map that the proxy has.
+        Each poll carries three things: the id of the proxy's `session`, which keeps the session from
+        expiring; the status report that `describe` returns; and `map_label`, the version of the proxy's slot
+        map.
         """
         self.now = now
         is_sure = self.leader is not None and self.confirmed_poll >= self._requested_poll
@@ -470,7 +474,7 @@ class LeaderTracker:
             self.cluster = answer.cluster
 
     def on_other_shard(self, report: MapReport) -> None:
-        """Handle a node of a later shard. Its map leads to the first shard, unless a seed belongs to one."""
+        """Handle an answer from a node of another shard, whose slot map may lead to the first shard."""
         if report.cluster == self.cluster:  # a new shard seems at first to be a cluster of its own
             self._leave_cluster()
         reports = _last_reports(self._seed_nodes())
@@ -492,9 +496,11 @@ class LeaderTracker:
         return is_any_silent and self.now - self._first_polled_at < CHOICE_WAIT_S
 
     def _only_cluster(self) -> int | None:
-        """Return the cluster that the seeds name, or else their members; None unless there is just one.
+        """Return the id of the cluster to serve, or None if the answers so far do not show exactly one.
 
-        A seed that has become silent still counts, or the restart of a node would decide for the stranger.
+        The answers of the seeds decide. If no seed has named a cluster yet, the answers of the other members
+        decide. A seed's last answer counts even if the seed has become silent since. Otherwise, when the
+        seeds disagree, a restart of the right node would make the proxy choose the stranger.
         """
         if self._awaits_seeds():
             return None
@@ -508,10 +514,12 @@ class LeaderTracker:
         return named.pop() if len(named) == 1 else None
 
     def _is_replaced_by(self, cluster: int) -> bool:
-        """Return whether the known cluster is silent, and this one answers for a majority of its members.
+        """Return whether the cluster with the id `cluster` has taken the place of the known cluster.
 
-        Silence alone would not do: all nodes may be restarting while a stranger answers at one seed. And a
-        stale address does not count: the members may have moved, and left their IP addresses to strangers.
+        That is the case if no node of the known cluster answers, and the new cluster answers at the addresses
+        of a majority of the known members. Silence alone is not enough, because all nodes may be restarting
+        while a stranger answers at one seed. Addresses that DNS has not confirmed do not count, because the
+        members may have moved and left their IP addresses to strangers.
         """
         confirmed = [each for each in self._polled.values() if not each.is_address_stale]
         places = {each.place_of for each in confirmed if each.named_cluster == cluster} - {""}
@@ -543,10 +551,11 @@ class LeaderTracker:
         return [(polled, polled.answer) for polled in self._polled.values() if polled.answer is not None]
 
     def _find_leader(self, term: int) -> tuple[_PolledNode, _PollAnswer] | None:
-        """Return the address at which a node says that it leads in `term`, with that answer; or None.
+        """Return the polled address at which a node claims to lead in `term`, and its answer, or None.
 
-        A seed may be a load balancer, which would take the next connection to a different node. So a seed
-        serves only if the leader's own address is unknown or has failed.
+        The leader's own address is preferred to a seed. A seed may be a load balancer, which could route the
+        next connection to a different node. So a seed is used only if the leader's own address is unknown or
+        does not work.
         """
         not_failed = {polled.address.node for polled in self._polled.values() if not polled.problem}
         through_seed = None

@@ -1,4 +1,8 @@
-"""Link: a connection from the proxy to a node's client port, and the network through which it is made."""
+"""A *link*: a connection from the proxy to a node's client port. Also the network interface that opens links.
+
+A link splits the incoming bytes into replies, and passes them to its *owner* (`LinkOwner`). A *chunk* is the
+data from one read of the socket.
+"""
 
 from __future__ import annotations
 
@@ -79,9 +83,10 @@ class LinkOwner:
         return wire[0] == PUSH
 
     def take_chunk(self, data: bytes) -> bool:
-        """Handle a whole chunk that begins with a reply. Return False to have it split into replies.
+        """Try to handle a whole chunk without splitting it, as a fast path. Return whether that succeeded.
 
-        After True, no other method is called for this chunk.
+        The chunk begins at the start of a reply. After False, the link splits the chunk, and calls `on_reply`
+        for each reply. After True, no other method is called for this chunk.
         """
         return False
 
@@ -113,10 +118,11 @@ _STRING_HEADERS: Final = [b"\r\n$%d\r\n" % size for size in range(4096)]
 
 
 def encode(requests: Iterable[Args]) -> bytes:
-    """Return requests in RESP.
+    """Encode requests in RESP.
 
-    Each request comes through here, and this loop takes a third of the time of hiredis. But `join`
-    needs 80 bytes for each part, so a request with many words is left to hiredis.
+    Every request passes through this function, so it is optimized: its loop takes a third of the time that
+    hiredis needs. Requests with many arguments are still left to hiredis, because `bytes.join` needs 80 bytes
+    of temporary memory for each piece that it joins.
     """
     parts = []
     for args in requests:
@@ -196,9 +202,10 @@ class NodeLink(asyncio.Protocol):
         return self._owner is _NOBODY
 
     def ask(self, request: Args, then: OnReply) -> None:
-        """Send one request of the proxy itself, and call `then` with its reply. No other may be in flight.
+        """Send one of the proxy's own requests, and call `then` with its reply instead of the owner.
 
-        There is deliberately no way to send several, because a node may refuse the first and run the others.
+        No other request may be in flight on the link. There is deliberately no way to pipeline such requests,
+        because a node could reject the first one and still run the others.
         """
         self._asked = then
         self.write(encode([request]))
@@ -232,11 +239,12 @@ class NodeLink(asyncio.Protocol):
             self._transport.resume_reading()
 
     def abort(self, *, has_open_requests: bool = False) -> None:
-        """Close the link immediately. The owner gets no further call.
+        """Close the link immediately. The owner gets no further calls.
 
-        The connection is reset, because an application that connects for each request would otherwise use up
-        the proxy's local ports. If the link `has_open_requests` of a client, it is closed in the ordinary
-        way, so that the requests that the kernel has accepted still reach the node.
+        Normally the connection is closed with a TCP reset, which avoids TIME_WAIT. Otherwise an application
+        that connects for each request would use up the proxy's local ports. If `has_open_requests` is set,
+        the connection is closed normally, so that the client's requests that are still in the kernel's buffer
+        reach the node.
         """
         transport = self._transport
         self._transport = None

@@ -1,14 +1,18 @@
-"""Link queue: limits how many links to one node are being opened, and lets the most urgent ones go first.
+"""Limits how many connections (*links*) to one node are opened at a time, and opens the urgent ones first.
 
 After a failover, every client needs a new link. If the proxy opened thousands of links together, all of them
-would be ready late, and their TLS handshakes could time out and start over. A write in flight would also have
-to wait for the links of idle subscribers and connection pools.
+would be ready late, and their TLS handshakes could time out and start over. A client with a write in flight
+would also have to wait for idle subscribers and connection pools.
 
-So links take turns. Links for which a request is waiting share `URGENT_MAX` slots, and those with a write in
-flight get a slot first. The links of blocked clients and idle links each have slots of their own. They cannot
-delay a request for long, and an application that connects for each request cannot keep them waiting for ever.
+So a link must get a *slot* before it connects, and there are three separate pools of slots:
 
-The leader tracker's connections do not wait here, because all other links depend on its polls.
+- `URGENT_MAX` slots for links that a request is waiting for. Clients with a write in flight go first.
+- `BLOCKED_MAX` slots for clients in a command such as `BLPOP jobs 0`.
+- `IDLE_MAX` slots for idle clients.
+
+With separate pools, blocked and idle clients cannot delay a request for long, and a steady stream of new
+connections cannot starve them either. The leader tracker's polling connections bypass the queue, because all
+other links depend on them.
 """
 
 from __future__ import annotations
@@ -147,7 +151,7 @@ class QueuedLink(NodeLink):
 
     @property
     def progress_at(self) -> float:
-        """Time at which this link got its connection. Until then, the time at which any other last did."""
+        """Time at which this link connected, or while it still waits, at which the last other link did."""
         if self.is_unconnected:
             return self._queue.connected_at
         return self._connected_at

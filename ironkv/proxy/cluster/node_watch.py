@@ -1,13 +1,15 @@
-"""Node watch: observes the nodes of a shard on behalf of all subscribers, so that idle ones cost nothing.
+"""Watches the nodes of a shard on behalf of all pub/sub subscribers, so that idle subscribers cost nothing.
 
-A subscriber must replace a link whose node is frozen, lags behind, or was removed. None of that causes an
-error on the link. If each subscriber asked its own nodes regularly, a few thousand idle subscribers would
-keep a third of a core busy. The leader tracker polls all nodes anyway, so the watch reads its answers, and
-wakes the subscribers only when something has changed.
+Each subscriber receives its messages on *links* (connections) to two nodes. It must replace a link whose node
+is frozen, lags behind, or was removed, but none of that causes an error on the link. If each subscriber
+polled its own nodes, a few thousand idle subscribers would keep a third of a CPU core busy. The leader
+tracker polls all nodes anyway, so this file reads the tracker's answers, and wakes the subscribers only when
+something has changed.
 
-A single link can also break silently while its node is well, for example in a firewall. The subscriber's
-other link still delivers every message then, and TCP keepalive closes the broken one (`link.IDLE_PROBES`).
-Before a replacement is trusted, the remaining link must answer a request, so a broken link hides no gap.
+A single link can also break silently while its node is healthy, for example in a firewall. The other link
+then still delivers every message, and TCP keepalive closes the broken one (`link.IDLE_PROBES`). Such a link
+cannot hide lost messages: when the other link is replaced, the remaining link must answer a request before
+the replacement is used.
 """
 
 from __future__ import annotations
@@ -60,10 +62,11 @@ class NodeWatch:
 
     @property
     def lagging(self) -> frozenset[str]:
-        """Ids of the nodes that answer, but do not keep up with the log.
+        """Ids of the nodes that answer the proxy, but have fallen behind in applying the Raft log.
 
-        A node that is cut off from the leader answers the proxy promptly, but gets no logged messages. A link
-        to it would look healthy while the client in fact depended on a single node.
+        For example, a node that is cut off from the leader still answers promptly, but misses the messages
+        that travel in the log. A link to that node would look healthy, while the subscriber in fact depends
+        on its other link alone.
         """
         return self._states.lagging
 

@@ -1,8 +1,9 @@
-"""Session: gives each request group an identity, so that a later leader can say what became of the group.
+"""The proxy's session, which lets it ask a new leader which of its writes have run before a failover.
 
-A session has many *lanes*, and each open group occupies one. The cluster keeps the replies of the newest
-group in each lane. Using a lane again therefore tells the cluster that the previous replies have arrived, and
-the proxy needs no separate acknowledgements (docs/decisions/0032-sessions.md).
+The proxy sends a client's requests in *request groups*. Each group with writes gets a number and a *lane* in
+the session, and the cluster stores the replies of the newest group in each lane. A group occupies its lane
+until its replies have arrived. Reusing a lane therefore tells the cluster that the previous replies can be
+discarded, so the proxy needs no separate acknowledgements (docs/decisions/0032-sessions.md).
 """
 
 from __future__ import annotations
@@ -40,10 +41,11 @@ class OpenRequestGroup:
         return self.count - self.answered
 
     def header(self, term: int) -> bytes:
-        """Return the encoded request that precedes the group, and makes the leader of `term` record it.
+        """Return the encoded IRONKV SESSION-RUN, which asks the leader to store this group's replies.
 
-        Every other term refuses the group. Otherwise a copy that waits in the socket of a frozen leader could
-        run when that node leads again, long after the proxy has sent the same requests elsewhere.
+        The request names the leader's Raft `term`, and the group is rejected in any other term. Without that,
+        a group that sits in the socket of a frozen leader could run when that node is elected again, long
+        after the proxy has sent the same requests to another leader.
         """
         words = (b"IRONKV", b"SESSION-RUN", self.session, term, self.lane, self.number, self.count)
         return hiredis.pack_command(words)  # type: ignore[arg-type, no-any-return]
@@ -54,10 +56,10 @@ class OpenRequestGroup:
 
 
 class ProxySession:
-    """Session that all clients of a proxy share.
+    """The session that all clients of the proxy share on one shard.
 
-    Opening a session needs a login, and the proxy has no password of its own. So the first client that writes
-    opens the session on its link, while other writers wait.
+    Opening a session requires a login, and the proxy has no password of its own. So the first client that
+    writes opens the session on its own connection, while other clients' writes wait.
     """
 
     def __init__(self) -> None:
@@ -86,9 +88,10 @@ class ProxySession:
         return self._opener is not None
 
     def begin_opening(self, opener: object, user: bytes, now: float) -> bool:
-        """Return whether `opener` should send IRONKV SESSION-OPEN now, as `user`.
+        """Return whether the backend `opener` should now send IRONKV SESSION-OPEN, as the ACL user `user`.
 
-        If so, it must later call `opened`, `refused` or `abandon_opening`.
+        The result is False if another attempt began less than `RETRY_S` ago, or if this user was just
+        refused. After True, the backend must later call `opened`, `refused` or `abandon_opening`.
         """
         if now < max(self._retry_at, self._refused.get(user, 0.0)):
             return False
@@ -127,7 +130,7 @@ class ProxySession:
     # -- request groups
 
     def begin_group(self, count: int) -> OpenRequestGroup:
-        """Return a new group of `count` requests. Without a session or a free lane, it is not recorded."""
+        """Start a group of `count` requests. Without a session or a free lane, its replies are not stored."""
         if not self.id:
             return OpenRequestGroup(count)
         if self._free_lanes:

@@ -1,6 +1,7 @@
-"""Shard: what the proxy knows about one Raft group, namely its leader and the proxy's session there.
+"""What the proxy knows about one shard: the shard's current leader, and the proxy's session there.
 
-A cluster without shards is one such group (`known_shards`).
+Each shard is a separate Raft group. A cluster without shards is treated as a single shard (see
+`known_shards`).
 """
 
 from __future__ import annotations
@@ -80,10 +81,11 @@ class ProxyShard:
         return bool(self.users or self.watch.watchers)
 
     def is_overdue(self, waited_s: float) -> bool:
-        """Return whether a request that has waited so long for this shard must fail.
+        """Return whether a request that has waited `waited_s` seconds for this shard's leader must fail.
 
-        Once a shard has been without a leader for the timeout, its requests fail at once. Otherwise each
-        request of a pipeline, and each new client, would wait for the whole timeout again.
+        It must fail after the failover timeout. If the shard itself has had no leader for that long, even a
+        new request fails immediately. Otherwise each request of a pipeline, and each new client, would wait
+        for the whole timeout again.
         """
         return max(waited_s, self.silent_s) >= self._failover_timeout_s
 

@@ -1,9 +1,10 @@
-"""Departed clients: frees the memory of clients that have left.
+"""Runs Python's garbage collector after many clients have disconnected, to free their memory.
 
-A client, its socket, its links and its subscriptions refer to each other, so only Python's cycle collector
-can free them. That collector counts objects, not bytes. A client has few objects, but its buffers take about
-60 kB with TLS. And a client that has lived for a while is examined only once in tens of thousands of
-connections. So the proxy would grow for hours unless it asked for the collection itself.
+A client, its socket, its connections to the nodes and its subscriptions refer to each other, so only the
+cycle collector can free them. That collector is triggered by the number of objects, not by their size. A
+client has few objects, but its buffers take about 60 kB with TLS. A long-lived client also ends up in the
+oldest generation, which is collected only once in tens of thousands of connections. Without explicit
+collections, the proxy would grow for hours.
 """
 
 from __future__ import annotations

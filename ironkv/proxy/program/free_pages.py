@@ -1,7 +1,8 @@
-"""Free pages: returns the memory that large requests and replies have left.
+"""Periodically returns freed heap memory to the operating system.
 
-Once glibc has seen a block of 24 MB, it keeps twice as many free bytes for later ones. One such request would
-so double the size of a proxy for good.
+glibc's allocator adapts to large blocks: after one block of 24 MB has been freed, it keeps up to 48 MB of
+free memory for reuse. So a single large request or reply could permanently double the size of the proxy's
+process.
 """
 
 from __future__ import annotations

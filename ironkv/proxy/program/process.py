@@ -138,10 +138,11 @@ class _SocketNetwork:
 
 
 class _CertificateCheck(asyncio.Protocol):
-    """Protocol that hands a new connection over to a link, if the peer's certificate has one of `names`.
+    """Checks that a node's TLS certificate has one of `names`, and only then passes the connection to `link`.
 
-    The `ssl` module can check only one name, and a node's certificate may be for its host or for its id. The
-    link sends passwords as soon as it has the connection, so this check must come first.
+    A node's certificate may be issued for its host name or for its node id, but the `ssl` module can check
+    only one name. The check must come before `link` gets the connection, because `link` immediately sends the
+    client's password.
     """
 
     def __init__(self, link: asyncio.Protocol, context: ssl.SSLContext | None, names: list[str]) -> None:
@@ -378,9 +379,10 @@ class _ProxyProcess:
     # -- stopping
 
     async def _drain(self) -> None:
-        """Close each client once it has its replies.
+        """Shut down gracefully: close each client's connection once its requests are answered.
 
-        Without a successor, the HTTP port stays open meanwhile, so that /readyz can say that the proxy stops.
+        Unless a new proxy takes over the ports, the HTTP port stays open during this time, so that /readyz
+        can report that the proxy is stopping.
         """
         proxy = self._proxy
         transports = self._connections.transports

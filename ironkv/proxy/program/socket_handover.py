@@ -1,14 +1,15 @@
-"""Socket handover: `ironkv proxy --replace` takes the listening sockets of the running proxy on its port.
+"""Lets `ironkv proxy --replace` take over the listening sockets of a running proxy, without downtime.
 
-Each proxy listens on a *handover socket*, whose name follows from its address. The name is in Linux's
-abstract namespace, so like a port it needs no file and vanishes with its last descriptor.
+Each proxy listens on a Unix socket, the *handover socket*, whose name is derived from the proxy's address.
+The name is in Linux's abstract namespace, so it needs no file, and vanishes with its last descriptor. A
+handover has three steps:
 
-    new: connects              old: sends all its listening sockets, and continues to serve
-    new: finds the leader, begins to accept clients, and sends READY
-                               old: stops accepting, answers what it has accepted, and exits
+- The new proxy connects. The old proxy sends it all listening sockets, and continues to serve.
+- The new proxy finds the leader, begins to accept clients, and sends READY.
+- The old proxy stops accepting, answers the requests that it has received, and exits.
 
-If the new process exits before READY, the old one is not affected. Anybody can connect to an abstract socket,
-or take its name first. So both sides check that the other one runs as the same user.
+If the new proxy exits before READY, the old one is not affected. Anybody can connect to an abstract socket,
+or take its name first, so each side checks that the other runs as the same user.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Listening sockets of the proxy, which may outlive its process.
+"""The proxy's listening sockets, which can be passed from one process to the next.
 
-A port that is closed and opened again refuses connections in between. SO_REUSEPORT does not help: each socket
-has its own queue, and closing one resets the connections that wait in it. So the next process must get the
-very same sockets. It gets them from systemd, or from the running proxy (`proxy.program.socket_handover`).
+If a restart closed a port and opened it again, connections would be refused in between. SO_REUSEPORT does not
+help, because each socket has its own accept queue, and closing a socket resets the connections that wait in
+its queue. So the next process must inherit the very same sockets, either from systemd or from the running
+proxy (`proxy.program.socket_handover`).
 """
 
 from __future__ import annotations

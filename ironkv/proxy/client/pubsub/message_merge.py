@@ -1,9 +1,12 @@
-"""Merge: makes one sequence out of the messages that several nodes send for the same subscriptions.
+"""Removes the duplicates from the pub/sub messages that the proxy receives from two nodes for one client.
 
-Each message has a position, which names its *origin* (the log, or the node at which it was published) and its
-place among the messages of that origin (`resp.positions`). Each node sends the messages of an origin in order
-and without a gap (`features.pubsub.subscription_links`). So the proxy needs no set of all messages that it
-has seen. A message is new exactly if it lies behind the last one of its origin, whichever node sends it.
+Each message carries a *position*, which is the same on every node (`resp.positions`). The position names the
+message's *origin* (the node process on which it was published, or the Raft log), and its sequence number
+within that origin. A node's *progress* is the last such number that it has for each origin.
+
+Each node sends the messages of an origin in order and without gaps (`features.pubsub.subscription_links`). So
+the proxy need not remember all messages that it has seen. A message is new if its position is higher than the
+last one that was passed on for its origin, whichever node sends it.
 """
 
 from __future__ import annotations
@@ -76,10 +79,11 @@ class MessageMerge:
         return all(number <= self.covered.get(origin, 0) for origin, number in progress.items())
 
     def begin(self, names: Iterable[Name], progress_of_links: Iterable[Progress]) -> None:
-        """Let subscriptions take effect after the furthest progress of any link.
+        """Start passing on the messages for the subscriptions `names`, from a point that all nodes cover.
 
-        The nodes have subscribed at different moments, so each has sent a different share of the earlier
-        messages. Passing those on could give the client one message and then skip the next.
+        `progress_of_links` has each node's progress at the moment when it subscribed. These moments differ,
+        so messages count only after the highest progress of any node. An earlier message may have been sent
+        by only one node, and passing it on could give the client one message and then skip the next.
         """
         since = dict(self.covered)
         for progress in progress_of_links:

@@ -1,9 +1,15 @@
-"""Subscription link: a connection on which one node sends the messages for one client's subscriptions.
+"""A *subscription link*: a connection on which one node sends the pub/sub messages for one proxy client.
 
-The link has two kinds of requests. IRONKV RESTORE changes its subscriptions, as a whole or not at all.
-IRONKV FEED asks for the node's *progress*, which is the number of the last message of each origin. A request
-for the progress follows each change, so its reply shows both that the change is done and from which message
-on it applies. The node's side is `features.pubsub.subscription_links`.
+The proxy sends two kinds of request on the link:
+
+- IRONKV RESTORE makes a *change* to the link's subscriptions, either completely or not at all.
+- IRONKV FEED asks for the node's *progress*. Messages are numbered separately for each *origin* (the node
+  process that published them, or the Raft log), and the progress is the last number of each origin.
+
+Each change is followed by IRONKV FEED. Its reply shows both that the change is done, and from which message
+on it applies. The progress at which a new link has all the client's subscriptions is the link's *start*. The
+link is *trusted* once the client has received all messages up to that start from other links. The node's side
+is `features.pubsub.subscription_links`.
 """
 
 from __future__ import annotations
@@ -182,10 +188,11 @@ class SubscriptionLink(LinkOwner):
         return backlog
 
     def change(self, requests: list[Args]) -> None:
-        """Run requests as the client's present user, after all earlier changes.
+        """Send SUBSCRIBE and UNSUBSCRIBE requests to the node, after all earlier ones have been confirmed.
 
-        Many requests are sent in parts. With no requests, the change only fetches the node's progress. If
-        the node refuses a change for good, the link fails.
+        They run as the client's current user, and a long list is split into several IRONKV RESTORE requests.
+        An empty list only asks for the node's progress. If the node rejects the requests with a permanent
+        error, the link fails, and its owner's `on_failed` is called.
         """
         login = self._state.login()
         if login != self._login:
@@ -242,11 +249,11 @@ class SubscriptionLink(LinkOwner):
             self._on_error(wire)
 
     def _on_error(self, wire: bytes) -> None:
-        """Keep an established link through a rate limit or a busy script. Any other error closes the link.
+        """Fail the link after an error from the node, except for LIMITED or BUSY on a working link.
 
-        Replacing an established link could cost the client messages, while a new link has nothing to lose.
-        No node answers a request for the progress with LIMITED or BUSY. So that reply is still to come, and
-        `_end_change` will then send the refused change again.
+        Replacing a link that already works could cost the client messages, whereas a new link has nothing to
+        lose. The rejected change is retried without further action here. The IRONKV FEED that follows it
+        never gets LIMITED or BUSY, and when its reply arrives, `_end_change` sends the change again.
         """
         self.is_refused = is_passing(wire)
         self.is_denied = wire.startswith(_DENIED)
@@ -280,11 +287,12 @@ class SubscriptionLink(LinkOwner):
         self._owner.on_progress(self)
 
     def _recent_progress(self, rows: list[list[int]]) -> dict[int, int]:
-        """Return the progress of only those origins that have published since the client subscribed.
+        """Return the node's progress, without the origins that have been silent since the client subscribed.
 
-        The last messages of a node that has died may have reached some nodes and not others, and that never
-        heals. If such an origin were part of `start`, the other link might never get that far, and a client
-        would be closed for missing messages that were published before it subscribed.
+        The result becomes the link's `start`, which the client's other link must reach. Old origins are left
+        out because of crashed nodes: their last messages may have reached only some nodes, and are never sent
+        again. The other link might then never reach `start`, and the client would be disconnected for missing
+        messages that were published before it subscribed.
         """
         # Not `ProxyCore.now`: that clock leaves out the pauses of the proxy, during which messages do age.
         subscribed_ms = 1000 * (self._proxy.network.now() - self._owner.began_at)

@@ -1,27 +1,30 @@
-"""Subscription links: holds a client's subscriptions at two nodes, so that losing one costs it no message.
+"""Keeps a client's subscriptions on two nodes, so that the client loses no message if one node fails.
 
-Nodes keep no published messages. With a single link, whatever is published between the death of its node and
-the next subscription would be lost without a trace. With two, the client gets each message from the link that
-has it first, and `merge` drops the second copy.
+Nodes do not store published messages. With a single *link* (connection) to one node, all messages between
+that node's crash and the new subscription would be lost unnoticed. With two links, the client gets each
+message from the link that delivers it first, and `message_merge` drops the second copy. Messages are
+numbered, and a node's *progress* says up to which numbers it has them.
 
-**Replacing a link.** A new link starts at its node's present progress, which may be ahead of the remaining
-link. Passing on its messages at once would make `merge` drop the earlier ones as duplicates. So they wait
-until the new link is *trusted*, which it is once a trusted link has reached the new link's start. If the last
-trusted link fails, or never gets that far, the client may have missed a message, and the proxy closes it.
+**Replacing a link.** A new link *starts* at its node's current progress, which may be ahead of the remaining
+link. If its messages were passed on immediately, the earlier ones from the remaining link would be dropped as
+duplicates. So they wait until the new link is *trusted*, which is when a trusted link has reached the new
+link's start. If the last trusted link fails, or never gets that far, the client may have missed a message,
+and the proxy disconnects it.
 
-A new link gets many subscriptions in parts (`restoring.in_parts`), which can take seconds. The client's own
-changes do not wait for such a link. The link makes them afterwards, and only then has its start.
+A long list of subscriptions is sent to a new link in several *parts* (`link_setup.in_parts`), which can take
+seconds. The client's further *changes* (SUBSCRIBE or UNSUBSCRIBE) do not wait for such a link. The link
+applies them afterwards, and starts only then.
 
-**Subscribing** takes two steps. First all links subscribe, and the subscription takes effect after the
-furthest progress that they report. Only then are the nodes told to count it. So if PUBLISH has counted this
-client, the message is on all links.
+**Subscribing** takes two steps. First, all links subscribe, and the subscription takes effect from the
+highest progress that they report. Second, the nodes are told to count it in the reply to PUBLISH. So if a
+PUBLISH has counted this client, its message is on all links.
 
-**Unsubscribing** takes two steps as well. First all links deliver what their nodes already have, and only
-then do they unsubscribe. So the confirmation overtakes no message. Nor can a link that has unsubscribed run
-ahead, and make `merge` drop messages that the other link still owes.
+**Unsubscribing** also takes two steps. First, all links deliver the messages that their nodes already have.
+Second, they unsubscribe. So the confirmation overtakes no message, and a link that has unsubscribed cannot
+run ahead and make the other link's remaining messages look like duplicates.
 
-**An idle subscriber does no work.** Its timer runs only while its links change. Once they are settled, it
-relies on the shard's `node_watch`, which wakes it when a node fails, lags, or becomes the leader.
+**An idle subscriber costs no CPU time.** Its timer runs only while its links change. After that, the shard's
+`node_watch` wakes it when a node fails, lags behind, or becomes the leader.
 """
 
 from __future__ import annotations
@@ -206,10 +209,11 @@ class SubscriptionLinks:
             link.hold(message)
 
     def _pass_on(self, message: LinkMessage) -> None:
-        """Send a message of a trusted link to the client, unless the client has it already.
+        """Send a message from a trusted link to the client, unless it is a duplicate.
 
-        A client must not get a message before the confirmation of its subscription. So messages wait during a
-        change, except in the first step of unsubscribing, whose purpose is to deliver them.
+        A client must not get a message before the confirmation of its SUBSCRIBE, so messages are held back
+        while a change is in progress. The exception is the first step of unsubscribing, whose purpose is to
+        deliver the remaining messages.
         """
         if self._is_changing and not self._unsubscribing:
             self._held.append(message)
@@ -239,10 +243,11 @@ class SubscriptionLinks:
             self._shard.watch.request_check(self)
 
     def _enforce_output_limit(self) -> None:
-        """Close a client that does not keep up with its messages, by the rule that a node applies to its own.
+        """Disconnect a subscriber whose unread messages exceed `client-output-buffer-limit pubsub`.
 
-        Unlike replies, messages cannot be slowed down by back-pressure, because the publishers do not wait.
-        The proxy reads all of them, so the nodes never notice that this client is slow.
+        The proxy must enforce this limit itself. Backpressure cannot slow messages down, because publishers
+        do not wait for subscribers. So the proxy reads all messages from the nodes, and the nodes never
+        notice that this client is slow.
         """
         socket = self._socket
         unsent = socket.unsent_bytes if self.has_subscriptions else 0
@@ -268,7 +273,7 @@ class SubscriptionLinks:
             link.ask_progress()
 
     def _trust_covered(self) -> None:
-        """Trust each link before whose start the client lacks no message, and pass on what it has held."""
+        """Trust each link whose start the client has reached, and pass on the messages held for that link."""
         for link in self._links.values():
             if not link.is_trusted and self._leaves_no_gap(link):
                 for message in link.trust():
@@ -286,10 +291,11 @@ class SubscriptionLinks:
             self._shard.watch.single_linked.discard(self)
 
     def _is_locked_out(self) -> bool:
-        """Return whether all healthy nodes without a trusted link have denied the client.
+        """Return whether the client cannot get a second link, because all other healthy nodes deny it access.
 
-        A subscriber stays connected when its password is removed, but it never gets a second link again.
-        If that subscriber counted as at risk, a rolling restart would wait for ever.
+        For example, a subscriber stays connected when its password is removed, but no node accepts a new
+        login for it. A rolling restart waits for subscribers that have only one link, and would wait forever
+        for this one. So such a subscriber is not reported as being at risk.
         """
         denying = {node for node, pause in self._pauses.items() if pause.is_denied}
         if not denying:
@@ -345,9 +351,10 @@ class SubscriptionLinks:
         self._enforce_output_limit()
 
     def _is_settled(self) -> bool:
-        """Return whether only an event can make another check necessary, and not the passing of time.
+        """Return whether the links are stable, so that the periodic check can stop.
 
-        The events are a request of the client, a link that connects or fails, and a call of the node watch.
+        That is the case if no timeout and no retry is pending. Checks start again when the client changes its
+        subscriptions, when a link connects or fails, or when `node_watch` reports a change.
         """
         if self._is_changing or not self._merge.since or len(self._trusted()) > 2:
             return False
@@ -397,12 +404,13 @@ class SubscriptionLinks:
         self._pauses[failed.node] = _NodePause(self._proxy.now + length_s, length_s, failed.is_denied)
 
     def _drop_unresponsive(self) -> None:
-        """Drop the links to nodes that are silent or removed, and close a client that has waited too long.
+        """Drop the links to silent or removed nodes, and disconnect a client that has waited too long.
 
-        A silent node may only be slow, and may still deliver everything. So a trusted link is dropped early
-        only if another trusted link is well and has all subscriptions. Otherwise it gets the whole failover
-        timeout, because dropping it would close the client. A first subscription could begin anew, but would
-        not be faster at the same node.
+        A silent node may only be slow, and may still deliver all messages. So a trusted link is dropped after
+        `SILENT_S` only if another trusted link is healthy and has all subscriptions. Otherwise it gets the
+        whole failover timeout, because dropping it would disconnect the client. A client's first SUBSCRIBE
+        could safely start again on a new link, but that would be no faster, so its link is kept while the
+        node is reachable.
         """
         now = self._proxy.now
         tracker = self._shard.tracker
@@ -432,10 +440,11 @@ class SubscriptionLinks:
                 self._socket.give_up(f"the subscriber has missed messages that node {link.node} delivered")
 
     def _has_accepted(self, link: SubscriptionLink) -> bool:
-        """Return whether a link's node has accepted the subscriptions, or has begun to do so in time.
+        """Return whether a link's node has accepted all subscriptions, or has at least begun to in time.
 
-        A link that was opened after the timeout does not count until it is complete. Otherwise a node that
-        always refuses a later part would keep the client waiting for ever.
+        Accepting the first part of a long list counts only if the link was opened within the failover
+        timeout. Otherwise a node that always accepts the first part and rejects a later one would keep the
+        client waiting forever, on one new link after another.
         """
         is_in_time = link.opened_at - self._changed_at <= self._proxy.options.failover_timeout_s
         return link.start is not None or (is_in_time and bool(link.progress))
@@ -495,9 +504,10 @@ class SubscriptionLinks:
 
 
 def one_by_one(word: bytes, names: Collection[Name]) -> list[Args]:
-    """Return one request for each subscription. `word` is `subscribe` or `unsubscribe`.
+    """Return a separate request for each subscription in `names`. `word` is `subscribe` or `unsubscribe`.
 
-    A single request for all of them could exceed a limit of the node. It could also be forbidden: if the
-    client has subscribed as several users in turn, none of these may have the right to all channels.
+    A single request for all of them could exceed a size limit of the node. It could also be denied: if the
+    client has subscribed as several different users, it may be that none of them has access to all the
+    channels.
     """
     return [[prefix + word, name] for prefix, name in names]

@@ -1,15 +1,17 @@
-"""Subscriptions of one client: follows SUBSCRIBE and its relatives on the request link.
+"""Handles one proxy client's SUBSCRIBE, UNSUBSCRIBE and related commands.
 
-Such a request goes to the leader like any other. The leader checks the user's permissions, writes the
-confirmations, and restricts the commands of a RESP2 subscriber, so the proxy need not imitate any of that.
-But the leader sends no published messages on the request link, only invalidations for client-side caching.
+Such a request goes to the leader like any other, on the client's *request link*. The leader checks the user's
+permissions, sends the confirmations, and restricts the commands of a RESP2 subscriber, so the proxy need not
+imitate any of that. But the leader sends no published messages on the request link, only invalidations for
+client-side caching.
 
-Published messages come from `subscription_links`. The client gets the leader's confirmations only once those
-links have made the same change. Otherwise it could miss a message that is published after the confirmation.
+Published messages arrive on separate connections to two nodes (`subscription_links`). The proxy holds the
+leader's confirmations back until those connections have made the same change. Otherwise the client could miss
+a message that is published after the confirmation.
 
-With shards, a client subscribes at each of them, because transactions and scripts publish where they run. A
-shard that is added later gets the subscriptions while it has no slots yet. If that comes too late, the client
-may have missed a message, and is closed.
+In a sharded cluster, the client is subscribed on every shard, because a transaction or a script publishes on
+the shard where it runs. A new shard should get the subscriptions before it gets its first slots. If it does
+not, the client may have missed a message, and is disconnected.
 """
 
 from __future__ import annotations
@@ -77,9 +79,9 @@ class ClientSubscriptions:
 
     @property
     def must_hold_invalidations(self) -> bool:
-        """Whether a RESP2 client still lacks the confirmation of the channel for invalidations.
+        """Whether invalidations must wait, because a RESP2 client's SUBSCRIBE for them is not confirmed yet.
 
-        The client would take an invalidation for the reply to its SUBSCRIBE.
+        If an invalidation came first, the client would mistake it for the reply to its SUBSCRIBE.
         """
         return self._state.proto != 3 and any(INVALIDATE_CHANNEL in wire for wire in self._unsent)
 
@@ -88,9 +90,10 @@ class ClientSubscriptions:
         self._unsent.append(invalidation)
 
     def begin(self, args: Args) -> None:
-        """Expect the confirmations of a request that changes subscriptions.
+        """Work out how many confirmations the leader will send for the SUBSCRIBE or UNSUBSCRIBE in `args`.
 
-        Nothing marks the last confirmation, so the proxy has to know their number in advance.
+        Nothing marks the last confirmation, so the proxy must count them to know when the request is
+        complete.
         """
         if len(args) > 1:
             self._due = len(args) - 1

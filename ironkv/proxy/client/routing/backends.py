@@ -1,8 +1,11 @@
-"""Backends: the backend of one client at each shard that it uses, and the shard of its transaction.
+"""The set of one client's backends, one for each shard that the client uses.
 
-Links are opened on first use. Each gets the client's connection state when it is restored, so after a change
-of that state the proxy just closes the other links. A watch and an open transaction exist only on the link to
-one shard, to which they are *bound*.
+A `Backend` holds the client's *link*, which is its connection to the shard's leader. A link is opened on
+first use, and then gets the client's connection state, such as the user. So when a request changes that state
+on one link, the proxy simply closes the others, and they get the new state when they are reopened.
+
+Watched keys and an open transaction exist on only one link. The client is then *bound* to that link's shard,
+and to the hash slot of its first key.
 """
 
 from __future__ import annotations
@@ -127,10 +130,11 @@ class ClientBackends:
         return slot is not None and self._proxy.shards.table.owners[slot] is not self.bound
 
     def follow_bound_slot(self, planned: ProxyShard | None = None) -> None:
-        """Take the watch and the transaction to the shard that they need now. No request group may be open.
+        """Move the client's open transaction to the shard that must run it, if that is another shard now.
 
-        That is the owner of their slot. A transaction that has named no key yet goes along with the next
-        requests, to the shard that is `planned` for them.
+        That shard is the owner of the transaction's hash slot. If the transaction has no key yet, it is
+        `planned`, the shard for the client's next requests. A watch cannot be moved, so after a move, a
+        client with watched keys gets null from EXEC. The client must have no requests in flight.
         """
         former = self.bound
         if former is None:

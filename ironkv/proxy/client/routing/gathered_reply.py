@@ -1,4 +1,7 @@
-"""Gathering: makes one reply out of the replies of several shards to the same request."""
+"""Combines the replies of several shards to one request, such as MGET or DBSIZE, into a single reply.
+
+The request that one shard gets is called a *piece*. For MGET, it has only the keys of that shard.
+"""
 
 from __future__ import annotations
 
@@ -35,17 +38,18 @@ class GatheredReply:
         """Number of pieces without a reply."""
 
     def add(self, piece: Args, wire: bytes, *, is_of_first: bool) -> None:
-        """Add the reply to a piece. That of the first shard is preferred wherever one stands for all."""
+        """Add one shard's reply. If only one of the replies is used, the first shard's is preferred."""
         at = 0 if is_of_first else len(self._wires)
         self._pieces.insert(at, piece)
         self._wires.insert(at, wire)
         self.missing -= 1
 
     def whole(self) -> bytes:
-        """Return the reply to the whole request.
+        """Return the combined, encoded reply to the whole request.
 
-        If a piece has failed, that is its error, although other pieces may have taken effect. UNKNOWN comes
-        before all other errors.
+        If a shard has returned an error, the result is that error, even though the request may have taken
+        effect on other shards. Of several errors, UNKNOWN takes precedence. For INFO and SCRIPT KILL, one
+        successful reply is enough.
         """
         command = command_of(self._args)
         assert command is not None

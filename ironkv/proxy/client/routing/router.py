@@ -1,14 +1,14 @@
-"""Router: says which shards get the first requests of a client's queue. It changes nothing and never waits.
+"""Decides which shards get the requests at the head of a client's queue. It has no side effects.
 
-`route` returns one of two plans, and the client carries it out before it asks again:
+`route` returns one of two plans, which the client carries out before it calls `route` again:
 
-    GroupPlan   The requests go to one shard, as one request group. Without a map, this is the whole queue.
-    WavePlan    The requests go to several shards at once (`wave`).
+    GroupPlan   The requests go to one shard, together. Without shards, the plan covers the whole queue.
+    WavePlan    The requests go to several shards in parallel, as a *wave* (see `wave`).
 
-Only ordinary reads and writes of keys may share a wave. Any other request, such as PUBLISH or MULTI, is sent
-together only with requests for the same shard, and so takes effect after all earlier requests of its client.
-
-`state.commands.routing.classify` says which slots a request needs, and which requests cannot work at all.
+Only ordinary reads and writes of keys can share a wave. Any other request, such as PUBLISH or MULTI, is sent
+only together with requests for the same shard, and so takes effect after all earlier requests of its client.
+`state.commands.routing.classify` says which hash slots a request needs, and which requests cannot work with
+shards at all.
 """
 
 from __future__ import annotations
@@ -69,11 +69,13 @@ def route(
     is_ordered: bool,
     takes_any_command: bool,
 ) -> GroupPlan | WavePlan:
-    """Return the plan for as many of the first requests as may be sent together, and at least for one.
+    """Return a plan for the longest prefix of `requests` that can be sent together, at least one request.
 
-    `home` is the shard for the requests that any shard could answer, such as the one with the client's
-    transaction; None leaves the choice to the router. With `is_ordered`, different requests never share a
-    wave. `takes_any_command` is False while the nodes refuse nearly all commands of the client.
+    `table` is the slot map, and `state` is the client's connection state. `home` is the preferred shard for
+    requests that any shard could answer, for example the shard with the client's open transaction, or None
+    for no preference. If `is_ordered` is set, requests for different shards are sent one after the other
+    instead of in parallel. `takes_any_command` is False if the client has not logged in, or is a RESP2
+    subscriber. The plan then has only one request.
     """
     if not table.label:
         return GroupPlan(len(requests), table.shards[0])
@@ -178,9 +180,10 @@ def _plan_for_all(args: Args, table: RoutingTable) -> WavePlan:
 
 @dataclass(slots=True)
 class _ExpectedConnection:
-    """The transaction of a connection as it will be if the requests so far succeed.
+    """Predicts whether a client is in a transaction, and for which slot, while its pipeline is planned.
 
-    If one of them fails, the requests behind it in the same group still go to a shard that serves their keys.
+    The prediction assumes that all earlier requests succeed. A wrong prediction is harmless: if a request
+    fails, the later requests of the same plan still go to a shard that serves their keys.
     """
 
     table: RoutingTable
@@ -199,9 +202,10 @@ class _ExpectedConnection:
         return self.table.owners[self.bound_slot]
 
     def shards_for(self, command: Command, args: Args) -> list[ProxyShard] | bytes:
-        """Return the shards that the next request needs, or the encoded error if it is refused.
+        """Return the shards that must run the next request, or an encoded error if it cannot run with shards.
 
-        The list is empty if any shard will do: a transaction needs none until its first key or its EXEC.
+        An empty list means that any shard will do. That is the case for MULTI and for queued commands without
+        keys, until the transaction's first key or its EXEC decides the shard.
         """
         table = self.table
         reach, slot, refusal = classify(

@@ -1,12 +1,15 @@
-"""Wave: requests of one client that are in flight at several shards, and whose replies must keep their order.
+"""Sends one client's pipelined requests to several shards in parallel, and returns the replies in order.
 
-Each shard gets a *share* of the wave, which its backend sends as a request group. If the link fails, the
-group is resumed at the shard to which it was sent, whoever owns the slots now. Only what has not taken effect
-there is routed again. All open requests for one slot are in one share and move on together, so they keep
-their order.
+Such a set of requests is a *wave*. Each shard gets a *share* of the wave, which consists of *pieces*: whole
+requests, or the part of a request such as MGET that has this shard's keys.
 
-A request for all shards is a wave of its own, and is never routed again. Each shard runs it only under the
-map by which the wave was planned. If the proxy gets a newer map first, the client plans the wave anew.
+If the connection to a shard fails, the proxy first asks that same shard which pieces have run, even if their
+slots have moved in the meantime. Only the pieces that have not run are routed again. All unanswered requests
+for one slot are in the same share, and are rerouted together, so they keep their order.
+
+A request for all shards, such as DBSIZE, is a wave of its own, and is never rerouted. A shard runs it only if
+the shard has the same version of the slot map as the proxy had when it planned the wave. If the proxy gets a
+newer map first, the whole wave is planned again.
 """
 
 from __future__ import annotations
@@ -117,9 +120,10 @@ class Wave:
         plan: WavePlan,
         stuck_at: float | None,
     ) -> None:
-        """Prepare a plan that the newest map has produced. `advance` sends it.
+        """Create a wave from a plan that was made with the newest slot map. Call `advance` to send it.
 
-        `stuck_at` is the time since which the first request has waited for a leader, or None.
+        `stuck_at` is the time (`ProxyCore.now`) since which the first request has already been waiting for a
+        leader, or None. That wait counts towards the failover timeout.
         """
         self.proxy = proxy
         self.owner = owner
@@ -339,9 +343,11 @@ class Wave:
                 replies[position] = wire
 
     def push(self, wire: bytes, source: Backend | None) -> None:
-        """Pass on a message behind the replies that have come before it: from `source`, or from any shard.
+        """Pass on a push message, but only after the replies that arrived before it.
 
-        If an invalidation overtook the reply that it concerns, the client would cache that reply for ever.
+        These are the replies from the backend `source`, or from all shards if `source` is None. They may
+        still be waiting for an earlier reply from another shard. If an invalidation overtook the reply that
+        it invalidates, the client would cache that outdated reply forever.
         """
         earlier = [each.last_answered for each in self._shares.values() if source in (None, each.backend)]
         position = max(earlier, default=-1)
