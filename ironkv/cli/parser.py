@@ -97,7 +97,9 @@ SUBCOMMANDS: Final = {each.name: each for group in GROUPS.values() for each in g
 DESCRIPTION: Final = "A replicated, durable key-value store that any Redis client can use."
 EPILOG: Final = """\
 Commands that talk to a node accept its address as HOST:PORT or redis://..., or with -h, -p and -u as \
-redis-cli does. For a local cluster that `ironkv cluster start` has created, you can give its \
+redis-cli does. Without an address, they use the list of nodes in IRONKV_ENDPOINTS. IRONKV_USER, \
+IRONKV_PASSWORD, IRONKV_CACERT, IRONKV_CERT, IRONKV_KEY and IRONKV_SNI stand in for the options of those \
+names. For a local cluster that `ironkv cluster start` has created, you can give its \
 directory with --dir instead. --json prints the result as JSON, and - in place of a file name means \
 standard input or output. `ironkv COMMAND --help` describes a command.
 

@@ -72,7 +72,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         nargs="*",
         type=connection_options.address,
         metavar="HOST:PORT",
-        help="addresses of the nodes, with their client ports",
+        help=f"addresses of the nodes, with their client ports (default: {connection_options.ENDPOINTS})",
     )
     parser.add_argument("--dir", type=arguments.path, metavar="DIR", help=connection_options.DIR_HELP)
     parser.add_argument(
@@ -137,7 +137,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default="yes",
         help="whether clients need a certificate (default: yes)",
     )
-    connection_options.add_tls_options(parser.add_argument_group("TLS to the nodes").add_argument)
+    option = parser.add_argument_group("TLS to the nodes", argument_default=argparse.SUPPRESS).add_argument
+    connection_options.add_tls_options(option)
     for each in provided(lambda module: module.proxy_options):
         each.add_arguments(parser)
     option = parser.add_argument_group("monitoring").add_argument
@@ -184,17 +185,20 @@ def _name(options: argparse.Namespace) -> str:
 
 
 def _nodes(options: argparse.Namespace) -> list[tuple[str, int, str]]:
-    """Return host, port and id of the nodes that the command line names. Raises Refused.
+    """Return host, port and id of the nodes that the command line or the environment names. Raises Refused.
 
     Only a directory tells the ids. A node's certificate may be valid for its id instead of its host.
     """
-    if bool(options.nodes) == bool(options.dir):
-        raise WrongUsage("specify the nodes either as HOST:PORT or with --dir")
+    addresses = options.nodes or options.endpoints
+    if bool(addresses) == bool(options.dir):
+        raise WrongUsage(
+            f"specify the nodes either as HOST:PORT, in {connection_options.ENDPOINTS}, or with --dir"
+        )
     if options.dir:
         directory = ClusterDirectory.find(options.dir)
         first_shard = directory.first_shard(directory.open())
         return [(node.host, node.port, node.id) for node in first_shard.nodes]
-    return [(host, port, "") for host, port in options.nodes]
+    return [(host, port, "") for host, port in addresses]
 
 
 def run(options: argparse.Namespace) -> int:
@@ -206,6 +210,7 @@ def run(options: argparse.Namespace) -> int:
     from ironkv.proxy.program import socket_handover
     from ironkv.proxy.program.process import ProxyPorts, serve
 
+    options = connection_options.with_environment(options)
     nodes = _nodes(options)
     if not (options.port or options.tls_port or options.unixsocket):
         raise WrongUsage("the proxy needs --port, --tls-port or --unixsocket")
@@ -231,7 +236,7 @@ def run(options: argparse.Namespace) -> int:
     ports = ProxyPorts(
         options.bind, options.port, options.tls_port, options.unixsocket, options.unixsocketperm,
         options.http_bind, options.http_port, _tls_of_clients(options),
-        connection_options.context_source(options), options.sni or "", options.replace,
+        connection_options.context_source(options), options.sni, options.replace,
     )  # fmt: skip
     frontends = [each.frontend(options) for each in provided(lambda module: module.proxy_options)]
     gc.freeze()

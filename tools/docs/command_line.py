@@ -25,6 +25,38 @@ CONNECTION = "connection"
 COMMON = frozenset({"print the result as JSON", "do not ask for confirmation", "do not show progress"})
 """Help of the options that many commands have. The page explains them once, and each synopsis names them."""
 
+ENVIRONMENT = """\
+## Connection from the environment
+
+Set these variables once, and every command connects to the same cluster without further options:
+
+```bash
+export IRONKV_ENDPOINTS=node1,node2,node3 IRONKV_CACERT=/etc/ironkv/ca.pem
+export IRONKV_USER=monitor IRONKV_PASSWORD=$(cat monitor.secret)
+```
+
+| variable | overridden by | meaning |
+| --- | --- | --- |
+| `IRONKV_ENDPOINTS` | any address, or `--dir` | nodes as `HOST[:PORT]`, separated by commas. \
+`rediss://HOST[:PORT]` turns TLS on |
+| `IRONKV_USER` | `--user` | user to authenticate as |
+| `IRONKV_PASSWORD`, or else `REDISCLI_AUTH` | `-a`, `--askpass` | password of the user |
+| `IRONKV_CACERT` | `--cacert` | trusted certificate authorities. Turns TLS on |
+| `IRONKV_CERT` | `--cert` | client certificate. Turns TLS on |
+| `IRONKV_KEY` | `--key` | private key of the client certificate |
+| `IRONKV_SNI` | `--sni` | name to expect in the certificates |
+
+A command uses the first listed node that knows a leader, or else the first one that answers. It asks each \
+node with INFO, and skips a node that is silent for 3 seconds.
+With shards, list the nodes of one shard only, because `ironkv members` acts on the shard of the node that \
+answers.
+
+Each option overrides only its own variable. For example, `ironkv snapshot -h node2` connects to \
+`node2:6379` with the login and TLS of the environment, and `--no-tls` turns TLS off for one command.
+With `--dir`, and for `ironkv cluster`, only the user and the password come from the environment. \
+`ironkv proxy` reads all variables except those two. `ironkv serve` reads none of them, and an empty \
+variable counts as unset."""
+
 
 def text() -> str:
     """Return the page."""
@@ -42,6 +74,7 @@ def text() -> str:
         "Commands with `[CONNECTION]` in their synopsis connect to a running node. They accept these "
         "options, which work as in redis-cli.",
         _options(_connection(commands["status"])),
+        ENVIRONMENT,
         "## Exit statuses",
         "All commands use the same exit statuses, which follow `sysexits.h`. The systemd unit does not "
         "restart a node that exits with status 64, 66 or 70, because an operator must fix the cause first.",

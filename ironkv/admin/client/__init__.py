@@ -8,6 +8,7 @@ Guarantees
 Reading order
     connection       one connection: requests and replies
     access           the address of a node, the password and TLS
+    endpoints        chooses one of several nodes that the operator has listed
     outcomes         what an error says about its command: nothing done, unknown, or final
     cluster_client   finds the leader, and continues after a failover
     snapshot_wait    waits for a snapshot as long as it makes progress

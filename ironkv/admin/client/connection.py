@@ -27,6 +27,8 @@ class ErrorReply(Exception):
         return str(self).split(" ", 1)[0]
 
 
+USER = "IRONKV_USER"
+"""Environment variable for the user that the tools log in as."""
 PASSWORDS = ("IRONKV_PASSWORD", "REDISCLI_AUTH")
 """Environment variables for the password. The first one that is set counts."""
 

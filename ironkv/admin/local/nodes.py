@@ -14,7 +14,15 @@ from typing import Any
 from urllib.parse import quote
 
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.connection import PASSWORDS, Client, ErrorReply, InvalidReply, info, info_of_loading
+from ironkv.admin.client.connection import (
+    PASSWORDS,
+    USER,
+    Client,
+    ErrorReply,
+    InvalidReply,
+    info,
+    info_of_loading,
+)
 from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.system.progress import progress_of
@@ -183,7 +191,7 @@ class Node(BackgroundProgram):
     @property
     def url(self) -> str:
         """URL for a Redis client, with the password if there is one: `redis://127.0.0.1:6379`."""
-        login = f":{quote(self.password, safe='')}@" if self.password else ""
+        login = f"{quote(self.user, safe='')}:{quote(self.password, safe='')}@" if self.password else ""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{'redis' if self.settings.tls is None else 'rediss'}://{login}{host}:{self.port}"
 
@@ -207,7 +215,7 @@ class Node(BackgroundProgram):
         client = Client(self.settings.host, self.settings.port, timeout, self._context())
         if self.password:
             try:
-                client.authenticate(self.password)
+                client.authenticate(self.password, self.user)
             except BaseException:
                 client.close()
                 raise
@@ -216,7 +224,13 @@ class Node(BackgroundProgram):
     @property
     def access(self) -> Access:
         """Address and login of the node, which also hold for the other nodes of its cluster."""
-        return Access(self.host, self.port, "", self.password or None, self._context(), name=self.id)
+        return Access(self.host, self.port, self.user, self.password or None, self._context(), name=self.id)
+
+    @property
+    def user(self) -> str:
+        """User from the environment; empty for the user `default`."""
+        given = os.environ if self.environment is None else self.environment
+        return given.get(USER, "")
 
     @property
     def password(self) -> str:

@@ -1,4 +1,12 @@
-"""Options that name a node and a login: address, password and TLS, as in redis-cli."""
+"""How a tool connects to a cluster: the nodes' addresses, the login and the TLS files.
+
+Each value comes from an option, which is named as in redis-cli, or else from an environment variable, as in
+etcdctl. The *endpoints* are the addresses at which a tool may enter the cluster: the one address on the
+command line, or else the list in IRONKV_ENDPOINTS. Most tools only call `add_options` and `access_from`.
+
+`ironkv serve` reads IRONKV_SECTION_KEY as a setting, so no variable here may resemble the name of a section.
+That rules out IRONKV_NODES and IRONKV_TLS, for example.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +23,8 @@ from urllib.parse import unquote, urlsplit
 
 from ironkv import exit_status
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.connection import PASSWORDS
+from ironkv.admin.client.connection import PASSWORDS, USER
+from ironkv.admin.client.endpoints import choose_endpoint
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local.directory import ClusterDirectory
@@ -26,6 +35,11 @@ DEFAULTS: Final[dict[str, object]] = {
     "host": "127.0.0.1", "port": 6379, "user": "", "password": None, "askpass": False, "tls": False,
     "sni": "", "cacert": None, "cacertdir": None, "insecure": False, "cert": None, "key": None,
 }  # fmt: skip
+ENDPOINTS: Final = "IRONKV_ENDPOINTS"
+TLS_VARIABLES: Final = {
+    "sni": "IRONKV_SNI", "cacert": "IRONKV_CACERT", "cert": "IRONKV_CERT", "key": "IRONKV_KEY",
+}  # fmt: skip
+"""Environment variables by the options that override them."""
 URL_FORM: Final = "redis://[USER:PASSWORD@]HOST[:PORT]"
 DIR_HELP: Final = "directory of a cluster from `ironkv cluster start`, in place of an address"
 
@@ -114,20 +128,23 @@ def add_options(parser: argparse.ArgumentParser, *, with_dir: bool = True) -> No
     `with_dir` is False for a command that reads or writes data directories, where --dir would be ambiguous.
     """
     option = parser.add_argument_group("connection", argument_default=argparse.SUPPRESS).add_argument
-    option("-h", "--host", type=host, help="address of any node of the cluster (default: 127.0.0.1)")
+    option(
+        "-h", "--host", type=host, help=f"address of any node, in place of {ENDPOINTS} (default: 127.0.0.1)"
+    )
     option("-p", "--port", type=arguments.port, help="client port of that node (default: 6379)")
     option("-u", "--url", type=url, action=_SetFromUrl, help=f"{URL_FORM}, or rediss://... for TLS")
     if with_dir:
         option("--dir", type=arguments.path, metavar="DIR", help=DIR_HELP)
-    option("--user", help="user to authenticate as (default: default)")
+    option("--user", help=f"user to authenticate as (default: {USER}, or else default)")
     option("-a", "--password", "--pass", help=f"password of the user; prefer {' or '.join(PASSWORDS)}")
     option("--askpass", action="store_true", help="prompt for the password")
     add_tls_options(option)
 
 
 def add_tls_options(option: Callable[..., object]) -> None:
-    """Add the options for TLS to a node, with the `add_argument` of a group."""
+    """Add the options for TLS to a node. `option` is the `add_argument` of a group without defaults."""
     option("--tls", action="store_true", help="use TLS")
+    option("--no-tls", action="store_false", dest="tls", help="do not use TLS, whatever the environment says")
     option("--sni", type=host, metavar="NAME", help="name to expect in the certificates (default: the host)")
     option("--cacert", metavar="FILE", help="trusted certificate authorities (default: those of the system)")
     option("--cacertdir", metavar="DIR", help="directory of trusted certificate authorities")
@@ -136,27 +153,74 @@ def add_tls_options(option: Callable[..., object]) -> None:
     option("--key", metavar="FILE", help="private key of the client certificate")
 
 
-def access_from(options: argparse.Namespace) -> Access:
-    """Return the access that the parsed options describe. Raises Refused, OSError."""
-    given = argparse.Namespace(**{**DEFAULTS, **vars(options)})
+def with_environment(options: argparse.Namespace) -> argparse.Namespace:
+    """Return a copy of the parsed options, completed from the environment and then from `DEFAULTS`.
+
+    The result also has `endpoints`, the hosts and ports in IRONKV_ENDPOINTS. An empty variable counts as
+    unset. A local cluster's directory describes its own addresses and TLS, so with --dir only the login is
+    taken from the environment. Raises WrongUsage if IRONKV_ENDPOINTS is invalid.
+    """
+    environment: dict[str, object] = {
+        "user": os.environ.get(USER, ""),
+        "password": next((os.environ[name] for name in PASSWORDS if os.environ.get(name)), None),
+    }
+    urls = []
+    if getattr(options, "dir", None) is None:
+        urls = _listed_urls()
+        for option, variable in TLS_VARIABLES.items():
+            if value := os.environ.get(variable):
+                environment[option] = value
+        environment["tls"] = (
+            "cacert" in environment or "cert" in environment or any(each.tls for each in urls)
+        )
+    environment["endpoints"] = [(each.host, each.port) for each in urls]
+    return argparse.Namespace(**{**DEFAULTS, **environment, **vars(options)})
+
+
+def _listed_urls() -> list[Url]:
+    """Parse IRONKV_ENDPOINTS. The message of the error does not repeat it, because it may hold a password."""
+    wrong = WrongUsage(
+        f"{ENDPOINTS} must be a list of HOST[:PORT] or rediss://HOST[:PORT], separated by commas. The login "
+        f"belongs in {USER} and {PASSWORDS[0]}"
+    )
+    words = os.environ.get(ENDPOINTS, "").replace(",", " ").split()
+    try:
+        urls = [url(word if "://" in word else f"redis://{word}") for word in words]
+    except argparse.ArgumentTypeError:
+        raise wrong from None
+    if any(each.user or each.password is not None or each.database for each in urls):
+        raise wrong
+    return urls
+
+
+def endpoints_from(options: argparse.Namespace) -> list[Access]:
+    """Return the address and login of each endpoint, without connecting. Raises Refused, OSError."""
+    given = with_environment(options)
     password = given.password
-    if password is None:
-        password = next((os.environ[name] for name in PASSWORDS if os.environ.get(name)), None)
     if given.askpass:
         try:
             password = getpass.getpass("Password: ")
         except EOFError:
             raise Refused("no password was entered", exit_status.NO_PERMISSION) from None
-    if "dir" not in options:
-        return Access(given.host, given.port, given.user, password, context_of(given), given.sni)
-    if "host" in options or "port" in options:
-        raise WrongUsage("use either --dir or an address, not both")
-    local = ClusterDirectory.find(options.dir).access()
-    return local if password is None else replace(local, user=given.user, password=password)
+    has_address = "host" in options or "port" in options
+    if "dir" in options:
+        if has_address:
+            raise WrongUsage("use either --dir or an address, not both")
+        local = ClusterDirectory.find(options.dir).access()
+        return [local if password is None else replace(local, user=given.user, password=password)]
+    access = Access(given.host, given.port, given.user, password, context_of(given), given.sni)
+    if has_address or not given.endpoints:
+        return [access]
+    return [access.for_node(*each) for each in given.endpoints]
+
+
+def access_from(options: argparse.Namespace) -> Access:
+    """Return the address and login of the endpoint that a tool should use. Raises Refused, OSError."""
+    return choose_endpoint(endpoints_from(options))
 
 
 def context_of(given: argparse.Namespace) -> ssl.SSLContext | None:
-    """Return the TLS context that the options of `add_tls_options` describe. Raises Refused, OSError."""
+    """Return the TLS context that the result of `with_environment` describes. Raises Refused, OSError."""
     context = None
     if given.tls:
         context = tls_context(given.cacert, given.cacertdir)

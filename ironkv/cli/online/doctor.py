@@ -9,6 +9,7 @@ from typing import Final
 from rich.markup import escape
 
 from ironkv.admin.client.access import Unreachable
+from ironkv.admin.client.endpoints import choose_endpoint
 from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.admin.diagnosis.findings import Finding, Level, trouble, worst
 from ironkv.admin.diagnosis.judgment import judge
@@ -16,7 +17,7 @@ from ironkv.cli import arguments, output
 from ironkv.cli.failure import WrongUsage
 from ironkv.cli.files import must_exist
 from ironkv.cli.online import disk
-from ironkv.cli.online.connection_options import access_from, add_options
+from ironkv.cli.online.connection_options import add_options, endpoints_from
 from ironkv.cli.online.shard_queries import read_cluster
 from ironkv.cli.pages import with_full_paths
 
@@ -44,11 +45,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Run all checks, print the findings and return the exit status for the worst."""
-    access = access_from(options)
+    endpoints = endpoints_from(options)
     if options.data_dir is not None and not must_exist(options.data_dir).is_dir():
         raise WrongUsage(f"--data-dir: {options.data_dir} is not a directory")
     try:
-        found = judge(read_cluster(access))
+        found = judge(read_cluster(choose_endpoint(endpoints)))
     except Unreachable as error:
         if is_rejected_login(error):
             raise

@@ -106,7 +106,8 @@ def _table(members: Sequence[Mapping[str, Any]]) -> Any:
 
 def add(options: argparse.Namespace) -> int:
     """Add a node as a learner, or change the address of a member."""
-    with access_from(options).connect() as client:
+    access = access_from(options)
+    with access.connect() as client:
         members = maps(client.call("RAFT", "MEMBERS"))
     for each in members:  # the cluster would send one node's messages to another
         shared = {each["port"], each["cluster_port"]} & {options.node_port, options.cluster_port}
@@ -116,7 +117,7 @@ def add(options: argparse.Namespace) -> int:
                 "new node another address"
             )
     words = [options.id, options.node_host, options.node_port, options.cluster_port]
-    _change(access_from(options), "RAFT", "ADD", *words, *["STANDBY"] * options.standby)
+    _change(access, "RAFT", "ADD", *words, *["STANDBY"] * options.standby)
     what = (
         "a standby now"
         if options.standby

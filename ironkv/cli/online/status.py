@@ -21,7 +21,7 @@ from ironkv.admin.diagnosis.judgment import ClusterFacts, judge, notes_of
 from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus, leader_of
 from ironkv.admin.diagnosis.proxy_checks import ProxyStatus, proxies_of
 from ironkv.cli import arguments, output
-from ironkv.cli.online.connection_options import access_from, add_options
+from ironkv.cli.online.connection_options import access_from, add_options, endpoints_from
 from ironkv.cli.online.shard_queries import read_cluster
 
 COLUMNS: Final = (
@@ -124,10 +124,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Show the cluster. Return 1 if it has an error, else 0."""
-    access = access_from(options)
     if options.watch is not None:
-        return _watch(access, max(options.watch, 0.1), as_json=options.json)
-    view = ClusterView(read_cluster(access))
+        return _watch(endpoints_from(options), max(options.watch, 0.1), as_json=options.json)
+    view = ClusterView(read_cluster(access_from(options)))
     if options.json:
         output.as_json(view.document())
     else:
@@ -135,12 +134,12 @@ def run(options: argparse.Namespace) -> int:
     return view.exit_status
 
 
-def _watch(access: Access, every_s: float, *, as_json: bool) -> int:
+def _watch(endpoints: list[Access], every_s: float, *, as_json: bool) -> int:
     """Show the nodes again and again until Ctrl-C, then return the last exit status.
 
     If the queried node fails, another one is queried.
     """
-    known = [access]
+    known = endpoints
     status = 1
     live = Live(console=output.out, auto_refresh=False) if output.out.is_terminal and not as_json else None
     try:

@@ -135,9 +135,10 @@ def _address(text: str) -> tuple[str, int]:
 
 
 def run(options: argparse.Namespace) -> int:
-    first = connection_options.access_from(options)
+    endpoints = connection_options.endpoints_from(options)
+    first = endpoints[0]
     keys = backups.recipients(options)
-    seeds = [first, *(replace(first, host=host, port=port) for host, port in options.node)]
+    seeds = [*endpoints, *(replace(first, host=host, port=port) for host, port in options.node)]
     bucket = Bucket(options.archive, create=True)
     options.askpass = False  # it has been asked
     policy = RetentionPolicy(options.snapshot_every, options.keep_days)
@@ -146,7 +147,7 @@ def run(options: argparse.Namespace) -> int:
     def renewed() -> ssl.SSLContext | None:
         nonlocal context
         try:
-            context = connection_options.access_from(options).context
+            context = connection_options.endpoints_from(options)[0].context
         except (Refused, OSError) as error:  # a renewal may have written only one of the files so far
             log.warning("cannot reload the TLS certificates, so the old ones stay in use: %s", error)
         return context

@@ -211,8 +211,9 @@ def source_login(options: argparse.Namespace, user: str, password: str | None, *
     """Return the login for the servers of the source, without an address. Raises Refused, OSError."""
     context: ssl.SSLContext | None = None
     if tls:  # the source gets the same authorities and the same client certificate as the nodes
-        given = {**connection_options.DEFAULTS, **vars(options), "tls": True}
-        context = connection_options.context_of(argparse.Namespace(**given))
+        given = connection_options.with_environment(options)
+        given.tls = True
+        context = connection_options.context_of(given)
     return Access(user=user, password=password or os.environ.get(PASSWORD), context=context)
 
 
