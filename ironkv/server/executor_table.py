@@ -1,8 +1,8 @@
-"""Executor table: the executor of each command, and the wrappers around it.
+"""Executor table: says which function runs each command, and lets features replace or wrap that function.
 
-An *executor* is the function that runs a request once it has passed the gates. Each command has one, and at
-most one feature may replace it. A *wrapper* gets the requests of a command before the executor does. The
-wrapper may call the executor, do something before or after that call, or send the request elsewhere.
+An *executor* is the function that runs a request, after checks such as ACL permissions. Each command has one,
+and at most one feature may replace it. A *wrapper* gets the requests of a command before the executor does.
+The wrapper may call the executor, do something before or after that call, or send the request elsewhere.
 
 Several features may wrap the same command, and then their order matters. For example, on a follower, the
 forwarding wrapper sends CONFIG SET to the leader without calling the executor. If the audit log's wrapper

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class SecondOwner(RuntimeError):
-    """Two features claim something that only one can have. This is a bug, and shows when a node is built."""
+    """Raised at startup if two features claim the same extension point or command. This is always a bug."""
 
     def __init__(self, what: str) -> None:
         super().__init__(f"{what} already has an owner")

@@ -1,4 +1,4 @@
-"""Progress of a node that loads its state, in words. The tools, the console and the log use the same."""
+"""Describes a starting node's progress in words, so that the tools, the web console and the log agree."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""systemd: notifies the service manager that the process is ready or stops, and lets it keep sockets.
+"""systemd support: reports that the process is ready or stopping, and keeps sockets open across a restart.
 
 As in sd_notify(3), each notification is a datagram to the socket in the environment variable NOTIFY_SOCKET.
+Sockets are kept in systemd's file descriptor store.
 """
 
 from __future__ import annotations

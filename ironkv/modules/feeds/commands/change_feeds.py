@@ -144,8 +144,8 @@ def _create_on_shard(args: Args) -> CommandError | None:
 def changefeed_create(db: Database, args: Args, now_ms: int) -> Reply:
     """Start recording the changes of keys in the selected database, and create the stream if it is missing.
 
-    CHANGEFEED CREATE stream PREFIX prefix [PREFIX prefix ...] MAXLEN count [VALUES bytes] [EVENTS name [name
-    ...]]
+    CHANGEFEED CREATE stream PREFIX prefix [PREFIX prefix ...] MAXLEN count [VALUES bytes]
+    [EVENTS name [name ...]]
 
     Return OK, also if the same rule already exists. Raises CommandError if the stream has a different rule.
     """

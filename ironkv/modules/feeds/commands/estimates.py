@@ -40,7 +40,7 @@ _FIELDS_OF_ANY_TYPE: Final = max(each.record_fields_max for each in VALUE_TYPES.
 
 
 def fields_of(value: Value, limit: int) -> list[bytes]:
-    """Return a stored value as the names and values of a record's fields; none if it does not fit `limit`."""
+    """Return a key's value as record fields, [name, value, …], or [] if it exceeds `limit` bytes."""
     value_type = type_of(value)
     if not (limit and value_type.record_fields_max):
         return []
