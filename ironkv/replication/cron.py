@@ -1,4 +1,8 @@
-"""Cron: the periodic work of a node (Redis: serverCron)."""
+"""Cron: runs Raft's timer and the periodic jobs of a node, like `serverCron` in Redis.
+
+One timer of the event loop drives both. Each firing is a *turn*, which first lets Raft send heartbeats or
+start an election, and then runs the jobs that are due.
+"""
 
 from __future__ import annotations
 
@@ -23,10 +27,11 @@ class Cron:
         run_raft_timer: Callable[[float], float],
         pause_min_ms: float,
     ) -> None:
-        """Create the cron without jobs.
+        """Create the cron without any jobs.
 
-        `run_raft_timer` gets the pause of the event loop and returns the time to the next call, both in ms.
-        Pauses up to `pause_min_ms` count as 0.
+        `run_raft_timer` is called in each turn. Its argument says by how many ms the turn is late, because
+        the event loop was blocked. A delay of up to `pause_min_ms` is passed as 0. It returns the ms until
+        the next turn.
         """
         self._scheduler = scheduler
         self._run_raft_timer = run_raft_timer
@@ -42,9 +47,10 @@ class Cron:
         self._jobs_due_s: list[float] = []
 
     def every(self, interval_s: float, job: Callable[[], None]) -> None:
-        """Run `job` at intervals of at least `interval_s`. 0 means each turn: every 100 ms or more often.
+        """Run `job` at intervals of at least `interval_s` seconds.
 
-        A job is contained work (`Scheduler.contain`): after an exception, it runs again when it is next due.
+        With 0, the job runs in each turn, which is every 100 ms or more often. An exception in a job is
+        reported, but does not stop the node, and the job runs again when it is next due.
         """
         self._jobs.append((interval_s, job))
         self._jobs_due_s.append(0.0)
@@ -54,10 +60,10 @@ class Cron:
         self._timer()
 
     def _timer(self) -> None:
-        """Run the turn that is due. After a pause of the event loop, arrived messages are read first.
+        """Run the next turn. If the timer is late, first let the event loop read the sockets.
 
-        The event loop runs timers before it reads sockets. A follower would start an election while the
-        leader's heartbeats wait to be read.
+        The event loop runs timers before it reads sockets. So after a pause, a follower would otherwise start
+        an election although the leader's heartbeats are already waiting in its socket.
         """
         if clock.boot_s() - self._due_s > LATE_S:
             # The second call_soon runs after the event loop has polled the sockets.

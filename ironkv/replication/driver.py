@@ -1,9 +1,13 @@
 """Driver: connects the Raft core to the disk, the network and the state machine.
 
-The Raft core does no I/O. The node calls the driver on each event: a message from a peer, a completed journal
+The Raft core does no I/O. The node calls the driver on each event: a message from a peer, a completed disk
 write, a timer, or new client requests. The driver passes the event to the core, and asks the core for a
 `Ready`, which lists the resulting work. `Driver._process_ready` then does that work: it sends messages,
-starts a journal write, and applies committed entries.
+starts a write to the *journal* (the Raft log on disk), and applies committed entries.
+
+On the leader, new writes collect in the *open batch* as *items*. The driver decides when to propose the batch
+as one log entry. Each entry carries a timestamp from the *cluster clock*, which follows the clocks of a
+majority of the voters, and by which keys expire. A *tick* is an entry with nothing but a timestamp.
 
 The driver has no sockets and no event loop of its own, and reaches the outside only through `DriverEnv` and
 `DriverTransport`. So the tests can run the same driver with a simulated network, disk and clock.
@@ -160,11 +164,11 @@ class Driver:
         self._process_ready(now)
 
     def on_client_requests(self) -> None:
-        """Propose the writes that clients have sent.
+        """Propose the open batch, unless more writes are likely to arrive in a moment.
 
-        An entry costs much more CPU time than a command in it, so larger batches raise the throughput. While
-        fewer items have arrived than expected, the driver waits for one more iteration of the event loop. It
-        stops waiting as soon as an iteration brings no new item.
+        An entry costs much more CPU time than a command in it, so larger batches raise the throughput. If the
+        batch is smaller than the previous one suggests, the driver waits for one more iteration of the event
+        loop. It stops waiting as soon as an iteration brings no new item.
         """
         now = self._env.monotonic_ms()
         waiting = len(self.proposals.open_batch.items)
@@ -203,12 +207,12 @@ class Driver:
         self.expires_actively = is_on
 
     def announce_commit(self, peer: str | None = None) -> None:
-        """Send the commit index now, either to a `peer` whose clients wait for it, or to all followers.
+        """Send the commit index now, instead of with the next append. Send it to `peer`, or else to all.
 
-        The leader notifies all followers before it applies a write that may be slow. During one long call
-        into C, the leader cannot even send busy heartbeats, and idle followers would elect another leader.
-        Followers that know of the commit apply the same write at the same time. They are then just as busy,
-        and start no election.
+        A single `peer` is told if its clients are waiting for the commit. All followers are told before the
+        leader applies a write that may be slow. During one long call into C, the leader cannot send any
+        heartbeat, and idle followers would elect another leader. But followers that know of the commit apply
+        the same write at the same time. They are then just as busy, and start no election.
         """
         if messages := self.core.commit_notices(peer):
             self._transport.send(messages, self.clock.now_ms(self._env.monotonic_ms()))
@@ -216,10 +220,10 @@ class Driver:
     def install(
         self, index: int, term: int, configuration: Configuration | None, adopt: Callable[[], None]
     ) -> bool:
-        """Continue from a snapshot at entry `index`, which has been stored on disk and loaded.
+        """Continue from the leader's snapshot at entry `index`, which is already stored on disk and loaded.
 
-        `adopt` makes the snapshot the current state. If the log has caught up in the meantime, return False
-        without calling `adopt`.
+        Call `adopt`, which must make the snapshot the current state, and return True. If this node's log has
+        caught up in the meantime, the snapshot is not needed: return False without calling `adopt`.
         """
         now = self._env.monotonic_ms()
         if not self.core.install(index, term, now, configuration):
@@ -263,10 +267,7 @@ class Driver:
 
     @property
     def settled(self) -> bool:
-        """Whether this node leads and has applied the whole log. A single node is then ready to serve.
-
-        `readable_until` cannot answer this question, because it stays -inf if reads do not use leases.
-        """
+        """Whether this node leads and has applied its whole log. A single node is then ready to serve."""
         return self.leading and self.machine.applied == self.core.last_index
 
     def timer(self, paused_ms: float = 0.0) -> float:
@@ -338,11 +339,12 @@ class Driver:
             log.info("the cluster clock agrees with the machines' clocks again, and runs at normal speed")
 
     def _wall_at(self, now: float) -> float:
-        """Return the time in ms that the wall clock showed at the monotonic time `now`.
+        """Return the time in ms that the wall clock showed at the earlier monotonic time `now`.
 
-        The process may have been paused since `now`. Without the correction, the pause would look like a jump
-        of the wall clock, and would be subtracted twice from every TTL. The wall clock is read first, so that
-        a pause between the two readings can only make the result earlier.
+        The process may have been paused since the caller read `now`. Pairing `now` with a later reading of
+        the wall clock would look as if the wall clock had jumped forward, and keys would expire early. So the
+        time since `now` is subtracted. The wall clock is read first, so that a pause between the two readings
+        here can only make the result too early, which is harmless.
         """
         wall_ms = self._env.wall_ms()
         return wall_ms - (self._env.monotonic_ms() - now)
@@ -352,10 +354,11 @@ class Driver:
         self.machine.keyspace.check_deadlines_with(self._check_deadline if self.clock.is_far_ahead else None)
 
     def _check_deadline(self, deadline_ms: int) -> None:
-        """Raise CommandError if an expiry time has passed by the cluster clock, but not on most machines.
+        """Raise CommandError if an expiry time is in the past only because the cluster clock is far ahead.
 
-        Otherwise a write such as EXPIREAT would succeed and delete the key, although the client meant a time
-        in the future. This method may also be called from the thread of a script.
+        The client means a time in the future, as most machines' clocks agree. Without the error, a write such
+        as EXPIREAT would succeed and delete the key immediately. This method may also be called from the
+        thread of a script.
         """
         now_ms = self.clock.now_ms(self._env.monotonic_ms())
         skew_ms = self.clock.skew_ms
@@ -368,10 +371,11 @@ class Driver:
             )
 
     def _tick(self, now: float) -> None:
-        """Propose a tick if keys may have expired and no entry is about to advance the state's time.
+        """On the leader, ask for a tick if keys may have expired, unless an entry is already in flight.
 
-        A batch that is only waiting does not count as an entry. It may consist of scripts that log nothing,
-        and more of those may keep arriving.
+        An entry in flight advances the time anyway. A batch that has not been proposed yet does not prevent
+        the tick, because it may never become an entry. For example, it may consist of scripts that write
+        nothing.
         """
         if not self.leading or self.proposals.in_flight.batches:
             return
@@ -380,10 +384,11 @@ class Driver:
             self._tick_at = now + TICK_AGAIN_MS
 
     def _must_log_time(self, now: float) -> bool:
-        """Return whether a tick is due in order to record a cluster time that is far ahead.
+        """Return whether an idle leader must log a tick, because the cluster clock is far ahead of real time.
 
-        No machine's clock shows that time, so after a restart or `--reset-time` the cluster clock resumes
-        from the last entry. Without these ticks, every TTL would grow by the time that the cluster was idle.
+        In that situation, no machine's clock shows the cluster time. So after a restart or `ironkv recover
+        --reset-time`, the last entry's timestamp is all that is known of it. Without regular ticks, every TTL
+        would then grow by the time for which the cluster had been idle.
         """
         keyspace = self.machine.keyspace
         return (
@@ -423,10 +428,11 @@ class Driver:
         self._transfer.begin_if_due(self._env.monotonic_ms(), is_drained=not self.proposals.waiting)
 
     def _needs_disk(self) -> bool:
-        """Return whether the open batch must wait for this node's own journal write.
+        """Return whether the next batch must wait until this node's running journal write has finished.
 
-        The batch need not wait if the last entry is already committed on the followers' disks alone. So a
-        slow disk on the leader does not slow down the clients (Raft thesis, section 10.2.1).
+        The batch need not wait if the followers' disks alone have already committed the last entry, and the
+        leader's own disk is not too far behind. So a slow disk on the leader does not slow down the clients
+        (Raft thesis, section 10.2.1).
         """
         log = self.core.log
         return (
@@ -436,10 +442,10 @@ class Driver:
         )
 
     def _waits_for_commit(self) -> bool:
-        """Return whether the open batch is smaller than expected, and should wait for the last commit.
+        """Return whether the open batch is smaller than expected, and should wait for the previous commit.
 
-        After that commit, the clients of the last entry get their replies and add their next requests to the
-        open batch. Without the wait, 100 clients would split into two sets of 50 that take turns, and the
+        After that commit, the clients of the previous entry get their replies, and add their next requests to
+        the open batch. Without the wait, 100 clients would split into two sets of 50 that take turns, and the
         same writes would need twice as many entries.
         """
         core = self.core
@@ -474,9 +480,9 @@ class Driver:
             raise self._not_leader() from None
 
     def confirm(self, confirmed: Callable[[NotAvailable | None], None]) -> None:
-        """Call `confirmed` once the state is known to be current.
+        """Call `confirmed` with None once the state is known to be current, or with an error if that fails.
 
-        That is immediately if the lease holds, and otherwise after a ReadIndex round.
+        The call is immediate if the leader's lease is valid. Otherwise it follows a ReadIndex round.
         """
         if self._env.monotonic_ms() < self.readable_until:
             confirmed(None)
@@ -543,7 +549,7 @@ class Driver:
         env.flush()
 
     def _persist(self, persist: Persist, now: float) -> bool:
-        """Start a journal write. Return True if the write is already durable.
+        """Start a journal write. Return True if the write is already durable when this call returns.
 
         Only a follower waits here for the disk. A leader has other work to do in that time.
         """

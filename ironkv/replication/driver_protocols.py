@@ -1,4 +1,4 @@
-"""What the driver needs from outside: a node provides it, and so does a simulation."""
+"""Interfaces through which the Raft driver does its I/O, in a real node or in a simulation."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ironkv.raft.messages import Entry, Message, Persist
 
 
 class DriverEnv(Protocol):
-    """What the driver needs from outside."""
+    """Clocks, disk and callbacks for the driver."""
 
     def monotonic_ms(self) -> float:
         """Return the time of the monotonic clock (`clock.boot_ms`)."""
@@ -28,13 +28,13 @@ class DriverEnv(Protocol):
         """Start a journal write, and call `Driver.persisted` when it is durable."""
 
     def has_persisted(self) -> bool:
-        """Return whether that write is durable already. `Driver.persisted` is not called then."""
+        """Return whether the last write is already durable. If so, `Driver.persisted` is not called."""
 
     def role_changed(self) -> None:
         """Handle a change of role, term or leader."""
 
     def members_changed(self) -> None:
-        """Handle another configuration in force (`RaftCore.configuration`), or one that was applied."""
+        """Handle a change of the Raft configuration, both when it is appended and when it is applied."""
 
     def applied(self, index: int, size: int, took_ms: float) -> None:
         """Handle applied entries up to `index`, which together have `size` bytes and took `took_ms`."""
@@ -59,7 +59,7 @@ class DriverEnv(Protocol):
 
 
 class DriverTransport(Protocol):
-    """What the driver needs of the connections between nodes."""
+    """The connections between nodes, as the driver uses them."""
 
     def send(self, messages: Iterable[Message], cluster_ms: float) -> None:
         """Send each message to its receiver, with the cluster's time (ms) if this node leads, else 0."""

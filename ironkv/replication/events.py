@@ -1,4 +1,4 @@
-"""Events: what the Raft group reports to the layers above it, which it does not know."""
+"""Events: callbacks through which the Raft group notifies the layers above it, without importing them."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ class Event(Generic[P]):
 
 
 class GroupEvents:
-    """Events of a Raft group. All of them happen on the event loop.
+    """Events that components can subscribe to, such as a change of leader. All run on the event loop.
 
-    Changes of the state are not among them: the keyspace reports these (`state.keyspace.observers`).
+    Changes of keys are not among them. Observe the keyspace for those (`state.keyspace.observers`).
     """
 
     def __init__(self) -> None:
@@ -55,24 +55,24 @@ class GroupEvents:
         self.state_suspect: Event[[]] = Event()
         """The state may differ from that of the other replicas: nothing may rely on it any longer."""
         self.submitted: Event[[Sequence[Args | int], int]] = Event()
-        """Writes have joined a batch: (the commands, the database of the first one).
+        """Writes have joined a batch. The arguments are the commands, and the database of the first one.
 
-        Whatever a callback submits goes directly behind these writes.
+        If a callback submits further writes, these go directly behind them in the log.
         """
         self.copying_entry: Event[[int]] = Event()
         """A large entry is about to be copied: (bytes of the copies). A callback may raise OutOfSpace."""
         self.batch_applied: Event[[Batch, int, bool]] = Event()
         """A batch of this node was applied: (the batch, nanoseconds, whether a command has failed)."""
         self.applied_without_batch: Event[[]] = Event()
-        """An entry with writes was applied, and `batch_applied` has not reported it.
+        """An entry with writes was applied, and `batch_applied` has not fired for it.
 
-        The entry is another leader's, or this leader has given up its batch (`stuck_writes`).
+        The entry is another leader's, or this leader has given up waiting for it (`stuck_writes`).
         """
         self.refused: Event[[list[Batch]]] = Event()
-        """The oldest batches were certainly not applied, so their requests may go to the next leader.
+        """These batches were certainly not applied, so their requests may be sent to the next leader.
 
-        Their errors are delivered next. A callback that takes over a request replaces its receiver by
-        `TAKEN`.
+        Their clients get errors right after this event. To prevent that, a callback that takes over a request
+        replaces the receiver of its reply by `TAKEN`.
         """
         self.applied: Event[[int]] = Event()
         """Entries were applied: (their size in bytes)."""

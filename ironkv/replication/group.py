@@ -1,11 +1,14 @@
 """Group: this node's member of the Raft group, and so its replica of the replicated state machine.
 
-It knows nothing of connections or of Lua. The layers above it use four things:
+The group knows nothing of connections or of Lua. The layers above use it for four things:
 
-    reading      `may_read` under a lease, or `confirm` by a ReadIndex round; then `keyspace` is current
-    writing      `submit` and `submit_item`; the receiver gets its replies in order, once they are committed
-    waiting      `defer` puts a reply behind the receiver's writes
-    observing    `events`
+    reading      Call `may_read`, or else `confirm` for a ReadIndex round. Then `keyspace` is current.
+    writing      Call `submit` or `submit_item`. The replies follow in order, once the writes are applied.
+    waiting      Call `defer` to compute a reply only after the same client's earlier writes.
+    observing    Subscribe to `events`.
+
+Submitted writes collect in a *batch*, which becomes one log entry. An *item* is one element of a batch, such
+as a transaction. The `owner` of an item is the object that receives its reply, usually a client.
 """
 
 from __future__ import annotations
@@ -51,9 +54,9 @@ if TYPE_CHECKING:
     from ironkv.config.settings import Settings
 
 UNKNOWN_AFTER_TIMEOUTS: Final = 4
-"""Election timeouts after which a write of a lost term is reported as unknown.
+"""Election timeouts after which a former leader reports the outcome of a pending write as unknown.
 
-By then the next leader has usually committed or replaced it.
+By then, the next leader has usually committed or replaced the write's entry.
 """
 STUCK_MS: Final = 10_000
 """Minimum of `Group.stuck_ms`. A short failover timeout must not turn a slow fsync into an error."""
@@ -82,10 +85,11 @@ class Group:
         secret: bytes,
         requests_seen: Callable[[], int],
     ) -> None:
-        """Open the data directory. Raises FatalError or OSError.
+        """Open the data directory and build the components. Raises FatalError or OSError.
 
-        `first` has the members of a new directory, and `secret` is that of the cluster. `requests_seen`
-        returns a counter of requests, so that background work can give way to clients.
+        `first` is the cluster membership to record if the directory is new. `secret` is the shared secret by
+        which the nodes authenticate each other. `requests_seen` returns the number of client requests so far.
+        It shows whether clients are active, so that the node does not block them by waiting for the disk.
         """
         self.settings = settings
         self.scheduler = scheduler
@@ -110,9 +114,10 @@ class Group:
         self.patience_ms = (
             float(settings.server.failover_timeout_ms) if settings.forwards else self.timeout_ms
         )
-        """Milliseconds that a request waits for the next leader.
+        """Milliseconds that a request waits for a new leader to be elected.
 
-        With forwarding this has its own setting, because a client may know no other node to turn to.
+        If the node forwards writes, this is `server.failover_timeout_ms`, because its clients may know no
+        other node to turn to.
         """
         self.stuck_ms = max(STUCK_MS, settings.server.failover_timeout_ms)
         """Milliseconds that a request waits for the log or for a disk, although a leader is known."""
@@ -224,16 +229,20 @@ class Group:
         return self.machine.suspect_index > 0
 
     def is_replay(self, index: int) -> bool:
-        """Return whether the entry that is applied now or next may have been applied before a restart.
+        """Return whether this node may already have applied the entry at `index` before its last restart.
 
-        A later leader may have replaced the end of the journal. Its entries are new, whatever their indexes.
+        Ask this for the entry that is being applied, or the next one. An entry is a replay if it was in the
+        log on disk when the node started. If a later leader has replaced the end of that log, its entries are
+        new, even though they reuse old indexes.
         """
         return index <= self.replayed and (self.loading or self.driver.applied_term <= self._replayed_term)
 
     def may_read(self, accepts_stale: bool = False) -> bool:
-        """Return whether the state can be read now, without a round, and set its time for that read.
+        """Return whether a read may run now, without waiting for a ReadIndex round.
 
-        That needs the leader's lease, unless the reader or the setting `raft.reads` accepts a stale state.
+        That requires the leader's lease, unless `accepts_stale` or the setting `raft.reads` allows stale
+        data. If the result is True, this also sets `keyspace.now_ms`, the time by which the read decides
+        whether keys have expired.
         """
         now = clock.boot_s() * 1000.0  # every read passes here, so calls of functions are avoided
         if now < self.driver.readable_until:
@@ -251,11 +260,13 @@ class Group:
         return clock.boot_s() * 1000.0 < self.driver.readable_until and self.may_read()
 
     def confirm(self, done: Callable[[bool], None], *, patience_ms: float = 0.0) -> None:
-        """Call `done` with True once the state has every write that was acknowledged before this call.
+        """Call `done(True)` once this node has applied every write that was acknowledged before this call.
 
-        This is a ReadIndex round (Raft thesis, section 6.4). If no leader confirms the round, it is repeated
-        for `patience_ms`, and then `done` gets False. A node that is not a member does not wait. A round also
-        fails if it takes longer than `stuck_ms`, unless `patience_ms` is infinite.
+        This runs a ReadIndex round (Raft thesis, section 6.4). If the round fails, for example because there
+        is no leader, it is retried for up to `patience_ms`, and then `done(False)` is called. A node that was
+        removed from the cluster does not retry.
+
+        A single round fails if it takes longer than `stuck_ms`, unless `patience_ms` is infinite.
         """
         self._begin_round(done, self.scheduler.monotonic_ms() + patience_ms)
 
@@ -283,9 +294,10 @@ class Group:
         return int(self.time.follower_ms(clock.boot_ms(), self.scheduler.wall_ms()) * 1000)
 
     def hold_state(self, abort: Callable[[NotAvailable], None] | None) -> None:
-        """Apply no commands until the next call with None, because another thread reads the state.
+        """Stop applying writes while a script's thread reads the state. Pass None to resume.
 
-        If the state must change, `abort` is called with the reason. That thread must then finish soon.
+        If the state has to change all the same, `abort` is called with the reason as an error. It must make
+        the other thread finish soon.
         """
         self.abort_hold = abort
         if abort is None:
@@ -305,11 +317,13 @@ class Group:
     # -- writing
 
     def submit(self, owner: ReplyReceiver, requests: list[Args], cost: Cost, database: int) -> None:
-        """Log several requests of one write command. `owner` gets one reply for each.
+        """Add requests of one write command to the next log entry. `owner` later gets one reply for each.
 
-        The first word of each request must be its `Command.wire_name`. The replies are errors if this node
-        does not lead by the time the batch is proposed. The batch is charged with `cost`, but nothing is
-        refused here: `server.admission` must have allowed that cost.
+        The first word of each request must be the command's canonical name (`Command.wire_name`). If this
+        node is no longer the leader when the entry is proposed, the replies are errors.
+
+        `cost` is the estimated CPU time and memory of the requests, and is added to the totals of the batch.
+        This method checks no limits, so the caller must have asked `server.admission` first.
         """
         if not self._wakes and not self.proposals.open_batch.items:
             self.wake()
@@ -323,7 +337,7 @@ class Group:
         database: int = 0,
         decision: Decision | None = None,
     ) -> None:
-        """Log an item as `submit` does. `decision` may still replace it by a reply."""
+        """Submit any item, as `submit` does. Before it is logged, `decision` may answer it instead."""
         if not self._wakes and not self.proposals.open_batch.items:
             self.wake()
         self.proposals.add(owner, item, cost, database, decision)
@@ -385,10 +399,12 @@ class Group:
         return "it has not confirmed this request: it was only just elected, or its links carry no data"
 
     def _term_for_probes(self) -> int:
-        """Return the term that this node leads, or 0 to tell a leader that it may wait for this follower.
+        """Return the term to put into this node's answers to liveness probes, or 0.
 
-        A follower answers no Raft message until its term is on disk. If that disk hangs, the leader would
-        take the follower for busy, and would wait forever. So such a follower reports its term, too.
+        A leader reports its term. A follower normally reports 0, which tells its leader that the follower is
+        merely busy, and worth waiting for. But a follower that is still writing a new term to disk answers no
+        Raft message. If that disk hangs, the leader would wait forever. So such a follower reports its term
+        instead of 0.
         """
         if self.loading:
             return 0
@@ -425,7 +441,8 @@ class Group:
     def flush(self) -> None:
         """Send the replies, and the messages to other nodes, that are ready.
 
-        The driver calls this under its guard, but the callbacks serve clients, so they are contained.
+        The driver calls this in a context where any exception stops the node. A bug in serving one client
+        must not do that, so this method catches and reports the exceptions of the callbacks.
         """
         for callback in self.events.flush.callbacks:
             try:
@@ -439,10 +456,10 @@ class Group:
                 self.scheduler.report(self.channel.flush, error)
 
     def _run_raft_timer(self, paused_ms: float) -> float:
-        """Do what is due, and return the time in ms to the next call.
+        """Run Raft's timer, and return the ms until the next call.
 
-        A follower may be elected before that call, which then sends the first heartbeat. So the call must
-        come well within an election timeout.
+        The result is at most a third of the election timeout, even on a follower. A follower may be elected
+        before the next call, and that call then has to send its first heartbeat in time.
         """
         self.stats.loop_lag.add(int(1e6 * self.cron.delay_s))
         wait_ms = self.driver.timer(paused_ms)

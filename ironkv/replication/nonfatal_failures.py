@@ -1,8 +1,8 @@
-"""Nonfatal failures: work has failed without touching the replicated state, so the node keeps running.
+"""Nonfatal failures: records exceptions in work that cannot have damaged the replicated state.
 
-A node that stopped for such a failure would only pass it on: the next leader takes up the same work, and
-fails in the same way (docs/decisions/0026-faults-of-a-node.md). So the node logs the failure, shows it in
-INFO, and tries the work again when it is next due.
+An example is a MemoryError in a periodic job. Exiting would not help, because the next leader would take up
+the same job, and fail in the same way (docs/decisions/0026-faults-of-a-node.md). So the node keeps running.
+It logs the failure, shows it in INFO, and tries the work again when it is next due.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from ironkv.system import clock
 log = logging.getLogger(__name__)
 
 CURRENT_S: Final = 60.0
-"""Seconds after its last failure for which work counts as obstructed."""
+"""Seconds for which a failure is still shown in INFO."""
 LOG_EVERY_S: Final = 10.0
 """Minimum seconds between two log records for the same work, which may fail ten times a second."""
 

@@ -1,11 +1,11 @@
-"""Scheduler: the clocks, timers and threads of a node.
+"""Scheduler: runs a node's callbacks on the event loop, and decides what an exception in them means.
 
-Work runs in one of two ways (docs/decisions/0026-faults-of-a-node.md):
+There are two kinds of work (docs/decisions/0026-faults-of-a-node.md):
 
-    guarded     It applies entries, drives the Raft core or writes to the disk. An exception leaves the
-                replicated state in doubt, so the process exits.
-    contained   Everything else. It changes the replicated state only by submitting items, so an exception
-                becomes an obstacle (`replication.nonfatal_failures`), and the node continues.
+    guarded     Work that applies entries, drives the Raft core or writes to the disk. After an exception, the
+                replicated state may be inconsistent, so the process exits.
+    contained   All other work, which can only change the replicated state by submitting writes to the log. An
+                exception is logged and shown in INFO (`nonfatal_failures`), and the node continues.
 
 Only the package `replication` runs guarded work. A `FatalError` makes the process exit in both cases.
 """
@@ -124,7 +124,7 @@ class Scheduler:
             )
 
     def contain(self, work: Callable[..., None], *arguments: Any) -> None:
-        """Run work that changes the replicated state only by items. An exception is an obstacle."""
+        """Run work that cannot damage the replicated state. Report an exception, and keep running."""
         if self._closed:
             return
         try:
@@ -142,10 +142,10 @@ class Scheduler:
         self.nonfatal_failures.add(name.partition(".<locals>")[0], error)
 
     def fail(self, fault: FatalError) -> NoReturn:
-        """Exit the process immediately with status 70.
+        """Log the error, and exit the process immediately with status 70.
 
-        No vote, acknowledgement, reply or heartbeat may be sent after a fatal error, so there is no graceful
-        shutdown.
+        There is no graceful shutdown, because the node must not send any vote, acknowledgement, reply or
+        heartbeat after a fatal error.
         """
         log.critical("%s", fault)
         logging.shutdown()

@@ -1,4 +1,4 @@
-"""Wiring: connects the components of a Raft group, which only know small protocols of each other."""
+"""Wiring: the adapter through which the components of a Raft group call each other without imports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""Disk monitor: notices when the disk is too full for commands that add data, and when it has space again."""
+"""Disk monitor: notices when the disk is too full for commands that add data, and when it has space again.
+
+New data needs disk space twice: first in the *journal*, which is the Raft log on disk, and later in a
+snapshot. *Unsaved* entries are those that no snapshot covers yet. The monitor compares both needs with the
+free space, and decides when snapshots are due and when writes must be rejected.
+
+Before it comes to that, the leader slows writes down to the speed of its snapshots, which is called *pacing*.
+The *allowance* is the number of bytes that may still be logged until a snapshot makes further progress.
+"""
 
 from __future__ import annotations
 
@@ -18,16 +26,16 @@ IDLE_EVERY_MS: Final = 1_000.0
 CHECK_BYTES: Final = 1 << 20
 """Bytes of new entries after which a node checks the space immediately."""
 HEADROOM_SHARE: Final = 0.1
-"""Growth of its files that a node must have space for in order to take over the leadership."""
+"""Fraction by which a node's files must be able to grow before the node offers to take over as leader."""
 UNPACED: Final = 1 << 60
 """Allowance in bytes of a node that does not slow down writes (`replication.writes.write_pacing`)."""
 PACED_SHARE: Final = 0.42
 """Fraction of the disk space for unsaved entries that may be logged before a snapshot, and again during it.
 
-The rest is for the writes that are already in flight when the allowance is used up.
+The remaining 16 % are for the writes that are already in flight when the allowance is used up.
 """
 FIRST_SHARE: Final = 0.2
-"""Share of a snapshot's allowance that it grants at its beginning. The rest follows its progress."""
+"""Fraction of the allowance that is granted when a snapshot begins. The rest follows its progress."""
 
 
 class DiskMonitor:
@@ -77,20 +85,24 @@ class DiskMonitor:
 
     @property
     def has_headroom(self) -> bool:
-        """Whether the node could take clearly more data than it holds.
+        """Whether the disk has room for at least 10 % more data, so that this node may take over as leader.
 
-        Equal disks fill up at about the same time. Without this margin, the leadership would go round them.
+        A leader with a full disk hands over to a follower that has space. But equal disks fill up at about
+        the same time. Without this margin, leadership would move from one nearly full node to the next.
         """
         used = self.usage.journal_used + self.usage.snapshots_used
         grown = self.usage.with_entry(int(HEADROOM_SHARE * used))
         return self.lacking is None and self.space.shortage(grown, refusing=True) is None
 
     def allowance(self, done_share: float | None) -> int:
-        """Return the bytes that may be logged for now, or UNPACED if waiting for a snapshot would not help.
+        """Return the bytes that may still be logged before writes must wait for a snapshot to progress.
 
-        `done_share` is the progress of the current snapshot from 0 to 1, or None if none is being taken. For
-        example, there is disk space for 100 MB of unsaved entries. Then 42 MB may be logged before a snapshot
-        begins, and another 42 MB until it completes. These are the unsaved entries when the next one begins.
+        Return `UNPACED` if waiting would not help, for example because the last snapshot has failed.
+        `done_share` is the progress of the running snapshot from 0 to 1, or None if none is running.
+
+        For example, the disk has space for 100 MB of unsaved entries. Then 42 MB may be logged before a
+        snapshot begins. Another 42 MB are released gradually while the snapshot is written, and these count
+        as logged before the next snapshot.
         """
         policy = self._policy
         paced = self._paced_bytes
@@ -133,7 +145,10 @@ class DiskMonitor:
         return True
 
     def _allows_snapshot(self, size: int, reusable: int, is_last: bool) -> bool:
-        """Ask `DiskSpace.for_snapshot`, in the disk thread. A repair matters more than later writes."""
+        """Return whether a snapshot may use more disk space (`DiskSpace.for_snapshot`), in the disk thread.
+
+        A snapshot that repairs corruption may also use the space that is set aside for the journal.
+        """
         is_repair = self._snapshots.is_damaged or self._journal.is_damaged
         return self.space.for_snapshot(
             size, reusable, is_last, 0 if is_repair else self.usage.owed_to_journal

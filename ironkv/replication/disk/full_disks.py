@@ -1,11 +1,12 @@
-"""Full disks: which voters are short of space, and what follows from that for the cluster.
+"""Full disks: tracks which voters are short of disk space, and what that means for the cluster.
 
-A node that is short of space tells its peers. One such follower stops nothing, because the others commit
-without it. But if no majority has space, the leader must refuse new data as if its own disk were full.
-Otherwise the followers' journals would fill up, and not even a delete could be committed.
+A node that is short of space keeps telling its peers so. One such follower stops nothing, because the others
+can commit without it. But if the nodes with space are not a majority, the leader must reject new data as if
+its own disk were full. Otherwise the followers' disks would fill up completely, and not even a DEL could be
+committed.
 
-Nodes whose disks are completely full cannot store a term or a vote, and so cannot elect a leader. Their error
-must say that, or the operator would look for a node that is down.
+A node whose disk is completely full cannot store a term or a vote, so too many full disks prevent an
+election. The error for clients must then name that cause, or the operator would look for a node that is down.
 """
 
 from __future__ import annotations
@@ -92,7 +93,7 @@ class FullDisks:
         return self._persistence.lacking or "the disk is full"
 
     def _explain(self, full: Collection[str]) -> str | None:
-        """Return the reports of these nodes if the connected voters are a majority only with them."""
+        """If the `full` nodes are needed for a majority of the connected voters, describe their disks."""
         if not full:
             return None
         up = set(self._connected())

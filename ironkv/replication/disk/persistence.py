@@ -1,13 +1,15 @@
-"""Persistence: the data directory, the journal and the snapshots of a node.
+"""Persistence: owns a node's data directory, with its snapshots and its *journal*, the Raft log on disk.
 
-After `disk.recovery` has loaded the state, the node takes snapshots when they are due, exchanges them
-with other nodes, and trims the journal entries that they cover.
+After `disk.recovery` has loaded the state, this module takes snapshots when they are due, exchanges them with
+other nodes, and trims the journal entries that they cover. It also runs *checks*, which hash the whole state
+at a certain entry so that the replicas can be compared. Snapshots and checks run on the event loop in short
+slices, without a fork.
 
-Invariants between two calls
-    D1  the journal begins at or before the entry after the newest snapshot, so no entry is missing in between
-    D2  only entries that the newest snapshot covers are trimmed
-    D3  a crash may come after an installed snapshot is current and before the journal is emptied; the next
-        start then empties the journal, whose entries are older than the snapshot or were never committed
+Invariants
+    D1  The journal begins no later than the entry after the newest snapshot, so no entry is missing.
+    D2  Only entries that the newest snapshot covers are trimmed.
+    D3  A node may crash after it has installed the leader's snapshot, but before it has emptied its journal.
+        The next start then empties the journal, whose entries are older than the snapshot or uncommitted.
 """
 
 from __future__ import annotations
@@ -64,7 +66,7 @@ UNREPAIRED: Final = "ERR the snapshot is damaged, and cannot be replaced now: se
 
 
 class PersistenceEnv(Protocol):
-    """What persistence needs of its node."""
+    """The services of the node that `Persistence` uses."""
 
     @property
     def scheduler(self) -> Scheduler: ...
@@ -104,7 +106,8 @@ class Persistence:
     ) -> None:
         """Open the data directory. Raises FatalError if it cannot be used.
 
-        `first` has the members with which a new directory begins, until the log names them.
+        `first` is the cluster membership to record if the directory is new. It applies until the log contains
+        a configuration.
         """
         self._settings = settings
         self._machine = machine
@@ -182,12 +185,14 @@ class Persistence:
 
     @property
     def recovering(self) -> bool:
-        """Whether this node is recovering: it has lost its votes and has not caught up since (`raft.voters`).
+        """Whether this node has lost its journal, and has not caught up with a leader since (`raft.voters`).
 
-        A snapshot does not change that. Without its journal, the node has forgotten its votes, and the
-        entries after the snapshot that it has acknowledged. The only voter of a cluster has promised nothing
-        to others, so it need not recover. But a node with an empty directory may have been one of several
-        voters, whatever its settings say.
+        Such a node has forgotten how it voted and which entries it acknowledged, even if it still has a
+        snapshot. So Raft must not count its vote as usual.
+
+        The only voter of a cluster has promised nothing to other nodes, and so need not recover. But a
+        cluster node with an empty directory always counts as recovering, because it may have been one of
+        several voters, whatever its settings say.
         """
         hard = self.journal.hard
         if hard is not None:
@@ -263,11 +268,11 @@ class Persistence:
             self._reply_waiting(CommandError(UNREPAIRED))
 
     def limit_trimming(self, last_unneeded: Callable[[], int]) -> None:
-        """Keep all entries behind the index that a function returns, as an archive needs until its upload."""
+        """Register a function that returns the last index which may be trimmed, for example for backups."""
         self._trim_limits.append(last_unneeded)
 
     def limit_snapshots(self, has_room: Callable[[int], bool]) -> None:
-        """Let snapshots and checks ask a function before they use memory in addition to the state."""
+        """Register a function that says whether a snapshot or check may use so many extra bytes of memory."""
         self._snapshotting.has_room = has_room
         self.hasher.has_room = has_room
         self._receiving.has_room = has_room
@@ -277,7 +282,7 @@ class Persistence:
         self._is_hurried = self._armed
 
     def give_up_snapshot(self) -> None:
-        """Abort a snapshot or a check that holds old values, to free their memory. It is repeated later."""
+        """Abort a running snapshot or check to free the old values that it holds. It is repeated later."""
         self._snapshotting.give_up()
         self.hasher.give_up()
 
@@ -300,9 +305,10 @@ class Persistence:
         return True
 
     def check(self, is_requested: bool) -> None:
-        """Hash the state, as the other replicas do at this entry.
+        """Start hashing the state at the current entry, so that it can be compared with the other replicas.
 
-        A member waits for the result of a requested check, so that check replaces one in progress.
+        `is_requested` means that this is not a periodic check: some member doubts its data, and serves no
+        clients until it has the result. A requested check therefore aborts and replaces a check in progress.
         """
         if self._receiving.active or self.refetching.active or not (self.other_voters or is_requested):
             return
@@ -326,11 +332,11 @@ class Persistence:
         keyspace.adopt(slot_codec.reread(keyspace), Cause.RELOAD)
 
     def save(self) -> ReplyFuture:
-        """Take a snapshot of the applied state. Raises CommandError.
+        """Take a snapshot of the applied state, for SAVE. Return a future that resolves once it is on disk.
 
-        The future is resolved when the snapshot is on disk. A snapshot that is already in progress is
-        completed first. Redis refuses the request in that case, but a busy node is taking a snapshot much of
-        the time.
+        If a snapshot is already in progress, the new one starts after it. Redis rejects the request in that
+        case, but a busy IronKV node is taking a snapshot much of the time. Raises CommandError while the node
+        is receiving a snapshot from the leader.
         """
         if self._receiving.active:
             raise CommandError(RECEIVING)
@@ -374,9 +380,10 @@ class Persistence:
             future.resolve(reply)
 
     def backup(self) -> ReplyFuture:
-        """Take a snapshot like `save`, and keep it for `backup_records`.
+        """Take a snapshot like `save`, and protect it from deletion so that `backup_records` can read it.
 
-        The reply is [manifest, cluster, version].
+        The future resolves to [packed manifest of the snapshot, name of the cluster, version of IronKV], or
+        to an error.
         """
         future = ReplyFuture()
 
@@ -396,9 +403,11 @@ class Persistence:
         return future
 
     def backup_records(self, index: int, after: bytes) -> ReplyFuture:
-        """Return a future for [key, record, …] after the key `after` in a snapshot that `backup` took.
+        """Read the next page of the snapshot at entry `index`, which `backup` has taken.
 
-        The list is empty at the snapshot's end.
+        The future resolves to a flat list [key, record, key, record, …] with the snapshot's storage records
+        after the storage key `after`. The list is empty at the end of the snapshot. On failure, the future
+        resolves to an error.
         """
         future = ReplyFuture()
         found: list[bytes] = []
@@ -586,9 +595,10 @@ class Persistence:
         self._worker.do(work, lambda error: self._env.scheduler.run_from_thread(lambda: done_on_loop(error)))
 
     def write_file(self, file: Path, data: bytes, done: Done) -> None:
-        """Replace a small file durably, in the background.
+        """Replace a small file durably in the background, and then call `done` with the error or None.
 
-        Callers try again while the disk is full, so only the first failure of a series is logged.
+        Callers keep retrying while the disk is full. So repeated failures for the same file are only logged
+        once.
         """
 
         def write() -> None:

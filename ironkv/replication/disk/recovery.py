@@ -1,12 +1,14 @@
 """Recovery: rebuilds the state from disk when a node starts.
 
-The node loads the newest snapshot, checks that the journal continues from that snapshot, and replays the
-entries that are known to be committed. For example, with snapshot 8, entries up to 12 and a stored commit
-index of 10, the node applies entries 9 and 10. Entries 11 and 12 wait until a leader commits or replaces
-them.
+The node loads the newest snapshot, and checks that the *journal*, which is the Raft log on disk, continues
+from that snapshot. It then replays the entries that are known to be committed. For example, with snapshot 8,
+entries up to 12 and a stored commit index of 10, the node applies entries 9 and 10. Entries 11 and 12 wait
+until a leader commits or replaces them.
 
-The work is done in short slices, so that clients can get LOADING in between. D1 and D3 refer to the
-invariants in `replication.disk.persistence`.
+The work is done in short slices, so that clients can get LOADING in between.
+
+Some data is *too old* for this version of IronKV: its format must first be upgraded by an earlier version.
+Recovery detects that before it changes anything.
 """
 
 from __future__ import annotations
@@ -92,9 +94,10 @@ def _log_result(group: Group) -> None:
 
 
 def _find_too_old(entries: Iterable[Entry]) -> tuple[Entry, TooOld] | None:
-    """If the log's first batch is too old for this version, return that entry and the reason.
+    """Return the first entry with writes and the error, if that entry is too old. Otherwise return None.
 
-    Raises FatalError if the batch is unreadable, or needs a newer version.
+    Only the first such entry matters, because it records the format that the log was started with. Raises
+    FatalError if the entry is unreadable, or needs a newer version of IronKV.
     """
     first = next((entry for entry in entries if entry.kind is EntryKind.BATCH), None)
     if first is None:
@@ -164,11 +167,12 @@ class Recovery:
             self._trim_too_old(newest)
 
     def _check_uncommitted(self) -> None:
-        """Raise FatalError if an entry that is not applied yet is too old for this version.
+        """Raise FatalError if an entry that was not replayed is too old for this version.
 
-        After a crash, even committed entries may not be applied yet. The check must happen now. By the time
-        the entry is applied, the node would have voted and logged a new feature level, and the operator could
-        no longer go back to the old version.
+        After a crash, even committed entries may not have been replayed, because the stored commit index
+        lags. The error must come now rather than when the entry is applied. By then, this node would have
+        voted and logged entries in a newer format, and the operator could no longer go back to the old
+        version.
         """
         if self._machine.keyspace.feature_level >= OLDEST:
             return
@@ -176,10 +180,11 @@ class Recovery:
             raise self._persistence.cannot_apply(*refused)
 
     def _trim_too_old(self, newest: Manifest) -> None:
-        """Trim the start of the journal if it is too old for this version and the snapshot covers it.
+        """Remove the journal's first writes if their format is too old, and the snapshot already covers them.
 
-        As leader, this node would send those entries to a new, empty member, which would exit with an error.
-        Once the entries are trimmed, the new member gets the snapshot instead.
+        This node does not need these entries itself. But as leader, it would send them to a new, empty
+        member, which would exit with an error. Once the entries are trimmed, the new member gets the snapshot
+        instead.
         """
         if self._journal.first_index > 1:
             return
@@ -294,9 +299,11 @@ class Recovery:
         return advice
 
     def _reconcile(self, newest: Manifest | None) -> None:
-        """Make the journal consistent with the snapshot (D1, D3).
+        """Check that the journal continues from the snapshot `newest`, or empty an outdated journal.
 
-        Raises FatalError if entries are missing.
+        A journal is outdated after a crash during the installation of the leader's snapshot (invariant D3 in
+        `disk.persistence`). Raises FatalError if acknowledged writes may be missing, for example because
+        there is a gap between the snapshot and the journal.
         """
         journal = self._journal
         persistence = self._persistence

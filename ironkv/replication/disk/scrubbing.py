@@ -1,18 +1,18 @@
-"""Scrubbing: finds damage in the journal and the snapshot while the node still has the data in memory.
+"""Scrubbing: finds and repairs corruption in a node's files, while the node still has the data in memory.
 
-A running node hardly reads its files. So a flipped bit would show only at the next start, when the intact
-state is gone. The scrubber reads the files in small slices, once in each `disk.scrub_interval_s`.
+A running node hardly ever reads its snapshot or its *journal*, the Raft log on disk. So a flipped bit would
+only show at the next start, when the intact copy in memory is gone. The scrubber therefore reads all files in
+small slices, once every `disk.scrub_interval_s`. One complete reading is a *pass*.
 
-Other readers may find damage first: a new snapshot, a backup, or a follower that catches up. Whoever reads,
-the journal and the snapshot store note the damage in their `damaged_index`, and the repair is the same:
+Other code may find corruption first, such as a backup or the transfer of entries to a follower. Whoever finds
+it, the repair depends on what is corrupt:
 
-    the snapshot          a whole new snapshot, which shares no image with the damaged one
-    an applied entry      a snapshot that covers the entry, which is then trimmed. A follower that lacks it
-                          gets the snapshot, and an archive reports a gap
-    a later entry         the same once it is applied, if the Raft log has it in memory. Otherwise the node
-                          stops: it may have acknowledged the entry, and must not vote without it
-    term, vote and the    the journal writes them again from its copies in memory
-    write-ahead log
+- The snapshot: the node writes a complete new snapshot, which reuses nothing of the old one.
+- An applied entry: the node takes a snapshot that covers the entry, and trims the entry. A follower that
+  needs the entry gets the snapshot instead, and a continuous backup reports a gap.
+- An entry that is not applied yet: the same, once it is applied, provided that the entry is still in memory.
+  Otherwise the node exits, because it may have acknowledged the entry, and must not vote without it.
+- The term, the vote or the journal's write-ahead log: the node writes them again from memory.
 """
 
 from __future__ import annotations
@@ -92,10 +92,11 @@ class Scrubber:
 
     @property
     def must_trim_to(self) -> int:
-        """Entry up to which the journal must be trimmed to remove its damage; 0 if it cannot or need not.
+        """Index up to which the journal must be trimmed to get rid of a corrupt entry.
 
-        This is the entry after the damaged one, because the journal keeps the term and the checksum of the
-        last entry that it trims.
+        The value is 0 if no entry is corrupt, or if no snapshot reaches that index yet. Otherwise it is the
+        index after the corrupt entry, because the journal keeps the term and the checksum of the last entry
+        that it trims.
         """
         newest = self._snapshots.newest
         after = self._journal.damaged_index + 1
@@ -115,7 +116,7 @@ class Scrubber:
     # -- the search
 
     def run_periodic(self, now_ms: float, interval_s: int) -> None:
-        """Do the next slice of a pass, or begin one if it is due. An interval of 0 means never."""
+        """Read the next slice of the files, or begin a new pass every `interval_s` seconds (0: never)."""
         if self._steps is None and 0 < 1000 * interval_s <= now_ms - self._began_ms:
             self._began_ms = now_ms
             self._steps = self._pass()

@@ -1,4 +1,4 @@
-"""Snapshot requests: members that need a snapshot although their log is complete (`state_refetch`)."""
+"""Snapshot requests: the leader's list of members that want a snapshot to replace their wrong data."""
 
 from __future__ import annotations
 

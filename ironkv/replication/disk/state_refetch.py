@@ -1,10 +1,12 @@
-"""State refetch: replaces a state that differs from that of the other replicas (`divergence.comparison`).
+"""State refetch: replaces this node's data after a comparison has shown that it differs from other replicas.
 
-The log of such a node is right, so the node still stores entries, acknowledges them and votes. Only the state
-that it made of them is wrong. So it fetches a snapshot that the leader took after the difference was found,
-and applies the log after it. Then it replaces its state between two entries. Until then clients get LOADING.
+The node's Raft log is still correct, so the node keeps storing entries, acknowledging them and voting. Only
+the data that it has computed from the log is wrong. The node fetches a snapshot that the leader took after
+the difference was found, and applies its own later log entries to that snapshot. Once this copy has caught
+up, it replaces the wrong data. Until then, clients get LOADING.
 
-A file in the data directory records this across restarts, until the snapshot is on this node's disk.
+A marker file in the data directory makes the refetch survive a restart. It is removed once the leader's
+snapshot is on this node's disk.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ READ_BYTES: Final = 256 << 10
 
 
 def _difference_in(file: Path) -> int:
-    """Return the index in the file, or 0 without a file. A damaged one still says that the state differed."""
+    """Return the entry index in the marker file: 0 if there is no file, and 1 if the file is corrupt."""
     try:
         return max(int(file.read_bytes()), 1)
     except FileNotFoundError:
@@ -79,9 +81,10 @@ class StateRefetch:
 
     @property
     def wanted(self) -> int:
-        """Minimum index of the snapshot to fetch; 0 if none is needed.
+        """Minimum index of the snapshot to fetch from the leader, or 0 if none is needed.
 
-        It must be later than this node's own snapshots, because these have the wrong state.
+        The snapshot must be at or after the entry at which the data differed. It must also be newer than this
+        node's own snapshots, which contain the wrong data.
         """
         if not self._difference:
             return 0

@@ -1,18 +1,19 @@
-"""Undo point: keeps what `ironkv export --without` needs to undo a FLUSHALL or FLUSHDB.
+"""Undo point: keeps the data from before a FLUSHALL or FLUSHDB, so that an operator can undo the flush.
 
-Suppose that entry 4711 flushes a database, and the newest snapshot is at entry 4000. The next snapshot would
-normally replace that one, and the journal would be trimmed. Instead, the node keeps snapshot 4000 and all
-entries after it for `snapshot.undo_flush_s`. The journal has no gaps, so later flushes in that time can be
-undone, too.
+Suppose that entry 4711 flushes a database, and the newest snapshot is at entry 4000. Normally, the next
+snapshot would replace that one, and the *journal* (the Raft log on disk) would be trimmed. Instead, the node
+keeps snapshot 4000 and all later entries for `snapshot.undo_flush_s` seconds. `ironkv export --without` can
+then replay these entries without the flush, or without any later flush in that time.
 
-A node has one such point. A later flush takes its place only if it removes more keys. So a test suite's small
-flush does not shorten the time for the mistake that follows it, and a second FLUSHALL of the nearly empty
+A node has only one undo point, and a later flush replaces it only by removing more keys. So a mistaken
+FLUSHALL gets its full time even after a test suite's small flush. And a second FLUSHALL of the nearly empty
 database does not destroy the chance to undo the first.
 
-The point is a convenience, so it must not cost much more than the data that it protects. It is dropped once
-the journal is larger than it could have become without the flush, and before it can cause the refusal of a
-write. A file keeps the point across restarts. If a crash comes before that file is written, the replay of the
-flush sets the point again.
+The undo point is only a convenience. It is dropped early if the disk needs the space, or if the journal grows
+larger than it could have become without the flush.
+
+A file preserves the undo point across restarts. If the node crashes before that file is written, replaying
+the flush sets the undo point again.
 """
 
 from __future__ import annotations

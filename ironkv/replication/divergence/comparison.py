@@ -1,20 +1,22 @@
-"""Replica comparison: checks that all replicas have the same state at the same entry (docs/decisions/0026).
+"""Replica comparison: checks that all replicas have the same data at the same entry (docs/decisions/0026).
 
-Every replica hashes its state between the same two entries (`StateMachine.on_check`) and sends the digest:
+From time to time, every replica hashes its whole state at the same log entry, and sends the resulting
+*digest* to the leader. A member whose digest differs from that of a majority fetches the data again from the
+leader (`disk.state_refetch`). If the leader itself differs, it first hands over leadership. If no majority
+agrees, nobody can know which data is right. The log and the metrics then report the difference, and all nodes
+continue.
 
-    member → leader   DIGEST     version, index, digest    the newest one, every few seconds
-    leader → member   DIFFERS    index, digest             a majority of the voters has this other digest
+The leader runs some writes in advance, such as those of scripts, and logs them as *effects* that must succeed
+on every replica. A member on which an effect fails becomes *suspect*, and serves no data until its digest is
+confirmed. The leader then requests a comparison immediately, by logging a special entry. If all voters have
+answered and no majority agrees, the data of a member that is not suspect wins.
+
+The messages are:
+
+    member → leader   DIGEST     version, index, digest    the newest digest, repeated every few seconds
+    leader → member   DIFFERS    index, digest             the right digest is this one, and not the member's
+    leader → member   CONFIRMED  index, digest             the suspect member's digest is right
     member → all      SUSPECT    version, index            an effect of this entry has failed on the member
-    leader → member   CONFIRMED  index, digest             a majority of the voters has the member's digest
-
-A member whose digest differs from that of a majority fetches the state again (`state_refetch`). A leader
-hands over leadership first. Without a majority, no node can know which state is right. Then the log and the
-metrics report the difference, and all nodes continue.
-
-A member on which an effect has failed is *suspect*, and serves no data until its digest is confirmed. The
-other members may not have met the failure. So the leader requests a comparison immediately, by an entry of
-its own (`effects.CHECK`). If all voters have answered and no majority agrees, a state that is not suspect
-wins.
 """
 
 from __future__ import annotations
@@ -42,12 +44,13 @@ SUSPECT_MS: Final = 2_000.0
 RETRY_MS: Final = 1_000.0
 """Time in ms after which the leader requests a comparison again, if a reachable member has sent no digest.
 
-It doubles each time, because a new request aborts the hashing of a slow member.
+The time doubles with each retry, because a new request aborts the hashing on a slow member.
 """
 MISSED_MAX: Final = 5
-"""Checks of other members in a row after which a voter that was not compared counts as left out.
+"""Number of comparisons in a row that a voter may miss before it is reported as left out.
 
-A few are normal: a slower machine checks less often (`storage.snapshots.hasher`), and reports later.
+Missing a few is normal: a slower machine hashes its state less often (`storage.snapshots.hasher`), and
+reports later.
 """
 VERSION: Final = __version__.encode()
 """Version sent with a digest. Other versions may encode the same state differently, so they are ignored."""
@@ -69,7 +72,7 @@ class ReplicaComparison(ReplyReceiver):
         self.equal_index = 0
         """Index of the newest entry at which all voters were compared, and all digests were equal.
 
-        Only the leader updates it.
+        Only the leader updates this.
         """
         self._missed: dict[str, deque[int]] = {}
         """By reachable voter: the last entries that any member has hashed since that voter was compared."""
@@ -136,10 +139,12 @@ class ReplicaComparison(ReplyReceiver):
             group.scheduler.run_later(0.0, self.check)  # later, because it may enter the driver
 
     def check(self) -> None:
-        """Send reports and requests that are due, or hand over leadership during a refetch.
+        """Do the periodic work: report this node's digest, or as leader request a due comparison.
 
-        Raises FatalError if an effect has failed and a member runs another version: the effect may need that
-        version, and digests cannot show it.
+        While this node is fetching its data again, it only tries to hand over leadership.
+
+        Raises FatalError if this node is suspect and another member runs a different version of IronKV. The
+        failed effect may need that version, and digests of different versions cannot be compared.
         """
         group = self._group
         if group.persistence.refetching.active:
@@ -169,9 +174,9 @@ class ReplicaComparison(ReplyReceiver):
             group.links.send_snapshot_part(leader, [transfer.DIGEST, VERSION, *self._reports[self._me]])
 
     def received(self, peer: str, content: list[object]) -> None:
-        """Handle a snapshot message if it is about digests, else ignore it.
+        """Handle a peer's message about digests, and ignore the other messages of the snapshot protocol.
 
-        Raises FatalError as `check` does.
+        Raises FatalError if this node is suspect and the peer runs a different version of IronKV.
         """
         group = self._group
         match content:
@@ -322,9 +327,12 @@ class ReplicaComparison(ReplyReceiver):
     def _right_digest(
         self, digests: dict[str, bytes], voters: frozenset[str], silent: frozenset[str]
     ) -> bytes:
-        """Return the digest that all members must have; empty if that cannot be decided.
+        """Return the digest that counts as correct, or an empty string if that cannot be decided yet.
 
-        The `silent` members cannot send a digest before this decision.
+        `digests` maps members to their digests for one entry. A digest that a majority of `voters` has is
+        correct. Without such a majority, there is only a decision if some member is suspect and all voters
+        have answered, apart from the `silent` ones, which cannot answer. The leader's own digest then wins.
+        But a suspect leader hands over instead, if another voter is not suspect.
         """
         for digest, count in Counter(digests[name] for name in voters & digests.keys()).items():
             if 2 * count > len(voters):

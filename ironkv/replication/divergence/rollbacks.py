@@ -1,13 +1,14 @@
 """Rollbacks: handles a follower that was started from an older copy of its data directory.
 
-After the reset of a virtual machine, a follower may be missing entries that it has acknowledged. Its files
-are consistent, so the follower cannot notice that. But its leader can, if the same leader still leads: the
-follower rejects a new probe for one of these entries (`raft.progress`). The leader then ignores the follower,
-and tells it so.
+After a virtual machine is reset to a snapshot, a follower may be missing entries that it has acknowledged.
+Its files are consistent, so the follower cannot notice the loss. But if the leader is still the same, that
+leader notices: the follower now rejects an append that follows an entry which it had acknowledged
+(`raft.progress`). The leader stops counting the follower, and tells it why.
 
-The follower may have forgotten votes, too. So it continues like a node that has lost its disk: it takes a new
-incarnation, and counts as recovering until it has caught up (`raft.voters`). A follower of version 0.7.0
-ignores the message, and stays behind until the next election.
+The follower may have forgotten its votes too. So it continues like a node that has lost its disk. It gives
+its data directory a new random id (its *incarnation*), and its vote does not count as usual until it has
+caught up (`raft.voters`). A follower of version 0.7.0 ignores the leader's message, and stays behind until
+the next election.
 """
 
 from __future__ import annotations

@@ -1,15 +1,19 @@
-"""Skip check: keeps nodes apart that hold different forms of one entry (`storage.skips`).
+"""Skip check: stops replicas from diverging if `ironkv skip` was run on only some of them.
 
-Raft takes two entries with the same index and term for equal (§5.3). `ironkv skip` breaks that if the
-operator leaves out a node, and the replicas would then return different values. So each node sends the record
-of its skips ahead of all Raft messages, on each new connection and after each change, and keeps three rules:
+`ironkv skip` edits an entry in a stopped node's log, to get past a write that crashes the node. Raft assumes
+that two entries with the same index and term are equal (§5.3). If the operator forgets a node, that is no
+longer true, and the replicas would return different values.
 
-    K1  it does not vote for a candidate whose skips differ for an entry that both may hold
-    K2  it stops if its leader's skips differ for an entry that it holds, in its log or in a snapshot
-    K3  for all other entries, it stores its leader's skips before it accepts anything from that leader
+So each node keeps a *record* of its edits, or *skips* (`storage.skips`). It sends the record to each peer
+before any Raft message, and again after each change. Three rules apply:
 
-By K1, only a form that a majority has or can receive gets a leader. By K2, no other form is served under that
-leader. By K3, the record stays true for the entries and snapshots that a node receives.
+    K1  A node does not vote for a candidate whose skips differ for an entry that both may have.
+    K2  A node exits if its leader's skips differ for an entry that the node has, in its log or in a snapshot.
+    K3  For all other entries, a node stores its leader's skips before it accepts anything from that leader.
+
+K1 ensures that a leader's version of an entry is one that a majority has or can receive. K2 ensures that no
+other version is served under that leader. K3 keeps the record true for the entries and snapshots that a node
+receives later.
 """
 
 from __future__ import annotations

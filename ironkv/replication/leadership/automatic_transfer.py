@@ -1,22 +1,22 @@
-"""Automatic transfer: the leader hands over to a preferred node, or to a healthy node if it is sick.
+"""Automatic transfer: the leader hands over to a preferred node, or to a healthy node if it is unwell itself.
 
-Elections ignore priorities, so the cluster never waits for a preferred node. Instead, a follower with a
-priority *offers* to lead, once per election timeout. The leader accepts when the offers have come without a
-gap for `STABLE_MS`, each from a node that was up to date. A node that could not lead well makes no offer.
+**Priority.** Elections ignore `raft.priority`, so that the cluster never waits for a preferred node. Instead,
+a healthy follower with a priority sends the leader an *offer* to lead, once per election timeout. The leader
+hands over to a follower with a higher priority than its own, once that follower has kept offering and stayed
+up to date for 10 s (`STABLE_MS`).
 
-A leader is *sick* while its process keeps standing still (`stall_meter`), or its disk is too full for new
-data. It then asks all voters for offers, and accepts one whatever its priority. The offers count only while
-the leader is sick, so a stall that passes within `STABLE_MS` moves nothing. A full disk does not pass by
-itself, so the leader then waits only for `FULL_DISK_MS`, and holds back new data in that time. If the
-followers are just as sick, none of them offers, and the leader stays.
+**Sickness.** A leader is *sick* while its process keeps stalling (`stall_meter`), or its disk is too full for
+new data. It then asks all voters for offers, and accepts one whatever its priority. The leader must stay sick
+for the same 10 s, so a short stall moves nothing. A full disk does not go away by itself, so in that case the
+leader waits only 1.5 s (`FULL_DISK_MS`), and delays writes that add data in that time. If the followers are
+just as sick, none of them offers, and the leader stays.
 
-A node that fails to take over, or soon loses leadership again, must wait twice as long each time. Otherwise a
-flapping node would interrupt the cluster again and again. Every node counts these failures for itself.
+**Backoff.** If a node repeatedly fails to take over, or soon loses leadership again, its waiting time doubles
+each time. Otherwise a flapping node would interrupt the cluster again and again.
 
-An operator's choice comes first. After a transfer to a named node, that node leads until the next election,
-even if it is sick. After a transfer without a name, the former leader is *drained* until it restarts or leads
-again. It then takes over only from a sick leader, and only if no other follower can do so as soon. For
-example, a healthy follower may still have to wait because of its recent failures.
+**Operators come first.** After RAFT TRANSFER to a named node, that node leads until the next election, even
+if it is sick. After RAFT TRANSFER without a name, the former leader is *drained* until it restarts or leads
+again. A drained node only takes over from a sick leader, and only if no other follower can do so as soon.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ log = logging.getLogger(__name__)
 STABLE_MS: Final = 10_000.0
 """Time for which a preferred node must be up to date before it takes over."""
 FULL_DISK_MS: Final = 1_500.0
-"""The same if the leader's disk is full. By then, a follower has checked its own disk again."""
+"""Replaces `STABLE_MS` if the leader's disk is full. A follower checks its own disk again in that time."""
 DOUBLINGS_MAX: Final = 6
 """Number of failures after which that time grows no further: it is then about five minutes."""
 FORGIVEN_MS: Final = 600_000.0
 """Time as leader after which a node's failures are forgotten."""
 FORGOTTEN_MS: Final = 3_600_000.0
-"""Time without a failure of any node after which all failures are forgotten.
+"""Time in ms without a failure of any node, after which all failures are forgotten.
 
 Otherwise one night with many elections would delay the handover of a sick leader even months later.
 """
@@ -234,10 +234,11 @@ class AutomaticTransfer:
             self._wait_for_successor()
 
     def _wait_for_successor(self) -> None:
-        """Hold back new data on a leader with a full disk, so that clients need not see MISCONF.
+        """On a leader whose disk has filled up, ask for offers, and delay writes that add data.
 
-        The leader waits until the handover, until all voters have declined, or until a timeout. The timeout
-        allows for a few late offers, or for a successor whose own wait has been doubled once.
+        If another node can take over, clients then never see MISCONF. The delay lasts until the handover,
+        until all voters have declined, or until a timeout. The timeout is long enough for a successor whose
+        waiting time has been doubled once, plus a late offer.
         """
         if not (self._group.leading and self._may_hand_over()):
             return

@@ -1,10 +1,11 @@
-"""Redirects: errors that lead clients to the current leader.
+"""Redirects: builds the errors that lead clients to the current leader.
 
-Clients of Redis Cluster learn of a new leader by `-MOVED`, those of Sentinel by `-READONLY`, those of Valkey
-by `-REDIRECT`, and operators by `-NOTLEADER`. After each of these errors, the request was not executed.
+Each kind of client understands a different error: `-MOVED` for clients of Redis Cluster, `-READONLY` for
+clients of Sentinel, `-REDIRECT` for clients of Valkey, and `-NOTLEADER` for people. Each of these errors
+means that the request was not executed.
 
-A cluster client stores the slot and the address of each MOVED in its map. So a request without keys never
-gets MOVED: any slot in it might belong to another shard.
+A cluster client updates its slot map from each MOVED. So a request without keys never gets MOVED: the error
+would have to name an arbitrary slot, which might belong to another shard.
 """
 
 from __future__ import annotations
@@ -52,10 +53,12 @@ class Redirects:
     def not_leader(
         self, slot: int | None = None, *, redirect: bool = False, is_write: bool = False
     ) -> NotAvailable:
-        """Return the error for a request that only the leader can serve. `slot` is that of its keys, if any.
+        """Return the error for a request that only the leader can serve. It names the leader if it can.
 
-        `redirect` means that the client has announced this capability (CLIENT CAPA). `is_write` means that a
-        replica of Redis Cluster would refuse the request as a write.
+        `slot` is the hash slot of the request's keys, or None without keys. `redirect` is true if the client
+        has sent CLIENT CAPA redirect. `is_write` only matters for a request without keys in cluster mode: it
+        then gets READONLY, as from a replica of Redis Cluster. If no leader is known, the error is
+        CLUSTERDOWN.
         """
         leader = self._leader()
         # A leader that is not in the address book leads only until its own removal is committed.
@@ -74,10 +77,11 @@ class Redirects:
         return NotAvailable(named if self._settings.forwards else named + ADVICE)
 
     def for_client(self, error: NotAvailable, is_tls: bool) -> NotAvailable:
-        """Return an error in which the address, if it has one, has the port for this kind of client.
+        """Return `error` with the TLS port or the plain port of the node that it names, to suit the client.
 
-        The port is chosen only as the reply leaves. One error may answer the writes of several clients, and
-        the state machine, which also answers MOVED, knows nothing of TLS.
+        An error without an address is returned unchanged. The port is adjusted only when the reply is sent,
+        because one error object may answer several clients, and because the state machine, which also creates
+        MOVED errors, knows nothing of TLS.
         """
         text = str(error)
         found = _ADDRESS.match(text)
@@ -87,10 +91,10 @@ class Redirects:
         return NotAvailable(f"{text[: found.start(2)]}{port}{text[found.end(2) :]}")
 
     def write_lost(self) -> NotAvailable:
-        """Return the error for a write that was accepted but certainly not executed.
+        """Return the error for an accepted write that was certainly not executed, as the leader changed.
 
-        It is not MOVED, because clients of Redis Cluster remember the slot in MOVED. The slot is not known
-        here, as several writes may share one error.
+        In cluster mode, the error is TRYAGAIN rather than MOVED. MOVED must name the right slot, because
+        clients store it, but one error object may answer writes to different slots.
         """
         if self._settings.redirects:
             return NotAvailable("TRYAGAIN leadership changed before the write was executed")

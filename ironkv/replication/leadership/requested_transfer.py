@@ -1,8 +1,9 @@
-"""Leadership transfer (Raft thesis, section 3.10): writes wait from the request until a leader is known.
+"""Carries out a leadership transfer (Raft thesis, section 3.10), and holds back writes while it lasts.
 
-The writes that were admitted before the request get `DRAIN_MS` to reach the log. Then the transfer begins
-without them, even while a script runs. Stepping down rejects all of them together, as after a lost election,
-so they continue at the next leader in their order. If the transfer fails, they continue here.
+From the request until a leader is known again, new writes wait. Writes that were accepted earlier get one
+second (`DRAIN_MS`) to reach the log. After that, the transfer begins without them, even if a script is still
+running. When this node steps down, it rejects all of these unlogged writes together, so that they can be
+retried at the next leader in their original order. If the transfer fails, they continue here.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Stall meter: measures for how much of the time this node's process stands still.
+"""Stall meter: measures for what fraction of the time this node's process is frozen.
 
 A process can stand still although it has work to do. For example, a hypervisor gives its CPU to another
 machine, its pages are swapped out, or it gets SIGSTOP. Each pause may be too short to cause an election, but
-if the node leads, every write waits for it. Another node would do better (`priority`).
+if the node leads, every write waits for it. Such a leader should hand over (`automatic_transfer`).
 
 The meter sets a timer and adds up how late it fires. That alone cannot tell a stalled node from a busy one,
 so the meter subtracts the time in which the process was running or waiting for a CPU. For one second:
@@ -40,9 +40,10 @@ STALLED_SHARE: Final = 0.3
 STEADY_SHARE: Final = 0.1
 """Share below which a node runs steadily enough to take over the leadership."""
 BUSY_SHARE: Final = 0.2
-"""Share of a core from which a node counts as busy, not as stalled.
+"""Fraction of a core from which a node counts as busy, and never as stalled.
 
-A quota that is enforced from outside, such as that of a virtual machine, looks like a stall from within.
+A CPU quota that is enforced from outside, as for a virtual machine, looks like a stall from within. Without
+this limit, a leader that merely uses up such a quota would hand over.
 """
 
 

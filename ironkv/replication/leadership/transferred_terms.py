@@ -1,11 +1,12 @@
-"""Transferred terms: the latest terms whose leaders have handed over, as opposed to being lost.
+"""Remembers which recent terms ended with a leadership transfer, rather than with the loss of their leader.
 
 A request that was in flight at two lost leaders is not sent to a third, because it may be what crashes them
-(`request_rules.retry_limit`). A leader that has handed over on purpose must not count against the request.
+(`request_rules.retry_limit`). A leader that has handed over on purpose must not count as lost.
 
-The successor tells the other nodes when it becomes a candidate. That is a round trip before it can lead, so
-they know of the transfer by the time they know the new leader. Raft's request for a vote says the same, but
-does not reach the members without a vote. A node that misses the message counts the leader as lost.
+The successor announces the transfer to all nodes when it becomes a candidate. That is one round trip before
+it can lead, so the nodes learn of the transfer before they learn of the new leader. The vote request carries
+the same information, but is not sent to non-voting members. A node that misses the announcement counts the
+old leader as lost.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Address book: the members of the cluster and their addresses.
+"""Address book: the members of the cluster, and their addresses for clients and for other nodes.
 
-The members come from the log. So do the addresses that were added or changed while the cluster ran. The other
-addresses come from the settings. A member's TLS port comes from the member itself (`members.member_health`).
+The list of members comes from the configurations in the Raft log. An address comes from the log too, if it
+was added or changed while the cluster ran, and otherwise from the settings. Each member reports its own TLS
+port (`members.member_health`). A *founder* is one of the nodes with which the cluster was first started.
 """
 
 from __future__ import annotations
@@ -76,9 +77,11 @@ class AddressBook:
     def set_members(
         self, rules: Configuration, applied: Configuration, source: AddressSource = AddressSource.LOG
     ) -> None:
-        """Take the members from `rules`, the newest configuration in the log, and from `applied`.
+        """Update the members and their addresses after a change of the Raft configuration.
 
-        A member that only `applied` has stays in `peers`, because it must still learn of its removal.
+        `rules` is the newest configuration in the log, which may be uncommitted, and `applied` is the last
+        applied one. The members are those of `rules`. A node that is only in `applied` is being removed. It
+        stays in `peers`, because it must still learn of its removal.
         """
         self.rules = rules
         self.applied = applied

@@ -1,4 +1,9 @@
-"""Feature level: the leader raises it as soon as all members support more (`state.tables.feature_level`)."""
+"""Feature level: turns on new commands and log formats once every member runs a version that supports them.
+
+The *feature level* is a number in the replicated state (`state.tables.feature_level`). Each node tells its
+peers the highest level that its version supports. The leader logs a higher level as soon as all members
+support it, for example at the end of a rolling upgrade.
+"""
 
 from __future__ import annotations
 
@@ -56,10 +61,11 @@ class FeatureLevel(ReplyReceiver):
             self.changed()
 
     def _raise(self) -> None:
-        """Log the highest level that all members support, unless the cluster has it.
+        """Log the highest level that all members support, if it is above the cluster's current level.
 
-        A new cluster does not wait for members that are away: they have no data that an older version could
-        misread.
+        A member that has not reported its level normally counts as running the oldest supported version. Only
+        a new cluster, which has never logged a write, ignores such members, so that it can start at the
+        newest level while a node is still missing.
         """
         group = self._group
         keyspace = group.keyspace

@@ -1,7 +1,9 @@
-"""Lineage: the id of this node's log, and the earlier clusters that it descends from (`storage.origins`).
+"""Lineage: the id of this cluster's log, and the earlier clusters from whose backups it was restored.
 
-Only the directories that a restore has written have the origins at first. Each node that knows them passes
-them on, because a node that has joined later may be the one that an uploader asks.
+These ancestors are the cluster's *origins* (`storage.origins`). Continuous backup needs them to recognize a
+restored cluster. At first, only the data directories that the restore has written contain the origins. But
+the backup may ask any node, including one that joined later. So each node that knows the origins sends them
+to its peers.
 """
 
 from __future__ import annotations

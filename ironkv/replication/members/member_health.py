@@ -1,14 +1,14 @@
-"""Member health: which members can serve clients, as this node sees it.
+"""Member health: tracks which members are ready to serve clients, as this node sees it.
 
-Clients of Redis Cluster and Sentinel send reads to the replicas that a node lists. A connection to a member
-does not show that the member would answer them. The kernel of a frozen process keeps the connection open, and
-a process accepts it while it still loads its state. Raft does not help either, because its followers never
-hear from each other.
+Clients of Redis Cluster and Sentinel send reads to the replicas that a node lists, so the list must not
+include a member that would not answer. An open connection to the member proves nothing: the kernel keeps it
+open for a frozen process, and a node accepts connections while it is still loading its data. Raft does not
+help either, because followers never hear from each other.
 
-So each node tells all others once a second that it runs, and whether it is ready. The message also has the
-node's TLS port, which neither the log nor the settings of other nodes contain.
+So once a second, each node sends all others a *beat*, which says whether it is ready. The beat also carries
+the node's TLS port, which the other nodes cannot learn from the log or from their settings.
 
-Only what clients are told depends on this. No election or commit does.
+The beats only affect what clients are told. Elections and commits do not depend on them.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from ironkv.replication.reads.startup_catch_up import StartupCatchUp
 
 BEAT_S: Final = 1.0
 SILENT_BEATS: Final = 4
-"""Beats of this node without one from a member, after which that member counts as failed.
+"""Number of this node's own beats without a beat from a member, after which that member counts as failed.
 
-Beats are counted instead of seconds, so that a pause of this node is not held against the others.
+Counting beats instead of seconds ensures that a pause of this node does not make the others look failed.
 """
 
 

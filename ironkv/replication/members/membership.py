@@ -1,9 +1,11 @@
-"""Membership changes: carries out operators' requests, on any node and one at a time.
+"""Membership changes: carries out RAFT ADD, PROMOTE, REMOVE and TRANSFER, one change at a time.
 
-A follower forwards the request to the leader, over their existing connection and by one hop at most. A
-request is done when the leader has applied the new configuration and the joint one is over
-(`raft.configuration`). If the connection breaks before the leader has replied, the follower checks its own
-state for the result. It first waits until this state is known to be current, because it may be older than the
+An operator can send these commands to any node. A follower forwards the request to the leader, and a
+forwarded request is never forwarded again. Changes use Raft's joint consensus (`raft.configuration`). A
+request succeeds when the leader has applied the final configuration.
+
+If the connection to the leader breaks before the reply, the follower looks for the result in its own
+configuration. It runs a ReadIndex round first, because its configuration might otherwise be older than the
 request.
 """
 
@@ -106,9 +108,10 @@ class Membership:
         self._number = random.SystemRandom().getrandbits(62)
 
     def request(self, arguments: list[bytes]) -> Reply | ReplyFuture:
-        """Carry out ADD id host port cluster_port [STANDBY], PROMOTE id, REMOVE id or TRANSFER [id].
+        """Run a RAFT subcommand, or forward it to the leader. Return OK, an error, or a future for them.
 
-        Return OK or an error, or a future for it.
+        `arguments` is one of `ADD id host port cluster_port [STANDBY]`, `PROMOTE id`, `REMOVE id` and
+        `TRANSFER [id]`.
         """
         future = ReplyFuture()
         at_once: list[Reply] = []
@@ -276,9 +279,10 @@ class Membership:
         return True
 
     def _hands_over(self, request: _PendingChange) -> bool:
-        """Return whether another node is about to lead, because this one is to be removed.
+        """If the request removes this leader, start a leadership transfer. Return whether one is in progress.
 
-        This node tries the transfer once. If no follower can take over, it removes itself as leader.
+        The next leader then carries out the removal. The transfer is tried only once. If no follower can take
+        over, this node carries out its own removal while it leads.
         """
         if request.arguments[0] != b"REMOVE" or not self._is_me(request.arguments[1]):
             return False

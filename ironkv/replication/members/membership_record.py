@@ -1,13 +1,13 @@
-"""Membership record: a file next to the data directory, in case that directory is lost.
+"""Membership record: a list of the cluster's members that survives the loss of the data directory.
 
-DIR.members/record   JSON: name of the cluster and its members. It exists while the cluster has members that
-                     this node's settings do not name.
+A node that starts with an empty data directory founds a new cluster with the nodes in its settings. That
+would be wrong if the cluster already exists, and its data is on members that were added later and are not in
+these settings. The record tells such a node to wait for those members instead
+(docs/decisions/0007-members.md).
 
-A node with an empty directory founds a cluster with the nodes in its settings. That would be wrong if the
-cluster already exists and its data is on members that were added later. The record survives the loss of the
-data directory, and tells the node to wait for those members instead (docs/decisions/0007-members.md).
-
-The record has a directory of its own, because a service may not write to the parent of its data directory.
+For the data directory DIR, the record is the JSON file `DIR.members/record`, with the name of the cluster and
+the ids of its members. It only exists while the cluster has members that this node's settings do not name.
+The file has a directory of its own, because a service may lack permission to create files next to DIR.
 """
 
 from __future__ import annotations
@@ -52,9 +52,10 @@ class MembershipRecord:
             )
 
     def update(self, configuration: Configuration, *, recovering: bool = False) -> None:
-        """Record the members that the log names. Remove the record if the settings name all of them.
+        """Write the members of `configuration` to the file, or delete the file if the settings name them all.
 
-        A recovering node keeps the record, because it receives the oldest configurations first.
+        Pass `recovering` while the node is catching up after losing its data. The file is then not deleted,
+        because the node receives the oldest configurations first, which do not have the later members yet.
         """
         if not configuration.cluster_id:  # the log has named no members yet
             return

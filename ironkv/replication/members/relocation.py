@@ -1,11 +1,13 @@
-"""Relocation: lets a cluster continue after most or all of its addresses have changed.
+"""Relocation: lets a cluster continue after most or all of its nodes have moved to new addresses.
 
-The addresses are in the log, and only a leader can change the log. But nodes that dial the old addresses
-never elect one. So after `ironkv relocate`, a node dials only the addresses of its settings. The next leader
-logs these as an ordinary configuration with the same members, and from then on the log decides again.
+The members' addresses are stored in the Raft log, and only a leader can change the log. But nodes that keep
+connecting to the old addresses never elect a leader. So the operator runs `ironkv relocate` on each node,
+after which the node uses only the addresses in its settings. The next leader logs these addresses as an
+ordinary configuration with the same members. From then on, the addresses in the log apply again.
 
-Raft knows nodes only by their ids, so no choice of addresses can break its rules. That needs each id to run
-only once, which is what the operator has declared (docs/decisions/0071-copies.md).
+Raft identifies nodes only by their ids, so changing addresses is safe as long as no id runs twice. By running
+the command, the operator declares that the nodes at the old addresses are gone
+(docs/decisions/0071-copies.md).
 """
 
 from __future__ import annotations
@@ -52,9 +54,9 @@ class RelocationEnv(Protocol):
 
 
 class Relocation:
-    """Decision whether the log or the settings have the right addresses.
+    """Decides whether this node takes its peers' addresses from the log or from the settings.
 
-    The constructor raises FatalError.
+    The constructor reads the file that `ironkv relocate` has left, and raises FatalError if that fails.
     """
 
     def __init__(self, env: RelocationEnv, me: str, book: AddressBook, directory: Path) -> None:
@@ -84,11 +86,15 @@ class Relocation:
         return AddressSource.LOG
 
     def may_have_moved(self, peer: str) -> bool:
-        """Return whether this node may have an old address of a peer, and must reply where that peer calls.
+        """Return whether this node may only know an outdated address of `peer`.
 
-        A node that began empty, or was down during a move, learns the new address only from entries, which
-        the leader sends only after a reply. But a leader that this node has dialled before gets no such
-        replies: if nobody can dial it any more, it must step down, because no request can be forwarded to it.
+        If so, and the peer cannot be reached, this node replies on the connection that the peer has opened.
+        That is needed if this node started empty, or was down during a move. It can only learn the new
+        address from log entries, and the leader only sends those after a reply.
+
+        A node that has caught up returns False for a leader that it has reached before. If such a leader no
+        longer accepts connections, no request can be forwarded to it. It must then get no replies, so that it
+        steps down.
         """
         core = self._env.driver.core
         return core.recovering or (peer == core.leader and peer not in self._env.links.ever_dialled)
@@ -109,10 +115,11 @@ class Relocation:
             env.scheduler.guard(env.members_changed)
 
     def _knows_newest_members(self) -> bool:
-        """Return whether this node has all changes from before the move, applied and on its disk.
+        """Return whether this node has applied and stored all membership changes from before the move.
 
-        The old nodes have stopped, so any leader was elected after the move. An entry of its term comes after
-        all those changes.
+        That is certain once the node has applied an entry of the current leader's term. The nodes at the old
+        addresses have stopped, so this leader was elected after the move, and its entries follow all earlier
+        changes.
         """
         driver = self._env.driver
         core = driver.core
@@ -121,10 +128,11 @@ class Relocation:
         return has_caught_up and applied == core.configuration and index <= core.durable_index
 
     def _is_outdated(self, members: Configuration, record: RelocationRecord) -> bool:
-        """Return whether a configuration has addresses from before the move.
+        """Return whether the configuration `members` still has an address from before the move.
 
-        Not every difference from the settings counts. If this node starts late, another member may have moved
-        again, and the log is right about that one.
+        An address that merely differs from the settings is not enough. If this node starts late, another
+        member may have moved a second time, and the log is then right. So another member's address only
+        counts if `ironkv relocate` has recorded it as old.
         """
         return any(
             node == self._me or (node, where) in record.old

@@ -1,23 +1,25 @@
-"""Backlog: decides whether publishers wait for a node that is behind, or that node misses their messages.
+"""Backlog: decides whether PUBLISH waits for a node that is behind, or that node misses the messages.
 
-Nobody sends a published message again. So publishers wait while a link has a backlog
-(`features.pubsub.throttle`), and a burst arrives whole. But there are two nodes that they stop waiting for:
+A node sends each pub/sub message to all other nodes, and never sends it again. A *link*, the connection to
+one node, has a *backlog* while 2 MiB of these messages are unsent. Publishers then wait
+(`features.pubsub.throttle`), so that no message of a burst is lost. But they stop waiting for two kinds of
+nodes:
 
-- A node that has stalled. The connection of a frozen process stays open while nothing is read from it.
-- A node whose link is slower than those of the majority. If one of three nodes has a link of 4 Mbit/s, all
-  subscribers of the cluster would otherwise get only 0.5 MB/s. Such a link has an allowance of `DELAY_MAX_S`
-  for delaying the publishers, which is a token bucket that refills while the link is idle. Only the time
-  counts in which a majority has nothing left to receive, so equally slow links are always waited for.
+- A node that has stalled, so that its backlog has not shrunk for 3 s.
+- A node whose link is slower than those of the majority. If one of three nodes had a link of 4 Mbit/s, all
+  subscribers of the cluster would otherwise get only 0.5 MB/s. Each link may delay the publishers for 3 s.
+  This *allowance* is a token bucket that refills while the link is idle. It is only used up while a majority
+  of the nodes has received everything, so publishers always wait for links that are equally slow.
 
 The messages for such a node are dropped until its link has caught up. The node then notices the gap, and
-closes its subscribers (`features.pubsub.exchange`).
+disconnects its subscribers (`features.pubsub.exchange`).
 
-A node that has all the subscribers reads more slowly than the others, although it is just as fast. The
-messages then wait in that node's kernel, which closes the TCP receive window. Behind a slow link, the window
-stays open. So a delay with a closed window does not use up the allowance.
+A node that is merely busy with many subscribers must not be mistaken for a slow link. Its TCP receive window
+closes, whereas the window stays open behind a slow link. So a delay with a closed window does not use up the
+allowance.
 
-Publishers never wait for Raft's own messages on the same link. While a follower catches up over a slow
-network, megabytes of entries are unsent for minutes.
+Unsent Raft messages on the same link never count as a backlog. A follower that catches up over a slow network
+may have megabytes of these for minutes.
 """
 
 from __future__ import annotations
@@ -48,10 +50,11 @@ STEP_MAX_S: Final = 0.1
 def must_publishers_wait(
     backlogs: Collection[LinkBacklog], peers: int, learners: Collection[LinkBacklog] = ()
 ) -> bool:
-    """Check the links to the connected nodes, and return whether publishers must wait for one of them.
+    """Update the state of all links, and return whether publishers must wait for any of them.
 
-    `peers` is the number of other nodes that count toward a majority, including those that are down, and
-    `backlogs` has the links to them. As with commits, the `learners` do not count, which includes standbys.
+    `peers` is the number of other voters, including those that are down, and `backlogs` has the links to the
+    connected ones. `learners` has the links to non-voting members. Publishers wait for these links too, but
+    as with commits, they do not count toward the majority.
     """
     keeping_up = 1 + sum(backlog.keeps_up() for backlog in backlogs)  # this node has all messages
     majority_keeps_up = 2 * keeping_up > 1 + peers
@@ -92,20 +95,22 @@ class LinkBacklog:
         return True
 
     def keeps_up(self) -> bool:
-        """Return whether the link could carry more messages, and is not one that was left behind.
+        """Return whether the link has sent nearly all messages, and still has at least half of its allowance.
 
-        The kernel's send buffer counts, too. When two links share a saturated network card, one of them may
-        be a few megabytes ahead. It would look idle, and the other link would be blamed for the delay.
+        Bytes in the kernel's send buffer count as unsent. When two links share a saturated network card, one
+        of them may have handed a few megabytes more to the kernel. That link would otherwise look idle, and
+        the other link would be blamed for the delay.
         """
         self._measure()
         is_idle = self._published + in_send_buffer(self._transport) < CAUGHT_UP_BYTES
         return is_idle and not self._was_left_behind
 
     def holds_up_publishers(self, majority_keeps_up: bool) -> bool:
-        """Return whether there is a backlog for which publishers must wait. Otherwise, begin to drop.
+        """Return whether publishers must wait for this link. After too long, start dropping messages.
 
-        Only these calls count the time, because the event loop can send between two of them. It cannot
-        between the writes of one turn, however long these take.
+        Waiting time is only counted by these calls, because the event loop has had a chance to send between
+        two of them. Counting it in `write` would blame the link for a long iteration of this node's own event
+        loop.
         """
         now_s = clock.boot_s()
         step_s = min(now_s - self._asked_s, STEP_MAX_S)

@@ -12,15 +12,19 @@ from ironkv.system import tls
 def check_certificate(
     certificate: Any, name: str, hosts: Iterable[tuple[str, str]], *, proves_secret: bool = False
 ) -> None:
-    """Raise WireError unless the certificate is for the node's id or for its host.
+    """Raise WireError unless a peer's TLS certificate is valid for the node id `name` that it claims.
 
-    `hosts` has (id, host) of the known nodes. Nodes of different shards may have the same id.
+    `certificate` comes from `getpeercert`, and `hosts` has (id, host) for each known node. An id can occur
+    more than once, because nodes of different shards may share it. If `name` is known, the certificate must
+    be issued for that id or for one of its hosts.
 
-    A node that is not known yet, such as a new member, is accepted in two cases. Its certificate may be a
-    wildcard for the hosts of known nodes; that gives it no new right, because it could already pass for one
-    of those. Or its certificate may be for its id. That alone proves nothing, because any client with a
-    certificate could choose its own name as an id. So the node must then also prove the secret, or its
-    certificate must name a known host.
+    A node that is not known yet, such as a new member, is accepted in two cases:
+
+    - The certificate is issued for the id, and either the peer also proves the cluster secret
+      (`proves_secret`), or the certificate also covers a known host. The id alone proves nothing, because any
+      client with a certificate could claim that certificate's name as its id.
+    - The certificate is a wildcard that covers a known host. That grants no new right, because its owner
+      could already pose as that known node.
     """
     certificate = certificate or {}
     nodes = list(hosts)

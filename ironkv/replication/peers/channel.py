@@ -1,9 +1,11 @@
-"""Channel: carries forwarded requests, their replies and the other `messages` on the links between nodes.
+"""Channel: carries messages between nodes that are not part of Raft, such as forwarded requests and replies.
 
-All messages of a loop turn to one node share a frame. Large messages are cut into pieces, so that Raft's
-messages can go in between. Messages that a link cannot take yet wait here. This queue needs no limit of its
-own: it holds at most the clients' requests, and the replies that the leader may send before their clients
-have read earlier ones.
+The messages (`peers.messages`) share a connection with Raft, on which data travels in *frames*. All messages
+to one node from one iteration of the event loop are sent in one frame. A large message is cut into
+*fragments*, so that Raft's heartbeats can go in between.
+
+If too much is already waiting on the connection, the frames are queued here. That queue needs no limit of its
+own, because backpressure on the clients already bounds their requests and replies.
 """
 
 from __future__ import annotations
@@ -52,10 +54,11 @@ class Channel:
     def on(
         self, kinds: Iterable[int], handler: Callable[[str, Message], None], *, while_loading: bool = False
     ) -> None:
-        """Call `handler` with the sender and each message of these kinds. Others are ignored.
+        """Register `handler` for these kinds of messages. It is called with the sender's id and the message.
 
-        It raises TypeError, ValueError or IndexError for a malformed message. Only with `while_loading` is it
-        also called while the node loads its state.
+        Messages of a kind without a handler are ignored. The handler must raise TypeError, ValueError or
+        IndexError for a malformed message, which closes the connection. While this node is loading its data,
+        the handler is only called if `while_loading` is true.
         """
         for kind in kinds:
             assert kind not in self._handlers, f"two messages have the number {kind}"
@@ -64,9 +67,10 @@ class Channel:
                 self._while_loading.add(kind)
 
     def send(self, peer: str, message: Message) -> None:
-        """Send a message at the end of this loop turn. All messages to one node stay in order.
+        """Queue a message for `peer`, to be sent at the end of this iteration of the event loop.
 
-        After an exception, such as a MemoryError, no part of the message is sent.
+        All messages to one node stay in order. If this raises an exception, such as MemoryError, no part of
+        the message is sent.
         """
         data = pack(message)
         outgoing = self.outgoing.get(peer)
@@ -103,9 +107,10 @@ class Channel:
                 del self.frames[peer]
 
     def arrived(self, peer: str, frame: wire.Forwarded | wire.Fragment, *, is_wanted: bool = True) -> None:
-        """Handle a frame from a peer. Raises WireError.
+        """Pass the messages in a frame to their handlers, or store a fragment until its message is complete.
 
-        A fragment that is not wanted drops its whole message: the rest alone could pass for another one.
+        If `is_wanted` is false for any fragment, its whole message is dropped, because the remaining
+        fragments could be mistaken for another message. Raises WireError for malformed data.
         """
         if isinstance(frame, wire.Forwarded):
             messages = frame.messages
@@ -140,8 +145,9 @@ class Channel:
     def _check_position(self, peer: str, fragment: wire.Fragment) -> None:
         """Raise FragmentsLost unless a fragment begins a message, or continues the current one.
 
-        Two nodes have two connections. If one of them breaks, either side drops the fragments that it has of
-        a message, while the other connection still delivers.
+        Fragments can go missing although TCP loses nothing. Two nodes have one connection for each direction.
+        If either breaks, a node drops the fragments that it has collected, while the other connection may
+        still deliver the rest of that message.
         """
         number, offset = fragment.position
         if fragment.position != self._expected.get(peer):

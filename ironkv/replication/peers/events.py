@@ -1,4 +1,4 @@
-"""Link events: what connections with peers report. The methods do nothing until they are overridden."""
+"""Callbacks through which the connections between nodes report what happens. By default, they do nothing."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ class LinkEvents:
         """Handle a connection to or from a live peer that has carried no data. A disconnect follows."""
 
     def on_incarnation(self, peer: str, incarnation: int) -> None:
-        """Handle a new incarnation of a peer.
+        """Handle the random id of a peer's data directory, when it is first seen or has changed.
 
-        No message of an older one follows, and none of this one came before.
+        A change means that the peer has lost its disk. All later messages of the peer come from this
+        incarnation, and no earlier message did.
         """
 
     def on_raft_messages(self, peer: str, frame: wire.RaftMessages) -> None:
@@ -44,7 +45,8 @@ class LinkEvents:
         """Handle the result of a membership command that this node passed on."""
 
     def on_forwarded(self, peer: str, frame: wire.Forwarded | wire.Fragment) -> None:
-        """Handle forwarded requests or replies.
+        """Handle forwarded requests or replies, or other messages of `peers.channel`.
 
-        They are in order on each connection. None follows once a newer connection has carried some.
+        The frames of one connection arrive in order. Once a peer has sent such a frame on a newer connection,
+        frames on its older connections are dropped.
         """

@@ -1,22 +1,23 @@
-"""Links between nodes: each node dials every other node, and sends on the connection that it dialled.
+"""Links: the TCP connections between the nodes of a cluster.
 
-A second connection to each peer carries only probes (`replication.peers.probes`). An answer there does not
-prove that the first connection works: a wrong MTU drops only large packets, and a firewall or a sidecar proxy
-may forget a single connection. So both connections are probed once a second. If the first one stays silent
-while another connection with that peer works, it is a *dead link*, which is reported and replaced
-(`Links._check_links`).
+Each node *dials* (connects to) every other node, and sends its messages on the connection that it has
+dialled. A connection begins with a handshake, in which each side sends a *hello* with its identity. Raft
+repeats lost messages, so nothing is queued for an unreachable peer, and little for a peer that does not read.
 
-Lost, delayed or repeated messages do no harm, because Raft repeats them. So nothing is queued for an
-unreachable peer, and little for one that does not read.
+**Probes.** A second connection to each peer carries only *probes*, small frames that the peer answers to show
+that it is alive (`peers.probes`). An answer there does not prove that the data connection works: a wrong MTU
+drops only large packets, and a firewall may forget a single connection. So both connections are probed once a
+second. If the data connection stays silent while another connection with that peer works, it is a *dead
+link*, which is reported and replaced.
 
-Only one kind of late message does harm: one that a node sent before it lost its data directory, if it arrives
-after the node has restarted with an empty one. The node has forgotten that message. So each data directory
-has a random number, its incarnation (`incarnation`), which is part of hello. Once a peer has shown a new
-incarnation, all its older connections are ignored.
+**Incarnations.** Late Raft messages are harmless, with one exception: a message that a node sent before it
+lost its disk, and that arrives after the node has restarted empty. The node no longer knows what it promised
+in that message. So each data directory has a random id, its *incarnation*, which is part of the hello. Once a
+peer shows a new incarnation, its older connections are ignored.
 
-Nobody repeats forwarded requests and their replies, so both nodes must learn of a loss before anything else
-arrives. The two sides notice a broken connection at different times, even seconds apart. So the receiver also
-reports a loss when the peer begins to send on a new connection (`Links.on_first_message`).
+**Forwarded requests** and their replies are not repeated automatically. So both nodes must learn of a broken
+connection before any later message arrives, although they may notice the break seconds apart. The receiver
+therefore also reports a break when the peer begins to send on a new connection.
 """
 
 from __future__ import annotations
@@ -79,12 +80,12 @@ LARGE_PROBE_FRAMES: Final = 1_000
 RETRY_FIRST_S: Final = 0.05
 RETRY_MAX_S: Final = 0.5
 STALE_INCARNATION_S: Final = 10.0
-"""Seconds for which a peer's stale incarnation is rejected.
+"""Seconds for which a peer's old incarnation is rejected after the peer has shown a new one.
 
-This is longer than a connection of the dead process can remain unread after its successor has connected. It
-is not forever, in case this node met the two in the wrong order. But it lasts for as long as the successor
-answers at the peer's address. Otherwise a replaced machine that boots again would keep displacing its
-successor.
+This is long enough to reject any connection of the dead process that is still waiting to be read. The ban
+expires in case this node met the two incarnations in the wrong order. However, the ban does not expire while
+this node is connected to the new incarnation. Otherwise a replaced machine that boots again would keep
+displacing its replacement.
 """
 QUEUED_MAX: Final = 64 << 20
 """Maximum bytes waiting for a peer. Beyond that, messages are dropped."""
@@ -93,9 +94,9 @@ FORWARDED_QUEUED_MAX: Final = 4 << 20
 PUBLISHED_FRAME: Final = 1 << 20
 """Approximate bytes of published messages in one frame. A longer message has a frame to itself."""
 FIRST_CONNECT_S: Final = 1.0
-"""Maximum seconds for which publishers wait for the links of a node that has just started.
+"""Maximum seconds after the start of a node for which publishers wait until it has reached its peers.
 
-Scripts may publish, so they wait, too. A frozen peer or a slow name server must not hold them for long.
+Scripts wait too, because they may publish. So a frozen peer or a slow name server must not cause a long wait.
 """
 LOG_MISSED_S: Final = 5.0
 
@@ -145,11 +146,14 @@ class Links:
         allow_insecure: bool = False,
         feature_level: int = OLDEST_PEER,
     ) -> None:
-        """Prepare the links.
+        """Prepare the links, without listening or connecting yet.
 
-        `leads` returns the term that this node leads, or 0, for probes and their answers. `feature_level` is
-        the highest that this node supports. `replies_to_caller` returns whether a peer that cannot be dialled
-        gets its messages on the connection that it has made.
+        - `peers` maps the ids of the other nodes to (host, port), and `frame_max` is the largest frame in
+          bytes.
+        - `leads` returns the term that this node leads, or 0. Probes and their answers carry that number.
+        - `replies_to_caller` returns whether a peer that cannot be dialled may get its messages on the
+          connection that it has opened itself.
+        - `feature_level` is the highest version of the log's formats and commands that this node supports.
         """
         self.events = events
         self.cluster = cluster
@@ -177,8 +181,7 @@ class Links:
         self.feature_levels: dict[str, int] = {}
         """Highest feature level that each peer supports, according to its last hello."""
         self.allow_insecure = allow_insecure
-        """Whether to accept peers without a secret or with another one, so that a running cluster can get
-        one."""
+        """Whether to accept peers with no secret or a wrong one, so that a running cluster can adopt one."""
         self.dialling_tls: ssl.SSLContext | None = None
         """TLS context for dialled connections. Accepted ones use that of the port."""
         self.failures = FailureLog()
@@ -197,10 +200,10 @@ class Links:
         self.suspects: set[str] = set()
         """Peers to which a link was dead, and which have not answered a large probe since."""
         self._inbound: dict[str, _AcceptedLink] = {}
-        """Identified nodes that this node does not dial.
+        """Connections from nodes that have identified themselves, but that this node does not dial.
 
-        They are members that this node's log does not name yet, or removed nodes that do not know it (Raft
-        §6).
+        These are new members that this node's log does not name yet, or removed nodes that have not learned
+        of their removal (Raft §6).
         """
         self._accepted: set[_AcceptedLink] = set()
         self._unidentified: dict[PeerLink, None] = {}
@@ -262,7 +265,7 @@ class Links:
         for link in self._accepted:
             if link.peer in self.peers and link.peer not in peers:
                 # The peer may still be the leader, because an old snapshot may not name it. So treat its next
-                # message as its first (`visited`), which lets this node reply on that connection.
+                # message as its first (`on_first_message`), so that this node can reply there.
                 link.has_carried = False
         self.peers = dict(peers)
         self.founders = founders
@@ -330,9 +333,10 @@ class Links:
                 self._check_links()
 
     def _check_links(self) -> None:
-        """Replace the connections that have stopped answering, and probe the others again.
+        """Close the connections that have stopped answering, to redial them, and probe the others.
 
-        A peer without a connection for data is not probed, because its answers would keep a leader in office.
+        This runs once a second. A peer without a data connection is not probed, because its answers would
+        keep a leader in office that cannot replicate to it.
         """
         for peer, link in self._dialled.items():
             probing = self._probing.get(peer)
@@ -360,10 +364,12 @@ class Links:
             accepted.has_received = False
 
     def send(self, messages: Iterable[Message], cluster_ms: float) -> None:
-        """Send each message to its `to`. Messages for unreachable peers are dropped.
+        """Send each Raft message to the peer in its field `to`, or drop it if that peer is unreachable.
 
-        So are messages for whose frame there is not enough memory. Raft sends them again, and a leader that
-        is nearly full must not exit because a follower needs megabytes of entries at once.
+        `cluster_ms` is the leader's time, which travels with the messages, or 0 on a follower.
+
+        Messages are also dropped if there is not enough memory to encode them. Raft sends them again later. A
+        leader that is low on memory must not exit just because a follower needs megabytes of entries.
         """
         by_peer: dict[str, list[Message]] = {}
         for message in messages:
@@ -404,9 +410,10 @@ class Links:
         return next((link for link in self._accepted if link.number == number), None)
 
     def forward(self, peer: str, frame: bytes) -> bool:
-        """Send a forwarded frame.
+        """Send a frame of `peers.channel`. Return False, without sending, if the caller must try again later.
 
-        Return False if too much waits for the peer, which would delay Raft messages.
+        That is the case if the peer is not connected, or if so much is unsent that more would delay Raft's
+        messages.
         """
         link = self._dialled.get(peer) or self._inbound.get(peer)
         if link is None or link.transport.get_write_buffer_size() > FORWARDED_QUEUED_MAX:
@@ -415,10 +422,11 @@ class Links:
         return True
 
     def publish(self, published: wire.Published) -> None:
-        """Send messages that clients have published to every peer, in order.
+        """Send pub/sub messages of this node's clients to every peer, in order.
 
-        A peer that cannot be reached, has stalled or is too slow misses them. If there are no messages, only
-        their count so far is sent. The caller must limit what it sends by `has_backlog`.
+        A peer that is unreachable, stalled or too slow misses the messages. Each frame carries the number of
+        messages published before it, so that the peer notices a gap. With an empty list, only that number is
+        sent. The caller must stop publishing while `has_backlog` returns True.
         """
         messages, origin, before = published
         for some in _of_size(messages, PUBLISHED_FRAME) if messages else [messages]:
@@ -436,9 +444,10 @@ class Links:
         return must_publishers_wait(backlogs, len(voters), learners) or self._is_connecting()
 
     def _is_connecting(self) -> bool:
-        """Return whether this node has just started, and has neither reached nor failed to reach a peer.
+        """Return whether this node has just started, and its first attempt to reach some peer is still open.
 
-        That peer would miss a message that is published now, and would disconnect all its subscribers.
+        Publishers wait in that time. Otherwise the peer would miss a message, and would disconnect all its
+        subscribers.
         """
         if clock.boot_s() >= self._first_connect_until:
             return False
@@ -462,10 +471,11 @@ class Links:
         return probing is not None and peer in self._dialled and probing.probe.check(clock.boot_s())
 
     def on_busy_heartbeat(self, link: PeerLink, term: int) -> None:
-        """Report a probe or an answer, unless it comes from a follower that is of no use to a leader.
+        """Report that a peer is alive, after it has sent a probe or an answer with this `term`.
 
-        A firewall may allow new connections in only one direction. The follower is alive then, but either
-        gets no entries or cannot acknowledge them. A leader that took it for busy would wait forever.
+        A follower normally sends the term 0. Its report is suppressed unless connections work in both
+        directions. A firewall may allow only one direction, and the follower then either gets no entries or
+        cannot acknowledge them. A leader that took such a follower for merely busy would wait for it forever.
         """
         if term or (link.dialled and self._sending_link(link.peer) is not None):
             self.events.on_busy_heartbeat(link.peer, term)
@@ -483,10 +493,11 @@ class Links:
         return peer in self._dialled or peer in self._inbound
 
     def has_dead_link(self) -> bool:
-        """Return whether a link of this node has recently carried no data, or may still lose large packets.
+        """Return whether this node has had a dead link in the last minute, or has an unrepaired one.
 
-        A follower sends little, so its links seem to work behind a wrong MTU. A peer that is down does not
-        count after a minute.
+        A link only counts as repaired once the peer has answered a probe that fills whole packets. A
+        follower's ordinary messages are small, so its links would seem to work even with a wrong MTU. If the
+        peer is down, only the last minute counts.
         """
         if not self.suspects.isdisjoint(self._dialled):
             return True
@@ -580,9 +591,10 @@ class Links:
         self.events.on_dead_link(peer)
 
     def _on_inbound_closed(self, link: _AcceptedLink) -> None:
-        """Report a dead link from a peer, which has given it up. The peer's own log names the link.
+        """Report a dead link if a connection from a peer had gone silent before it was closed or replaced.
 
-        Only the peer can tell such a link from its own long command, so this node never closes it.
+        This node never closes such a connection itself. The silence could also mean that the peer is running
+        a long command, and only the peer knows which it is.
         """
         if link.missed >= MISSED_IF_DEAD:
             self.events.on_dead_link(link.peer)
@@ -604,13 +616,14 @@ class Links:
         self._unidentified.pop(link, None)
 
     def on_first_message(self, link: _AcceptedLink) -> None:
-        """Handle a peer's first message on a connection.
+        """Handle the first message that a peer sends on a connection which it has dialled.
 
-        If this node does not dial the peer, it replies there.
+        If the peer has used an older connection before, report that connection as lost now, even if that was
+        reported already. For example, a follower notices a break first, reconnects, and repeats its question.
+        If the leader did not know of the break, it would write its answer into a dead connection, and the
+        follower would wait forever.
 
-        If the peer has sent on another connection before, the loss of that one is reported now, even for a
-        second time. For example, a follower notices the loss first, and asks the leader again. The leader
-        writes its answer into the dead connection, and the follower would wait for it forever.
+        If this node does not dial the peer, it uses this connection for its replies.
         """
         replaced = self._sending_link(link.peer)
         if replaced is not None and replaced.number < link.number:
@@ -634,10 +647,10 @@ class Links:
         return self._links_made
 
     def on_published_frame(self, link: PeerLink, published: wire.Published) -> None:
-        """Handle messages that a member's clients have published.
+        """Pass on pub/sub messages that a member has sent, unless they come on an outdated connection.
 
-        Once the peer has sent some on a newer connection, those on an older one are ignored: they would be
-        out of order.
+        Once the peer has sent pub/sub messages on a newer connection, any that still arrive on an older one
+        would be out of order.
         """
         if link.peer in self.peers and link.number >= self._published_on.get(link.peer, 0):
             self._published_on[link.peer] = link.number
@@ -653,8 +666,8 @@ class Links:
         self._unidentified.pop(link, None)
         if self._inbound.get(link.peer) is link:
             del self._inbound[link.peer]
-        # The loss of an older connection was reported in `visited`. Another report would drop requests that
-        # came on the new connection, and the peer would never learn of that.
+        # The loss of an older connection was reported in `on_first_message`. Another report would drop
+        # requests that came on the new connection, and the peer would never learn of that.
         if link.has_carried and link.number == self._newest_accepted.get(link.peer):
             self._on_inbound_closed(link)
             self.events.on_disconnect(link.peer)
@@ -692,10 +705,11 @@ def _of_size(
 
 
 def _notice_silence(sock: socket.socket) -> None:
-    """Make the kernel close a connection on which nothing is acknowledged.
+    """Make the kernel close a connection after `SILENT_S` seconds without any TCP acknowledgement.
 
-    A network failure closes no connection. TCP would retry for a quarter of an hour at growing intervals,
-    while a new connection would be established immediately.
+    By default, TCP keeps retransmitting through a network failure for about 15 minutes, at growing intervals.
+    When the network returns, the old connection may then stay idle for minutes, whereas a new one would work
+    immediately.
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if hasattr(socket, "TCP_USER_TIMEOUT"):
@@ -705,10 +719,11 @@ def _notice_silence(sock: socket.socket) -> None:
 
 
 class PeerLink(asyncio.Protocol):
-    """Connection that must begin with a hello, within a time limit.
+    """Base class of a connection with another node. It performs the handshake, and dispatches the frames.
 
-    Members and nodes of other shards have the same handshake. They differ only in `_check_member` or
-    `_check_shard`, which say which nodes may call, and in the nodes that `_check_tls` knows.
+    The other side must identify itself within `HELLO_S` seconds. It may be a member of this cluster or a node
+    of another shard. Both use the same handshake, but `_check_member` and `_check_shard` apply different
+    rules for who may connect.
     """
 
     transport: asyncio.Transport
@@ -908,7 +923,7 @@ class PeerLink(asyncio.Protocol):
         check_certificate(certificate, hello.node, self._hosts(shards), proves_secret=proves_secret)
 
     def _hosts(self, shards: OtherShards | None) -> Iterable[tuple[str, str]]:
-        """Return (id, host) of the nodes that the other side may be, as a member or as one of `shards`."""
+        """Return (id, host) of this cluster's nodes, or with `shards`, of the nodes of all shards."""
         return self.links.hosts.items() if shards is None else shards.hosts()
 
     def _check_sender(self, node: str, host: str) -> None:
@@ -1036,11 +1051,11 @@ class _Dialled(PeerLink):
         self.send_probe()
 
     def _check_member(self, hello: wire.Hello) -> None:
-        """Also require the known incarnation at an address that DNS has not confirmed.
+        """Check the hello as usual. If DNS has not confirmed the address, also require the known incarnation.
 
-        The address may belong to a node of a staging cluster by now, which has the same name, ids and secret.
-        A hello does not contain the id of the cluster, so that node would pass for the peer with a new data
-        directory.
+        While DNS is down, this node dials the last known address. That address may by now belong to a node of
+        a staging cluster with the same cluster name, node ids and secret. Nothing else in the hello tells the
+        two apart, so the stranger would be mistaken for the peer with a new data directory.
         """
         super()._check_member(hello)
         if self._is_address_stale and not self.links.has_met(self.wanted, hello.incarnation):
@@ -1106,10 +1121,11 @@ class _Probing(_Dialled):
 
 
 class _ToFounder(_Dialled):
-    """Connection to a former founder. Its only message carries the id of the cluster.
+    """Connection to a removed node that was one of the cluster's original members, or *founders*.
 
-    If the founder starts again with an empty directory and its old settings, it may know no other member.
-    Without this message, it could found a second cluster.
+    The only message tells that node the id of the cluster. If the node starts again with an empty directory
+    and its old settings, it may know none of the current members. Without this message, it could found a
+    second cluster.
     """
 
     def _ready(self) -> None:

@@ -1,9 +1,19 @@
-"""Messages of the channel between nodes (`replication.peers.channel`). Most belong to `features.forwarding`.
+"""The messages that nodes exchange outside of Raft, through `peers.channel`.
 
-A message is a list that begins with its kind. `remote` is a random number from the sender of the requests. It
-names a remote connection, and is practically unique for the life of the cluster. `serial` numbers the RUNs
-and RESUMEs of that connection. A `ticket` is [session, lane, number] and names a request group
-(`state.tables.sessions`). docs/internals/forwarding.md shows the messages of one request.
+A message is a list that begins with its kind. The table below is a reference: it gives each kind, the fields
+that follow, and their meaning. A name in parentheses is the module that explains the messages below it.
+
+Most messages let a follower forward its clients' requests to the leader (`features.forwarding`), and
+docs/internals/forwarding.md follows one such request. They use these terms:
+
+    remote          A random number that identifies one forwarded client. It is practically never reused.
+    request group   Consecutive requests of that client, which the follower sends together in one RUN.
+    serial          A counter for the RUN and RESUME messages of that client.
+    session         The replicated record of a follower's latest request groups and their replies. After a
+                    failover, it tells the follower which requests have run (`state.tables.sessions`).
+    ticket          [session, lane, number], which identifies a request group within its session.
+
+The messages are:
 
     to the leader
         RUN      remote, serial, flags, database, protocol, [user, name, address], [request, …], record
@@ -21,15 +31,15 @@ and RESUMEs of that connection. A `ticket` is [session, lane, number] and names 
         TICK     time_ms                Asks for an entry with this timestamp or a later one (`ticks`).
         OPEN     0                      Asks for a session.
         RESUME   remote, serial, ticket, user   Asks which requests of a request group have run.
-        OFFER    priority, applied, is_fit   Whether the sender would lead (`priority`).
+        OFFER    priority, applied, is_fit   Whether the sender would lead (`automatic_transfer`).
                  If not, its priority is 0. Version 0.6.0 sends no `is_fit`.
         FREE_MEMORY  applied, bytes, has_extra   What the sender's limit leaves, and whether a snapshot or
                  garbage holds a part of the rest (`features.memory.free_memory`).
         DISK_ALLOWANCE  applied, bytes   How much may be logged after that entry for now (`write_pacing`).
-        CHOSEN   term                   An operator has named the leader of this term (`priority`).
+        CHOSEN   term                   An operator has named the leader of this term (`automatic_transfer`).
     from the leader (`rollbacks`)
         ROLLED_BACK                     The receiver has lost entries that it had acknowledged.
-    from a sick leader (`priority`)
+    from a sick leader (`automatic_transfer`)
         OFFERS_WANTED                   Asks for an OFFER, whatever the receiver's priority is.
     between any two nodes (`barriers`)
         APPLY    number                 Asks for APPLIED once all that is committed now is applied.

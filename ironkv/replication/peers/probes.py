@@ -1,24 +1,25 @@
 """Liveness probes and busy heartbeats: distinguish a busy peer from a dead one.
 
-A heavy command can block a node's event loop for seconds. Such a node is healthy, and an election would only
-do harm. Two signs show that it is alive, on a connection that carries nothing else.
+A heavy command can block a node's event loop for seconds, so that it sends no Raft heartbeats. Such a node is
+healthy, and an election would only do harm. There are two signs that it is still alive. Both use a separate
+connection that carries nothing else.
 
-Busy heartbeat  The loop's thread uses CPU time but does not return to the loop. Then a signal handler
-                in that thread sends the reply that an idle node would send (`CpuTimer`).
-Kernel          A single call in C can block Python's signal handlers too. But the kernel acknowledges
-                received data as long as the process lives. So a silent peer gets a probe:
+**Busy heartbeats.** While the event loop's thread keeps using CPU time, a timer signal interrupts it
+(`CpuTimer`). The signal handler sends the peers a small message, the *busy heartbeat*.
 
-    answered                       its loop runs, and it reports which term it leads
-    acknowledged, not answered     it is busy; after `BUSY_LIMIT_S` its loop counts as dead
-    not acknowledged               its machine or the network has failed
-    the connection was closed      the process has exited or crashed
+**TCP acknowledgements.** One long call into C blocks Python's signal handlers too. But the kernel
+acknowledges received data as long as the process exists. So a silent peer is sent a small message, a *probe*:
 
-A suspended process (SIGSTOP) looks busy. A suspended machine does not, because its kernel is suspended too.
+    the probe is answered            The peer's event loop runs. The answer says which term it leads.
+    acknowledged, but not answered   The peer is busy. After `BUSY_LIMIT_S`, it counts as dead.
+    not acknowledged                 Its machine or the network has failed.
+    the connection is closed         Its process has exited or crashed.
 
-A leader that is alive does not necessarily make progress, and a stuck one must be replaced. So a leader sends
-busy heartbeats only for a few seconds. The exception is a write, because any other leader would have to apply
-the same write (`node.busy_signal`). If only its kernel responds, the followers wait for at most
-`LEADER_LIMIT_S`.
+A process under SIGSTOP looks busy. A suspended machine does not, because its kernel is suspended too.
+
+A leader that is alive may still be stuck, and must then be replaced. So a leader only sends busy heartbeats
+for a few seconds, unless it is applying a write, which any other leader would have to apply too
+(`node.busy_signal`). If only the leader's kernel responds, the followers wait for at most `LEADER_LIMIT_S`.
 """
 
 from __future__ import annotations
@@ -35,10 +36,10 @@ from ironkv.system.hangup import unacknowledged
 BUSY_LIMIT_S: Final = 5.0
 """Maximum seconds for which a peer that does not answer probes still counts as busy."""
 LEADER_LIMIT_S: Final = 2.6
-"""Seconds after which followers give up a leader of which only the kernel still responds.
+"""Seconds after which followers give up on a leader that only acknowledges probes at the TCP level.
 
-With this value, a call into C that takes 2 s causes no election, and with the default election timeout
-another node leads within 4 s.
+With this value, a call into C that takes 2 s causes no election. With the default election timeout, a frozen
+leader is still replaced within 4 s.
 """
 ANSWER_S: Final = 0.025
 """Seconds that an idle peer may need to answer."""
@@ -49,11 +50,11 @@ BUSY_CPU_S: Final = 0.1
 
 
 class CpuTimer:
-    """Calls `busy` in the main thread about each time that thread has used `BUSY_CPU_S` of CPU time.
+    """Calls `busy` from a signal handler each time the main thread has used about `BUSY_CPU_S` of CPU time.
 
-    The handler interrupts that thread anywhere between two bytecode instructions. So `busy` must not change
-    anything that other code relies on. It gets the interrupted frame, and the seconds of CPU time that the
-    thread has used since the last signal.
+    The handler can interrupt the main thread between any two bytecode instructions. So `busy` must not change
+    anything that the interrupted code relies on. Its arguments are the interrupted stack frame, and the
+    seconds of CPU time that the thread has used since the last signal.
     """
 
     def __init__(self, busy: Callable[[FrameType | None, float], None]) -> None:

@@ -1,19 +1,19 @@
-"""Cluster secret: two nodes prove to each other that they know it, without sending it.
+"""Cluster secret: two nodes prove to each other that they know the shared secret, without sending it.
 
-    dialler → acceptor   hello, with a random number that was never used before
-    acceptor → dialler   hello, with a random number of its own
-    dialler → acceptor   proof: an HMAC of both hellos, keyed with the secret
-    acceptor → dialler   proof in the other role
+The *dialler* is the node that opens the connection, and the *acceptor* is the other one:
 
-During a rotation a node has two secrets. It sends a proof for each, and one that matches is enough.
+    dialler → acceptor   hello, with a fresh random nonce
+    acceptor → dialler   hello, with a nonce of its own
+    dialler → acceptor   proof: an HMAC of both hellos and the sender's role, keyed with the secret
+    acceptor → dialler   proof for the other role
 
-Both proofs cover both numbers, so a proof cannot be replayed. They also cover the roles, so a proof cannot be
-sent back to its author. All later frames are neither encrypted nor signed. Use TLS on a network that others
-can write to.
+A proof covers both nonces, so it cannot be replayed. It covers the role, so it cannot be reflected back to
+its author. While the secret is being rotated, a node has two secrets. It sends a proof for each, and one
+match is enough.
 
-With TLS, the proofs also cover the TLS session (channel binding). Otherwise an attacker with an accepted
-certificate could pass the four messages between two nodes, each in a TLS session of its own, and then use a
-connection without knowing the secret.
+Later messages are neither encrypted nor signed, so use TLS on an untrusted network. With TLS, the proofs also
+cover the TLS session (channel binding). Otherwise an attacker with an accepted certificate could relay the
+handshake between two nodes through two TLS sessions, and then use the connections without knowing the secret.
 """
 
 from __future__ import annotations
@@ -43,21 +43,18 @@ class Sides(TypedDict):
 
 
 def nonce(secret: bytes) -> bytes:
-    """Return a random number for a hello.
-
-    It is empty without a secret, which tells this to the other side.
-    """
+    """Return a fresh nonce for a hello. Without a secret, return an empty one, which tells the peer so."""
     return secrets.token_bytes(NONCE_SIZE) if secret else b""
 
 
 def channel_binding(session: ssl.SSLObject | ssl.SSLSocket | None) -> bytes:
-    """Return bytes that only the two ends of this TLS session have in common.
+    """Return bytes that identify this TLS session, and that are the same at both of its ends.
 
-    They are empty without TLS. Raises WireError.
+    The result is empty without TLS. Raises WireError if the session offers no channel binding.
 
-    The bytes are the Finished message of the handshake (`tls-unique`), a MAC of the whole handshake with both
-    certificates. RFC 9266 prefers an exporter for TLS 1.3, which Python's `ssl` does not offer. The known
-    attack on `tls-unique` needs both nodes to resume a session, and a node that dials never does.
+    The bytes are the handshake's Finished message (`tls-unique`), a MAC over the whole handshake with both
+    certificates. RFC 9266 prefers a keying material exporter for TLS 1.3, but Python's `ssl` has none. The
+    known attack on `tls-unique` needs both nodes to resume a session, and a dialling node never does that.
     """
     if session is None:
         return b""

@@ -1,30 +1,37 @@
-"""Wire format: frames between nodes.
+"""Wire format: encodes and decodes the frames that nodes send to each other.
 
-    frame = length u32 | crc32 u32 | body          (big-endian; the crc covers the body)
-    body  = msgpack([kind, …])
-            [0, version, cluster, node, incarnation, nonce, feature_level]
-                                                   hello: the first frame in both directions; `incarnation` is
-                                                   that of the sender's data directory, `nonce` a
-                                                   random number for this connection (peers.secret) or b"",
-                                                   `feature_level` the highest that the sender supports
-            [1, wall_ms, cluster_ms, cluster_id, [message, …]]
-                                                   Raft messages; cluster_ms is 0 unless sent by the leader,
-                                                   `cluster_id` is 0 until the sender knows it
-            [2, term]                              busy heartbeat: the term that the sender leads, or 0; the
-                                                   accepting side answers it with its own (peers.probes)
-            [4, what, …]                           snapshot part (snapshots.transfer)
-            [6, digest]                            proofs of the cluster's secrets (peers.secret)
-            [7, number, argument, …]               membership request to the leader (replication.membership)
-            [8, number, error]                     reply to it; "" after success
-            [9, message, …]                        forwarded requests and replies (replication.messages)
-            [10, last, bytes, number, offset]      part of one such message, in order; `last` a boolean
-            [12, origin, before, [shard, channel, message], …]
-                                                   published by the sender's clients; `shard` a boolean. The
-                                                   process `origin` has published `before` earlier messages
-            [13, bytes]                            message of another shard (features.shards.messages)
-    message = [type number, the fields of its class in order, without `sender` and `to`]
+    frame = length u32 | crc32 u32 | body          (big-endian; the CRC covers the body)
 
-The sender of a frame is the node that said hello on that connection, so no node can speak for another.
+The body is a MessagePack array whose first element gives the kind of the frame:
+
+    [0, version, cluster, node, incarnation, nonce, feature_level]
+        The hello, which is the first frame in both directions. `incarnation` is the random id of the sender's
+        data directory. `nonce` is for the proof of the cluster secret, and empty without a secret.
+        `feature_level` is the highest version of the log's formats and commands that the sender supports.
+    [1, wall_ms, cluster_ms, cluster_id, [message, …]]
+        Raft messages, each as [type number, its fields without `sender` and `to`]. `wall_ms` is the sender's
+        system time. `cluster_ms` is the time for expiry if the sender leads, else 0. `cluster_id` is 0 until
+        the sender knows it.
+    [2, term]
+        A liveness probe or its answer, with the term that the sender leads, or 0 (`peers.probes`).
+    [4, what, …]
+        A message of a snapshot transfer (`storage.snapshots.transfer`).
+    [6, digest]
+        The proof that the sender knows the cluster secret (`peers.secret`).
+    [7, number, argument, …] and [8, number, error]
+        A membership command for the leader, and its reply. `error` is "" on success (`members.membership`).
+    [9, message, …]
+        Forwarded requests, their replies, and other messages outside Raft (`peers.messages`).
+    [10, last, bytes, number, offset]
+        A fragment of one such message. Fragments are sent in order, and `last` is true for the final one.
+    [12, origin, before, [shard, channel, message], …]
+        Pub/sub messages. `shard` is true for SPUBLISH. The process with the id `origin` has published
+        `before` earlier messages.
+    [13, bytes]
+        A message from a node of another shard (`modules.shards`).
+
+Frames do not name their sender. The sender is the node that said hello on the connection, so no node can
+speak for another.
 """
 
 from __future__ import annotations
@@ -54,10 +61,7 @@ from ironkv.raft.messages import Message
 from ironkv.state.tables.feature_level import OLDEST_PEER
 
 VERSION: Final = 9
-"""Protocol version.
-
-A node with another version may not know all kinds of frames, and is rejected at hello.
-"""
+"""Version of this protocol. A node with another version is rejected, as it may not know all frames."""
 ANY_SHARD: Final = ""
 """Name of the cluster in the hello of a node that dials another shard. No cluster can have it."""
 HEAD: Final = struct.Struct(">II")

@@ -1,11 +1,13 @@
-"""Freshness checks: tell when this node has applied all that the cluster had acknowledged at some moment.
+"""Freshness checks: find out in the background when this node has caught up with a given moment.
 
-A change of users is acknowledged once all reachable nodes have applied it (`barriers`). A node that is down,
-cut off, paused or merely slow is passed over, and goes on accepting a revoked password. The node cannot tell
-that from its own state. So whatever relies on its users for longer than one request asks for a confirmation.
+A node checks logins against its own copy of the ACL users. A change of users is acknowledged once all
+reachable nodes have applied it (`writes.barriers`). But a node that is cut off, paused or merely slow is not
+waited for. It keeps accepting a revoked password, and cannot tell that from its own state. So code that
+relies on the users for longer than one request, as a login does, calls `FreshnessChecks.request`. It later
+asks `has` whether the node has applied everything that was acknowledged before that call.
 
-A confirmation is a ReadIndex round. Unlike the round of a read, it is repeated until it succeeds, and no
-client has to wait for it. So an operator can still log in at a node that has lost its majority.
+Each check is a ReadIndex round. Unlike the round for a read, it is repeated until it succeeds, and no client
+has to wait for it. So an operator can still log in to a node that has lost its majority.
 """
 
 from __future__ import annotations
@@ -17,11 +19,11 @@ from ironkv.replication.group import Group
 
 
 class FreshnessChecks:
-    """Confirmations of this node. They are numbered, and each one implies all earlier ones."""
+    """Freshness checks of this node. They are numbered, and a successful check confirms all earlier ones."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
-        self._requested = 1  # the start of the node asks for the first one (`catch_up`)
+        self._requested = 1  # the start of the node asks for the first one (`startup_catch_up`)
         self._confirmed = 0
         self._asked = 0
         """Highest number for which a round has begun and has not failed."""

@@ -1,10 +1,11 @@
-"""ReadIndex queue: reads that wait until this node's state is current (thesis §6.4).
+"""ReadIndex queue: reads that wait until this node's state is known to be current (Raft thesis §6.4).
 
-All readers that wait when a round starts share it. The core grants the round an index. Once this node has
-applied that index, the state has every write that was acknowledged before the round began.
+In a ReadIndex *round*, the leader confirms with a majority that it still leads, and *grants* its commit
+index. Once this node has applied that index, its state has every write that was acknowledged before the round
+began. All readers that are waiting when a round starts share that round.
 
-Both steps can take forever: the leader may never get the request, and a follower with a full disk never
-reaches the index. So a round fails after a timeout.
+Both steps can hang: the leader may never get the request, and a follower with a full disk never reaches the
+index. So a round fails after a timeout.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Catch-up: whether a node that has started is still missing entries that it may have applied before.
+"""Tracks whether a node that has just started is still missing entries that it may have applied before.
 
-After a crash, a node applies its last entries only once a leader has confirmed them. With an empty directory,
-it has none at all. Reads wait for a current state anyway. But the node checks logins against its own users,
-which may not even include a password that was set long ago.
+After a crash, a node only applies its last entries again once a leader has confirmed that they are committed.
+A node with an empty directory has no entries at all. That is harmless for reads, which wait until the data is
+current. But logins are checked against the node's own copy of the ACL users, which may not even have a
+password that was set long ago.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class StartupCatchUp:
         self._freshness_checks = freshness_checks
         self.is_behind = True
         self.may_lack_password = False
-        """Whether it is behind, and an entry that it holds but has not applied changes the default user."""
+        """Whether the node is behind, and its log has an unapplied change of the default user."""
         self.ended: Event[[]] = Event()
         group.events.serving_changed.subscribe(self._on_recovered)
         group.events.raft_messages.subscribe(self._check)

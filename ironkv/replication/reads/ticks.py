@@ -1,11 +1,11 @@
-"""Ticks on request: a follower asks the leader to log the time before it shows a key as expired.
+"""Ticks on request: a follower asks the leader to log the current time before it reports a key as expired.
 
-A *tick* is an entry without commands, which only advances the time of the state.
+Keys expire by the timestamps of log entries. A *tick* is an entry with nothing but a timestamp.
 
-A follower reads at the time that the leader sent with the read index. If a deadline lies between the time of
-the state and that time, the key is no longer alive, but it may not be reported as expired either: the clock
-of the next leader could be behind (docs/decisions/0003-reads-and-time.md). So the read waits for an entry
-with a later timestamp.
+Suppose that the last entry has the time 100, a key expires at 105, and a read arrives at 110 by the leader's
+clock. The follower must not return the key. But it must not report the key as missing either: the next
+leader's clock could show 103, and the key would reappear (docs/decisions/0003-reads-and-time.md). So the
+follower asks for a tick, and the read waits until that tick is applied.
 """
 
 from __future__ import annotations

@@ -1,16 +1,15 @@
 """Barriers: delay the reply to a write until certain nodes have applied that write.
 
-A follower applies an entry a few milliseconds after the leader. Yet a node answers much from its own state:
-AUTH, ACL LIST, INFO, whether a request is allowed, whether a new client needs a password.
+A follower applies an entry a few milliseconds after the leader. Reads of keys wait for that, but a node
+answers other things straight from its own state, such as AUTH, ACL LIST and permission checks. Without a
+barrier, a client could get OK for a new password, and then fail to log in with it on a follower.
 
-    at, here     A node that forwarded a write returns the reply once it has applied the write itself.
-    everywhere   A change of users is answered once all connected nodes have applied it.
-    has_applied  The leader takes no login from a node that has not applied such a change.
+    at, here      wait until this node has applied a write, for example one that it has forwarded
+    everywhere    waits until all connected nodes have applied a write, such as a change of an ACL user
+    has_applied   tells the leader whether a follower has applied such a change
 
-Without a barrier, a client could get OK for a new password, and then fail to log in with it.
-
-Unless the write's index is known, a barrier uses a ReadIndex round (`reads.read_index`). The barrier
-opens when all entries that were committed at its start are applied.
+If the write's log index is not known, a node runs a ReadIndex round, and so waits for all entries that were
+committed when the barrier began. All barriers time out.
 """
 
 from __future__ import annotations
@@ -81,17 +80,18 @@ class Barriers:
                     self.waiting.append(wait)
 
     def here(self, work: Callable[[], None]) -> None:
-        """Call `work` once this node has applied all that is committed now.
+        """Call `work` once this node has applied every entry that is committed now.
 
-        Without a leader, `work` is called after `Group.timeout_ms`.
+        If no leader can confirm that, `work` is called anyway after `Group.timeout_ms`.
         """
         self._group.confirm(lambda is_current: work(), patience_ms=self._group.timeout_ms)
 
     def at_peers(self, work: Callable[[], None]) -> None:
-        """Call `work` once the connected nodes have all committed entries and this node's published messages.
+        """Call `work` once all connected nodes have caught up with what has happened on this node so far.
 
-        A node that does not answer within `Group.timeout_ms` is left out until it answers again. Otherwise a
-        node that is frozen or catches up would delay every call.
+        That means that they have applied all committed entries, and have received the pub/sub messages that
+        this node has sent. A node that does not answer within `Group.timeout_ms` is given up on, and later
+        calls do not wait for it until it answers again. Otherwise one frozen node would delay every call.
         """
         unanswered = set(self._group.reachable()) - self._lagging
 
@@ -109,10 +109,11 @@ class Barriers:
             self._ask({peer}, partial(self._ask_while_lagging, peer))
 
     def everywhere(self, future: ReplyFuture) -> ReplyFuture:
-        """Return a future for the same reply, resolved once all connected nodes have applied the change.
+        """Delay the reply to a write until all connected nodes have applied that write.
 
-        A node that does not answer delays the reply by at most `Group.timeout_ms`. It may be cut off, stopped
-        or loading.
+        `future` is the write's reply. The returned future resolves to the same reply, but later. An error is
+        passed on immediately. A node that does not answer, for example because it is frozen or loading,
+        delays the reply by at most `Group.timeout_ms`.
         """
         held = ReplyFuture()
         held.waits = False
@@ -127,9 +128,10 @@ class Barriers:
         return held
 
     def has_applied(self, peer: str, index: int) -> bool:
-        """Return whether a node had applied the committed entry `index` when it sent its latest message.
+        """Return whether `peer` has confirmed on its current connection that it has applied entry `index`.
 
-        If that is not known, ask the node, so that a later call may return True.
+        The entry must be committed. If there is no such confirmation yet, this asks the peer in the
+        background and returns False, so a later call may return True.
         """
         if index <= self._applied.get(peer, 0) or peer == self._group.settings.node.id:
             return True

@@ -1,10 +1,17 @@
-"""Batch: the items of one log entry, and the receivers of their replies.
+"""Batch: the writes that become one Raft log entry, and the receivers of their replies.
 
-A batch only moves forward through the states of `BatchState`. It takes writes only while it is open, and only
-at its end. Nothing is computed from it before it is sealed. So no write can join, overtake or leave a batch
-after a script call, a decision or a timestamp has relied on its contents.
+The elements of a batch are called *items*. An item can be a write, a transaction, a script, or a *deferred
+reply*. The latter is not logged, and only keeps a reply in order: in the pipeline SET k v, GET k, the GET is
+answered when the batch of the SET is applied. An integer among the items selects a database. Each item's
+reply goes to its *owner*, a `ReplyReceiver`, which is usually a client.
 
-Deferred replies are not logged and change nothing. They may join the end of a batch until it is resolved.
+A batch only moves forward through the states of `BatchState`. It accepts writes only while it is *open*. Once
+it is *sealed*, the leader may run its scripts on a *draft*, a private copy-on-write view of the data, and
+chooses its timestamp. So no write can join or leave a batch after something has relied on its contents.
+Deferred replies change nothing, so they may join the end of a batch until its outcome is known.
+
+A proxy or follower sends a client's requests as a *request group*. A *recorder* adds a *receipt* for the
+group to the entry, which makes every replica store the replies in case of a failover.
 """
 
 from __future__ import annotations
@@ -32,9 +39,9 @@ from ironkv.state.machine.items import (
 from ironkv.state.machine.receipts import Receipt, Recorded, Recorder
 
 Decision: TypeAlias = Callable[[], Reply]
-"""Returns the reply to an item that must not be logged, else None. This is how WATCH aborts a transaction.
+"""Function that decides whether an item is logged. It returns None if so, and otherwise the item's reply.
 
-It is called once, after all earlier entries are applied.
+It is called once, after all earlier entries are applied. This is how EXEC checks its watched keys.
 """
 
 
@@ -66,9 +73,9 @@ class ReplyReceiver:
     __slots__ = ("batch", "in_session", "pending", "recorder")
 
     counts_bytes: ClassVar[bool] = False
-    """Whether the receiver reports the bytes of its items itself (`Proposals.count_bytes`).
+    """Whether the receiver reports the size of its items itself, through `Proposals.count_bytes`.
 
-    The request loop does so for a whole chunk of requests at once. Otherwise `Proposals` measures each item.
+    A client does that once for a whole pipeline, which is cheaper. Otherwise `Proposals` measures each item.
     """
 
     def __init__(self) -> None:
@@ -83,10 +90,10 @@ class ReplyReceiver:
 
     @property
     def next_reply_is_kept(self) -> bool:
-        """Whether a session keeps the reply to its next request.
+        """Whether the reply to the receiver's next request must be stored on all replicas, for a failover.
 
-        Such a reply must be known when the entry is proposed, or be computed by every replica. So a
-        read cannot be deferred until the entry is applied: it runs on a draft.
+        Such a reply must either be part of the log entry, or be computed by every replica. So a read cannot
+        simply be deferred until the leader applies the entry. It must run earlier, on a draft.
         """
         return self.recorder is not None and self.recorder.covers(self.pending)
 
@@ -150,7 +157,7 @@ class Batch:
         """Name of the command if all calls are of the same one, else None."""
         self.owners: list[ReplyReceiver] = []
         self.counts: list[int] = []
-        """Number of consecutive replies for the receiver in `owners` with the same index.
+        """Number of consecutive replies that go to the receiver at the same position in `owners`.
 
         A pipeline adds many writes in a row, which then need only one element in each list.
         """
@@ -184,7 +191,8 @@ class Batch:
         self.error: ReplyError | None = None
         """Reason why the batch was not applied, or None.
 
-        With an error, `replies` stays empty until the replies of all earlier batches are delivered.
+        If there is an error, `replies` is an empty list until the replies of all earlier batches are
+        delivered.
         """
         self.receipts: Sequence[Receipt] = ()
         self.decision: Decision | None = None
@@ -225,10 +233,11 @@ class Batch:
             self.expect_replies(owner, 1)
 
     def release(self) -> None:
-        """Drop the contents once all replies are delivered.
+        """Free the items and replies, once all replies are delivered.
 
-        Receivers keep their last batch because they need its index. Its commands must not stay in memory, and
-        a batch that still named its receivers would form a cycle with them.
+        Each receiver keeps a reference to its last batch, because WAIT needs the batch's log index. Without
+        this call, the batch's commands would stay in memory, and the batch and its receivers would form a
+        reference cycle.
         """
         self.items = []
         self.owners = []

@@ -1,19 +1,20 @@
-"""Batches in flight: applies committed entries, and delivers the replies for batches that this node proposed.
+"""Batches in flight: applies committed entries, and delivers the replies for those that this node proposed.
 
-Normally a batch is committed as proposed. After a change of leader, only the committed log can tell what
-became of the batch. Suppose that this node proposed a batch as entry 10 in term 3:
+A *batch* is the group of writes in one log entry. Normally it is committed as proposed. After a change of
+leader, only the committed log can tell what became of a batch. Suppose that this node proposed a batch as
+entry 10 in term 3:
 
-    entry 10 commits with term 3                 The batch is applied. The replies are valid under any leader.
-    entry 10 or an earlier one commits with      The batch will never be applied, so a retry is safe.
-    term 4 or later
-    neither happens soon after stepping down     This node cannot know the outcome: OutcomeUnknown.
-    a snapshot replaces entry 10                 OutcomeUnknown as well.
+- Entry 10 commits with term 3. The batch is applied, and its clients get their replies, whoever leads now.
+- Entry 10 or an earlier one commits with term 4 or later. The batch will never be applied, so its clients get
+  an error that allows a retry.
+- Neither happens soon after this node steps down, or a snapshot replaces entry 10. This node cannot know the
+  outcome, so the clients get UNKNOWN.
 
 If entry 10 merely disappears from this node's log, that proves nothing. Another node may still have the
 entry, become leader, and commit it.
 
-Replies are delivered batch by batch, in the order of the proposals. So each receiver (usually a client) gets
-replies in the order of its requests, even if some batches fail.
+Replies are delivered batch by batch, in the order of the proposals. So each *receiver* (usually a client)
+gets its replies in the order of its requests, even if some batches fail.
 """
 
 from __future__ import annotations
@@ -52,8 +53,8 @@ class InFlight:
     ) -> None:
         """Create an empty queue.
 
-        `no_quorum` returns the error for a deferred read whose preceding writes have failed. `report` logs an
-        unexpected exception (`Scheduler.report`).
+        `no_quorum` returns the error for a read that was pipelined behind writes of a batch that has failed.
+        `report` logs an unexpected exception (`Scheduler.report`).
         """
         self._report = report
         self._machine = machine
@@ -101,9 +102,10 @@ class InFlight:
         batch.replies = []
 
     def _replies_after_failure(self, batch: Batch, error: ReplyError) -> list[Reply]:
-        """Return the replies for the oldest batch, which has failed.
+        """Return the replies for the oldest batch, which has failed with `error`.
 
-        Observers get a chance to take over the requests first, for example to send them to the new leader.
+        If the batch was certainly not applied, the event `refused` fires first. A subscriber can then take
+        over the requests, for example to forward them to the new leader.
         """
         if isinstance(error, NotAvailable) and not isinstance(error, OutOfSpace):
             failed = takewhile(lambda each: type(each.error) is NotAvailable, self.batches)
@@ -120,7 +122,8 @@ class InFlight:
     def apply(self, entry: Entry, not_done: Callable[[], NotAvailable]) -> None:
         """Apply a committed entry. If this node proposed the entry, deliver the replies.
 
-        `not_done` returns the error for writes whose entry was overwritten by another leader.
+        If the entry shows that another leader has overwritten batches of this node, their writes get the
+        error that `not_done` returns.
         """
         batches = self.batches
         if self._orphaned:
@@ -166,9 +169,10 @@ class InFlight:
 
     @property
     def author(self) -> ReplyReceiver | None:
-        """Receiver of the command that is being applied.
+        """The receiver, usually a client, that sent the command which is being applied right now.
 
-        None if the command came through another node, or if the entry is expiring keys at the moment.
+        The value is None if this node did not propose the entry, or if the entry is currently removing
+        expired keys instead of running a command.
         """
         if self._running is None or self._machine.replies is None:
             return None

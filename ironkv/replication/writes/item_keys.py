@@ -1,4 +1,8 @@
-"""Keys of items: which keys the batches that are not applied yet, or the latest entries, may change."""
+"""Finds out whether pending writes, or recent log entries, may change certain keys, as WATCH needs to know.
+
+A *batch* is a group of writes that will become one log entry. `recording` describes the change feeds, if
+there are any. A change feed appends to its stream without any command naming that stream.
+"""
 
 from __future__ import annotations
 
@@ -55,9 +59,11 @@ def may_touch(batches: Sequence[Batch], keys: set[bytes], recording: Recording |
 
 
 def may_have_touched(entries: Sequence[Entry], keys: set[bytes], recording: Recording | None) -> bool:
-    """Return whether entries of the log may have changed one of these keys, in any database.
+    """Return whether these log entries may have changed one of `keys`, in any database.
 
-    `recording` is that after the last entry. An entry that has stopped the recording of a stream names it.
+    If in doubt, the result is True. `recording` must describe the change feeds as of the last of the entries.
+    A feed that was dropped earlier needs no special case, because the command that dropped it names its
+    stream.
     """
     if recording is not None and recording.last_ids(keys):
         return any(entry.kind is BATCH for entry in entries)

@@ -1,12 +1,15 @@
-"""Preparation: runs the items of a sealed batch on a draft, before the batch is logged.
+"""Preparation: runs the scripts and the costly writes of a batch on the leader, before the batch is logged.
 
-The whole log is applied at this time, and no other entry with commands comes before this batch. Writes are
-applied to the draft by the rules with which every replica will apply them (`WriteDryRuns`), and each
-`NeedsState` item is replaced by its outcome. So a dry run or a script call sees exactly the state that the
+A *batch* is a list of *items*, such as writes and scripts, that becomes one log entry. A script (a
+`NeedsState` item) must be replaced by the writes that it makes, and a costly write must be measured in a *dry
+run*. Both happen on a *draft*, a private copy-on-write view of the data.
+
+The leader first waits until its whole log is applied. It then runs the batch's items on the draft in order,
+by the same rules that the replicas will use. So each script or dry run sees exactly the data that the
 replicas will have at that point of the entry.
 
-Sometimes the draft no longer matches that state, for example after a refused write or an aborted script call.
-The batch is then cut there, and its remaining items wait for the next entry.
+Sometimes the draft stops matching that data, for example after an aborted script has left partial changes.
+The batch is then *cut* at that point, and its remaining items wait for the next entry.
 """
 
 from __future__ import annotations
@@ -25,9 +28,9 @@ EFFECTS_PER_ENTRY: Final = 1 << 20
 """Bytes of effects and replies after which the remaining items of a batch wait for the next entry."""
 
 Followers: TypeAlias = Callable[[Callable[[], Sequence[Args | int]], int], Batch | None]
-"""Returns the items that must directly follow a script call, such as attempts of blocked clients.
+"""Function that returns the items to insert right after a script, such as the pop of a blocked client.
 
-Its arguments are a function that returns the call's commands, and the database of the first command.
+Its arguments are a function that returns the script's writes, and the database of the first write.
 """
 
 
@@ -42,10 +45,11 @@ class WriteDryRuns(Protocol):
         """Replace writes that choose at random by `NeedsState` items, if one of those follows them."""
 
     def run(self, batch: Batch, positions: range, draft: Draft, database: int) -> int | None:
-        """Run the items at these positions, of which none is a `NeedsState`. `database` is selected there.
+        """Run the items at `positions` on the draft, starting in the database with the index `database`.
 
-        Return None if the draft matches the state behind them. Otherwise return the position at which the
-        batch must be cut. The item at which the dry run has stopped may have been replaced.
+        None of these items is a `NeedsState`. Return None if all have run, and the draft still matches what
+        the replicas will have. Otherwise return the position at which the batch must be cut. The item that
+        stopped the dry run may have been replaced, for example by an error reply.
         """
 
 
@@ -74,9 +78,10 @@ class Preparation:
         """Index of the database that is selected there."""
 
     def run(self, stamp_ms: int, index: int) -> None:
-        """Run the items for the entry with this timestamp and index.
+        """Run the batch's items as they will run in the log entry with this timestamp and index.
 
-        The batch is PREPARED afterwards, or RUNNING until a script call has finished in its thread.
+        Afterwards, the batch is normally in the state PREPARED. If a slow script had to move to a thread, the
+        batch stays RUNNING until that script has finished.
         """
         batch = self._batch
         batch.state = RUNNING
@@ -126,10 +131,7 @@ class Preparation:
         return None
 
     def _run_writes(self, draft: Draft) -> bool:
-        """Run the items up to the next `NeedsState`.
-
-        Return False if the batch must be cut after those that ran.
-        """
+        """Run the writes up to the next script. Return False if the batch must be cut where they stopped."""
         items = self._batch.items
         stop = self._position if self._batch.unprepared else len(items)
         while stop < len(items) and not isinstance(items[stop], NeedsState):

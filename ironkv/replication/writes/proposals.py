@@ -1,29 +1,26 @@
 """Proposals: collects writes in batches, and proposes each batch as one entry of the Raft log.
 
-Writes that arrive while the journal is busy join the *open batch*. For example, if 50 clients send a SET
-during one fsync, the next entry holds all 50 writes, and they share the next fsync. An element of a batch is
-called an *item* (`state.machine.items`).
+Writes that arrive while the disk is busy join the *open batch*. For example, if 50 clients send a SET during
+one fsync, the next entry holds all 50 writes, and they share the next fsync. An element of a batch is called
+an *item*, and the `owner` of an item receives its reply. A batch that accepts no more writes is *sealed*.
 
-A batch can also hold *deferred replies*. In the pipeline SET k v, GET k, the GET must see the SET, which is
-not applied yet. So the GET joins the batch of the SET. The GET is not logged, and its reply is computed at
-the right position while the batch is applied (`replication.writes.in_flight`).
+**Deferred reads.** In the pipeline SET k v, GET k, the GET must see the SET, which is not applied yet. So the
+GET joins the batch of the SET. The GET is not logged, and its reply is computed while the batch is applied.
 
-A read that is deferred to the open batch is linearizable without a ReadIndex round. If another leader had
-been elected before the read arrived, the majority that elected that leader would not store the entry, and the
-read would fail. So a read that succeeds has seen every write that was acknowledged before it arrived. This
-argument does not hold for a batch that is already proposed: a majority may store it already, and a new leader
-may have committed it along with later entries. A read therefore joins a proposed batch only while the lease
-holds. Otherwise the read waits for the outcome of the batch, and then runs like any other read.
+A read in the open batch is linearizable without a ReadIndex round. If another leader had been elected before
+the read arrived, the entry could not commit, and the read would fail. That argument does not hold for a batch
+that is already proposed, because a new leader may have committed it along with later entries. So a read only
+joins a proposed batch while the leader's lease is valid. Otherwise it waits for the batch's outcome, and then
+runs like any other read.
 
-Some batches cannot be encoded without looking at the state: those with a `NeedsState` item such as a script,
-those with a write that needs a dry run, and those that begin with a `Decision`, such as an EXEC that depends
-on WATCH. The leader waits until the whole log is applied, and then seals and prepares the batch
-(`writes.preparation`). No other entry with commands can come in between. A batch with nothing to log
-also waits for the whole log, because its reads must see all earlier entries.
+**Preparation.** Some batches depend on the current data: those with a script (a `NeedsState` item), with a
+write whose cost must be measured first, or with an EXEC that depends on WATCH (a `Decision`). For such a
+batch, the leader waits until its whole log is applied, and then prepares the batch (`writes.preparation`). A
+batch with nothing to log waits in the same way, because its reads must see all earlier entries.
 
-Every item is *charged* to its batch. The submitter passes the estimated CPU time and memory of applying the
-item, which limit what further writes are admitted (`server.admission`). This module counts the item's bytes,
-which decide when a batch is full and when clients are paused (`server.backpressure`).
+**Costs.** Whoever adds an item passes its estimated CPU time and memory, which are *charged* to the batch and
+limit further writes (`server.admission`). This module also counts the items' bytes, which decide when a batch
+is full and when clients are paused (`server.backpressure`).
 """
 
 from __future__ import annotations
@@ -64,9 +61,10 @@ ENTRY_BYTES: Final = 1 << 20
 LARGE_ENTRY: Final = 8 << 20
 """Size in bytes from which the copies of an entry may exceed the memory that a node keeps free."""
 ENTRY_COPIES: Final = 4
-"""Extra copies of an entry that may exist at the same time: for the network, the journal and the apply.
+"""Extra copies of a large entry that may exist at the same time, for sending, storing and applying it.
 
-The leader already holds two copies, and a follower needs up to six. TLS adds one copy for each follower.
+The leader already holds two copies when it proposes the entry, and a follower needs up to six in total. TLS
+adds one more copy on the leader for each follower.
 """
 
 
@@ -84,7 +82,7 @@ class ProposalLog(Protocol):
         """Append an entry to the log. Raises NotAvailable, such as Overloaded or Transferring."""
 
     def confirm(self, confirmed: Callable[[NotAvailable | None], None]) -> None:
-        """Call `confirmed` with None once the state is known to be current, or with an error.
+        """Call `confirmed` with None once the state is known to be current, or with an error if that fails.
 
         The call may happen before this method returns.
         """
@@ -172,7 +170,8 @@ class Proposals:
     ) -> None:
         """Add an item, such as a transaction or a script, to the open batch.
 
-        An item with a `decision` starts a new batch, which is not proposed until the whole log is applied.
+        If `decision` is given, the item starts a new batch. Once all earlier entries are applied, `decision`
+        is called, and may return a reply that replaces the item. EXEC uses this to check its watched keys.
         """
         if decision is not None:
             self.close_batch()
@@ -200,10 +199,13 @@ class Proposals:
             self.count_bytes(owner, size)
 
     def add_ahead(self, owner: ReplyReceiver, effects: Effects, cost: Cost) -> None:
-        """Add effects in a separate batch, ahead of an item that is about to return `Later.NEXT_ENTRY`.
+        """Add writes of the leader in a batch of their own, ahead of the item that is being prepared.
 
-        For example, an eviction goes ahead of the script that needs the memory. This cannot invalidate a
-        `Decision`: the overtaken batches arrived after that item, so their decisions are not made yet.
+        For example, an eviction goes ahead of a script that has run out of memory. Only call this if that
+        item is about to be postponed by returning `Later.NEXT_ENTRY`.
+
+        Overtaking cannot invalidate a check of WATCH. The overtaken batches arrived after the postponed item,
+        so their `Decision` has not been called yet.
         """
         batch = self._ahead = Batch()
         batch.append(owner, effects)
@@ -302,10 +304,11 @@ class Proposals:
     # -- proposing
 
     def append_expiry_entries(self) -> None:
-        """Add entries after the open batch whose only purpose is to free expired keys.
+        """Seal the open batch, and queue empty entries after it whose only purpose is to free expired keys.
 
-        These entries free twice as many keys as the batch can add. So expired keys do not pile up, even if
-        every entry has many writes with a TTL.
+        Applying an entry frees at most `PURGE_MAX` expired keys, but a large batch can set more TTLs than
+        that. The extra entries can free about twice as many keys as the batch has writes, so expired keys do
+        not pile up.
         """
         count = 2 * len(self.open_batch.items) // PURGE_MAX
         self._seal()
@@ -316,8 +319,9 @@ class Proposals:
     def propose(self, stamp_ms: int, log: ProposalLog) -> None:
         """Propose the waiting batches in order, until one of them has to wait.
 
-        `stamp_ms` is the Unix time in ms for the new entries. If the log rejects a batch, the receivers of
-        that batch get the error.
+        `stamp_ms` is the timestamp for the new entries, as Unix time in ms. If the log rejects a batch, the
+        batch's owners get the error. But if the log is only overloaded, or leadership is being transferred,
+        the batch keeps waiting.
         """
         while self.waiting:
             batch = self.closed[0] if self.closed else self.open_batch
@@ -377,10 +381,11 @@ class Proposals:
                     return
 
     def _refusal_after(self, work: object, error: Exception) -> OutOfSpace:
-        """Report an exception that kept a batch from being logged, and return the error for the clients.
+        """Report an unexpected exception that kept a batch from being logged, and return the clients' error.
 
-        At most a draft has changed so far, so the node can keep running. The error is an OutOfSpace because
-        forwarding does not retry those on another node, where the request would fail in the same way.
+        The real data has not changed yet, so the node can keep running. The error has the type OutOfSpace,
+        whatever the cause, because requests with that error are not retried on another node, where they would
+        fail in the same way.
         """
         self._report(work, error)
         return OutOfSpace(str(reply_for(error)))
@@ -423,9 +428,10 @@ class Proposals:
         )
 
     def _piggybacked(self, commands: Callable[[], Sequence[Args | int]], database: int) -> Batch | None:
-        """Return a batch with the items that observers add directly after these commands, or None.
+        """Announce a script's writes, and return a batch with the items that subscribers add in response.
 
-        For example, if a script runs LPUSH, the pop of a client that is blocked in BLPOP follows it.
+        For example, if the script runs LPUSH, the pop of a client that is blocked in BLPOP is added, and the
+        caller inserts it right after the script. Return None if nothing was added.
         """
         if not self._events.submitted.callbacks:
             return None

@@ -1,12 +1,13 @@
-"""Stuck writes: ends the wait of writes on a leader that cannot commit, and that no other node can replace.
+"""Stuck writes: fails the waiting writes of a leader that cannot commit, and that no node can replace.
 
-A leader that cannot commit normally steps down, which ends the wait of its writes (`raft.delivery`). That
-would only do harm on a single server, or if the disks of a majority are full: no leader could be elected
-afterwards, so reads would stop as well. Such a leader stays.
+A leader that cannot commit normally steps down, and its waiting clients then get errors (`raft.delivery`).
+But on a single server with a failing disk, or if the disks of a majority are full, no leader could be elected
+afterwards, and reads would stop as well. Such a leader therefore stays in office.
 
-After `Group.stuck_ms`, its logged writes get UNKNOWN, because they take effect as soon as the
-disks work again. All other writes get MISCONF until the whole log is applied. They must not be logged before
-that, because admission no longer knows the writes that are in the log.
+So that its clients do not wait forever, the leader gives up after `Group.stuck_ms`. Writes that are already
+in its log get UNKNOWN, because they will take effect as soon as the disks work again. All other writes get
+MISCONF until the whole log is applied. Accepting them earlier would be unsafe, because the checks of memory
+no longer count the abandoned writes that are still in the log.
 """
 
 from __future__ import annotations

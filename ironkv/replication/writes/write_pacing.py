@@ -1,19 +1,18 @@
-"""Write pacing: slows writes down to the progress of a snapshot, so that overwrites do not fill a disk.
+"""Write pacing: slows writes down to the speed of snapshots, so that overwriting keys cannot fill the disk.
 
-A node counts each logged byte as new data until a snapshot has shown otherwise (`disk.disk_monitor`).
-With 240 MB of data on a disk of 1 GB, the node has space for about 80 MB of such unsaved entries. A client
-can overwrite that much in less time than a snapshot takes, and would then get MISCONF although the data has
-not grown. So each node derives an *allowance* from its snapshot's progress: the bytes that may be logged for
-now. The leader proposes no entry while its own allowance is used up, or that of too many followers for a
-majority.
+A node must assume that each logged byte is new data, until the next snapshot shows otherwise
+(`disk.disk_monitor`). For example, with 240 MB of data on a disk of 1 GB, about 80 MB may be logged between
+snapshots. A client can overwrite that much faster than a snapshot is written, and would then get MISCONF
+although the data has not grown.
 
-Waiting writes are released in portions, oldest first, because together they may exceed all of the free space:
-50 clients with values of 1 MB have 50 MB waiting.
+So each node computes an *allowance* from the progress of its snapshot: the bytes that may be logged for now.
+Followers report theirs to the leader. The leader holds writes back while its own allowance is used up, or
+while too few followers for a majority have any left. It then releases the writes in *portions* of about 1 MB,
+oldest first, because all of them together might not fit on the disk.
 
-Pacing only keeps a node away from its limit, and never replaces the refusal. A portion is released at least
-every `WAIT_MAX_MS`, and no write is held for longer than `QUEUED_MAX_MS`. So if a snapshot is stuck, or the
-data really grows, the limit is reached and writes are refused before they are logged. Nodes of version 0.6.0
-neither send allowances nor obey them.
+Pacing only delays writes. A portion is released at least every `WAIT_MAX_MS`, and no write is held for longer
+than `QUEUED_MAX_MS`. So if a snapshot is stuck, or the data really grows, writes are still rejected with
+MISCONF in the end. Nodes of version 0.6.0 neither send allowances nor obey them.
 """
 
 from __future__ import annotations
@@ -104,10 +103,11 @@ class WritePacing:
         return bool(self._reports) and self._of_majority() <= unapplied
 
     def _of_majority(self) -> int:
-        """Return the bytes that a majority of the voters still allows, if this leader is among them.
+        """Return the bytes that may be logged within the allowances of enough followers to form a majority.
 
-        As with a full disk, one slow follower holds nobody up while the others can commit without it. That is
-        not so once another follower is down or refuses data.
+        The leader counts toward the majority with an unlimited allowance, because the caller checks the
+        leader's own. So in a cluster of three, one slow follower delays nothing, unless the other follower is
+        down or has a full disk. If there is no usable majority at all, return `UNPACED`.
         """
         voters = self._env.driver.core.members.voters
         applied_bytes = self._persistence.compaction.applied.bytes
