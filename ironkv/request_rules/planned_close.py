@@ -1,25 +1,25 @@
-"""Planned close: the rule by which a node or a proxy that stops closes a connection between two pipelines.
+"""Planned close: how a node or a proxy that is shutting down closes a connection without repeating writes.
 
-If a connection closes before the last reply of a pipeline, redis-py sends the whole pipeline again, and its
-first writes happen twice. So it is not enough to answer the requests that have been read: the rest of their
-pipeline may still be on its way. The protocol does not mark where a pipeline ends, and a busy client begins
-the next one as soon as it has its replies. A planned close therefore has three steps:
+If a connection closes before the last reply of a pipeline, redis-py sends the whole pipeline again, and the
+first writes happen twice. So the server must close between two pipelines. But RESP does not mark where a
+pipeline ends, the rest of one may still be on the network, and a busy client starts the next one as soon as
+it has its replies. A planned close therefore has three steps:
 
-    gather    Read the client's input, but run none of it. Without replies, the client stops sending at the
-              end of its pipeline. A client that keeps sending does not wait for replies, as ioredis does not.
-              Such a client repeats only unanswered requests, so its input may end anywhere.
-    finish    Run all that was gathered, and drop later input.
+    gather    Read the client's input, but run none of it. Since it gets no replies, the client stops sending
+              at the end of its pipeline. A client such as ioredis may never stop, but it only repeats
+              unanswered requests, so its input can be cut anywhere.
+    finish    Run everything that was gathered, and discard later input.
     close     Close the connection once each request has its reply.
 
-A blocking command may never get a reply. If it is the first request of its pipeline, the connection closes in
-place of that reply (`refusals`), and the client can safely send it again. Behind another request, it
-times out after `BLOCKED_MAX_S`. Applications do not expect that of `BLPOP jobs 0`, so it is the exception.
+A blocking command may never get a reply. If it is the first request of its pipeline, the connection simply
+closes, and the client can safely send the command again. If it follows another request, it is made to time
+out after `BLOCKED_MAX_S`, even if it is `BLPOP jobs 0`.
 
-**An outage** needs the same care. Libraries wait for a server that closes its connections, but take an error
-such as CLUSTERDOWN for a bug in the application, and their workers exit. So a request that has found no
-leader within the failover timeout gets a close in place of that error. The library then sends the pipeline
-again, which is safe only if no write of the pipeline has been answered. `RecentWriters` knows the clients
-for which that is in doubt, and these get the error.
+An outage needs the same care. Client libraries reconnect and retry if a connection closes, but raise an error
+such as CLUSTERDOWN to the application, whose workers then exit. So if a request finds no leader within the
+failover timeout, the server closes the connection instead of sending that error. The library's retry is only
+safe if no write of the pipeline has been answered yet. `RecentWriters` tracks the clients for which that is
+uncertain, and these clients do get the error.
 """
 
 from __future__ import annotations
@@ -28,14 +28,15 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 LOOK_EVERY_S: Final = 0.05
-"""Seconds between two looks at a client's input.
+"""Seconds between two checks of whether a client is still sending.
 
-Looks are counted instead of seconds, so that a stall of this process is not taken for the client's silence.
+Silence is counted in checks rather than in seconds, so that a stall of this process is not mistaken for
+silence of the client.
 """
 SILENT_LOOKS: Final = 4
-"""Number of looks in a row without new input, after which the client's pipeline counts as complete."""
+"""Number of checks in a row without new input, after which the client's pipeline counts as complete."""
 LOOKS_MAX: Final = 12
-"""Number of looks after which gathering stops although the client keeps sending."""
+"""Number of checks after which gathering stops although the client keeps sending."""
 GATHERED_BYTES: Final = 8 << 20
 """Bytes after which no more input is gathered. More requests could hardly run before the process exits."""
 BLOCKED_MAX_S: Final = 1.0
@@ -43,14 +44,15 @@ BLOCKED_MAX_S: Final = 1.0
 SILENT_S: Final = SILENT_LOOKS * LOOK_EVERY_S
 """Seconds between two calls of `RecentWriters.look`."""
 PIECE_BYTES: Final = 1024
-"""Bytes from which a chunk may be only a piece of its pipeline, although it ends with a whole request.
+"""Size in bytes from which one read from a socket may hold only a part of a pipeline.
 
-redis-py divides a pipeline after 6,000 bytes, and TCP delivers those in segments of at least this size.
+That is possible even if the data ends with a complete request. redis-py sends a long pipeline in pieces of
+about 6,000 bytes, and TCP delivers those in segments of at least this size.
 """
 
 
 class PipelineEnd:
-    """Waits, from its creation on, for the end of the pipeline that a client may be sending."""
+    """Timer that detects when a client has finished sending its pipeline, because its input stops growing."""
 
     def __init__(
         self,
@@ -58,9 +60,9 @@ class PipelineEnd:
         gathered: Callable[[], int],
         done: Callable[[], None],
     ) -> None:
-        """Call `done` when the pipeline is complete.
+        """Start the timer. `done` is called when the client has fallen silent, or after `LOOKS_MAX` checks.
 
-        `gathered` returns the bytes of the client's input that wait to be run.
+        `gathered` must return the number of bytes that the client has sent and that have not run yet.
         """
         self._call_later = call_later
         self._gathered = gathered
@@ -88,21 +90,27 @@ class PipelineSender(Protocol):
     """What `RecentWriters` needs to know of a client."""
 
     def idle_mark(self) -> float | None:
-        """Return a number that changes with each further request, or None while requests are in progress.
+        """Return a number that changes with each request, or None while requests are in progress.
 
-        A blocking command that is first in its pipeline does not count as in progress. A worker often sends
-        its BLPOP right after the reply to a write, and must survive an outage that begins hours later.
-        Right after a chunk of `PIECE_BYTES`, however, the BLPOP may be the rest of a pipeline.
+        If two calls return the same number, the client has been idle in between, so its pipeline is over.
+
+        A blocking command that is the first request of its pipeline does not count as in progress. A worker
+        often sends BLPOP right after the reply to a write, and waits for hours, so it must not count as still
+        being in the pipeline of that write. The exception is a BLPOP that arrives right after at least
+        `PIECE_BYTES` of input, because it may then be the rest of that pipeline.
         """
 
 
 class RecentWriters(dict[PipelineSender, float | None]):
-    """Clients that have got the reply to a write, and may still be in the pipeline of that write.
+    """Clients that have received the reply to a write, and may still be sending the rest of its pipeline.
 
-    For example, redis-py sends a pipeline of 1,000 INCRs in several pieces. The first piece may be answered
-    before the second one arrives, which then looks like a new pipeline. So a client stays here until it has
-    been idle from one look to the next. The value is the client's `idle_mark` at the last look, and whoever
-    delivers the reply to a write sets it to None.
+    Closing such a connection could make the client repeat the write. For example, redis-py sends a pipeline
+    of 1,000 INCRs in several pieces. The first piece may be answered before the second one arrives, which
+    then looks like a new pipeline.
+
+    Code that delivers the reply to a write adds the client to this dict, with the value None. The periodic
+    `look` stores the client's `idle_mark` as the value, and removes the client once it has been idle for a
+    whole period.
     """
 
     def look(self) -> None:

@@ -1,34 +1,32 @@
-"""Refusals: what else must happen when a request is refused, and when a blocking command must not run.
+"""Refusals: what must happen to a client's later requests when one request is rejected.
 
-A node, its forwarder and the proxy all refuse and repeat requests. They take their rules from this module.
+Nodes and proxies both reject and retry requests, and both take their rules from this module.
 
-**Later requests may rely on a refused one.** A client sends `SELECT 2` and `SET k v` without waiting in
-between. If a rate limit refuses only the SELECT, the SET overwrites `k` in database 0. Redis refuses SELECT
-for no such reason, so an application that works with Redis has had no cause to check. `consequence_of` is
-this table:
+**Later requests may rely on a rejected one.** A client pipelines `SELECT 2` and `SET k v`. If a rate limit
+rejects only the SELECT, the SET overwrites `k` in database 0. Redis never rejects SELECT for such a reason,
+so applications do not check. IronKV therefore distinguishes errors that Redis could also have given from all
+other errors. `consequence_of` implements this table:
 
-    refused request                        for a reason of Redis     for any other reason
-    -----------------------------------    ---------------------     --------------------
+    rejected request                       error that Redis gives    any other error
+    -----------------------------------    ----------------------    ---------------------
     WATCH                                  nothing                   the watch fails
     MULTI, SELECT, AUTH, HELLO, …          nothing                   the connection closes
     any other                              nothing                   nothing
     after MULTI:
       DISCARD, SELECT, AUTH, HELLO, …      the transaction fails     the connection closes
       any other                            the transaction fails     the transaction fails
-      EXEC behind SELECT, AUTH, HELLO, …   the transaction ends      the connection closes
+      EXEC with a queued SELECT, AUTH, …   the transaction ends      the connection closes
       any other EXEC                       the transaction ends      the transaction ends
 
-Only the reasons of Redis are listed: by their codes, and by their words if the code is ERR, which nearly any
-error may have. So a new refusal is safe from the start. An unknown outcome counts as another reason, too. So
-do users that may be out of date: a node gives WRONGPASS or NOPERM to such a request only once it knows that
-its users are current (`features.acl.stale_denials`).
+The module lists Redis's errors, and treats anything else as an other error, including UNKNOWN. So an error
+that is added later is safe by default. WRONGPASS and NOPERM count as Redis's errors, so a node only gives
+them to these commands once it knows that its ACL users are current (`features.acl.stale_denials`).
 
-**The client of a blocking command may have left.** Workers give up during a failover or a pause, and TCP
-shows their `close()` only as the end of their input. Their BLPOPs would take jobs that nobody receives. So no
-blocking command starts after the client has closed its side, whatever has delayed the command
-(`is_abandoned`).
+**The client of a blocking command may have left.** Workers give up during a failover, and TCP shows their
+`close()` only as the end of their input. Their BLPOPs would pop jobs that nobody receives. So no blocking
+command starts after its client has closed its sending side (`is_abandoned`).
 
-`retry_limit` limits the number of leaders that one request may reach. Decision 32 gives the reasons.
+Decision 32 in docs/decisions gives the reasons for these rules.
 """
 
 from __future__ import annotations
@@ -44,7 +42,7 @@ from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.commands.transactions import ABORTED
 
 CHECKS_HEALTH: Final = OwnTrait("checks_health")
-"""LOCAL: whether people and libraries send it to find out how the server is. These are PING and INFO."""
+"""Trait of PING and INFO, which people and libraries send to find out whether the server is healthy."""
 WAIT_GRACE_S: Final = 1.0
 """Minimum seconds that a WAIT or WAITAOF gets after its client has half-closed, and so may still read."""
 _OF_REDIS: Final = (
@@ -62,7 +60,7 @@ _OF_REDIS: Final = (
     # MONITOR and SCRIPT DEBUG. Redis has a debugger, but `WantsDebugger` already stops what relies on it.
     b"-ERR MONITOR isn't allowed ", b"-ERR Use SCRIPT DEBUG ", b"-ERR SCRIPT DEBUG is not supported",
 )  # fmt: skip
-"""Beginnings of the errors that Redis gives, too, to a request in the table or in place of QUEUED."""
+"""Prefixes of the errors that Redis can also give, for a command in the table or in place of QUEUED."""
 _OF_REDIS_CLUSTER: Final = (b"-MOVED ", b"-CROSSSLOT ", b"-" + ONE_DATABASE.encode(), NOT_IN_TRANSACTION.wire)
 """Beginnings of the errors that only a client of Redis Cluster expects."""
 _ABORTED: Final = b"-%b: " % ABORTED.encode()
@@ -87,7 +85,7 @@ class QueuedCommands(Protocol):
     """What the rules need to know of an open transaction."""
 
     is_relied_on: bool
-    """Whether `is_relied_on` holds for one of its commands."""
+    """Whether a queued command changes the connection's state, as SELECT does (see `is_relied_on`)."""
     flaw: bytes
     """Encoded error of the first request that was refused after MULTI; empty if there is none."""
 
@@ -95,10 +93,11 @@ class QueuedCommands(Protocol):
 def consequence_of(
     command: Command | None, error: bytes, transaction: QueuedCommands | None, *, is_cluster_client: bool
 ) -> Consequence:
-    """Return what must follow from the encoded `error` as the reply to a request.
+    """Return what else must happen when a request gets the RESP-encoded `error`, by the module's table.
 
-    `command` is None if the request names no command. `transaction` is the one that was open when the
-    request's turn came. `is_cluster_client` says that the client expects a node of Redis Cluster.
+    `command` is None if the request has no valid command. `transaction` is the client's open transaction at
+    the time of the request, or None. `is_cluster_client` is true if the client expects Redis Cluster, in
+    which case errors such as MOVED count as errors that Redis gives.
     """
     if command is None:
         return Consequence.NOTHING if transaction is None else Consequence.FAIL_TRANSACTION
@@ -143,7 +142,7 @@ def is_relied_on(command: Command) -> bool:
 
 
 def depends_on_reason(command: Command) -> bool:
-    """Return whether the consequence of refusing a command can depend on whose reason it is."""
+    """Return whether the consequence of rejecting a command depends on whether Redis has that error too."""
     return command.aborts_multi or _of_own_refusal(command) is not Consequence.NOTHING
 
 
@@ -167,9 +166,10 @@ def _is_of_redis(command: Command | None, error: bytes, is_cluster_client: bool)
 
 
 def is_for_operators(command: Command | None) -> bool:
-    """Return whether a command gets its error in an outage, because a person wants to know the reason.
+    """Return whether a command must get an error during an outage, because a person wants the reason.
 
-    For other commands, the connection is closed in place of the error (`request_rules.planned_close`).
+    That applies to administrative commands, PING and INFO. For other commands, the server closes the
+    connection instead, so that the client's library retries (`planned_close`).
     """
     return command is not None and ("admin" in command.flags or CHECKS_HEALTH in command.own_traits)
 
@@ -198,11 +198,14 @@ class Requester(Protocol):
 
 
 def is_abandoned(client: Requester, command: Command, args: Args, *, has_waited: bool = False) -> bool:
-    r"""Return whether a request that has not happened must not run. The connection then closes in its place.
+    r"""Return whether to drop a blocking request because its client has closed its sending side.
 
-    An attempt whose outcome is open must be resumed first, and a kept reply is delivered.
+    If so, the caller closes the connection instead of running the request. Only ask this about a request that
+    certainly has not run. If an earlier attempt may have run, find out first, and deliver its reply if it has
+    one.
 
-    WAIT and WAITAOF take nothing, and `printf 'SET k v\r\nWAIT 1 0\r\n' | nc` should get both replies. So
-    they are abandoned only with `has_waited`: if they were sent before, or have waited for a leader.
+    WAIT and WAITAOF pop nothing, and `printf 'SET k v\r\nWAIT 1 0\r\n' | nc` should get both replies. So
+    these two are only dropped if `has_waited` is true, which means that they were sent to a leader before or
+    have waited for one.
     """
     return (command.blocks or has_waited) and may_wait(command, args) and client.has_input_ended()

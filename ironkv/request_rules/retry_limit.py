@@ -1,16 +1,19 @@
-"""Retry limit: the rule by which IronKV stops sending a request to one leader after the other.
+"""Retry limit: keeps a request that crashes the leader from crashing one leader after the other.
 
-A forwarding node or a proxy sends a request again if the leader was lost and the request has not happened.
-If the request itself has crashed or stalled that leader, it would do the same to each successor, and the
-fault of one node would become a fault of the cluster. A sender cannot tell why a leader has died, so it can
-only count. For each open request, it keeps the terms in which a leader had the request and did not answer.
+A proxy, or a follower that forwards requests, sends a request again if the leader was lost before the request
+ran. But if the request itself has crashed or stalled that leader, it would do the same to each successor, and
+bring down the whole cluster. The sender cannot know why a leader died, so it counts. For each unanswered
+request, it remembers the Raft terms whose leaders received the request. After two lost leaders, the client
+gets an error instead of a third attempt. There are three refinements:
 
-    Several attempts in one term     count once, so a broken link costs nothing.
-    A term that ended by a transfer  does not count: its leader was well enough to hand over.
-    A blocked command                was not running. The leader tells the sender when it begins to wait.
+- Several attempts in one term count once, so a broken connection does not use up the limit.
+- A term that ended with a leadership transfer does not count, because its leader was well enough to hand
+  over.
+- A command such as BLPOP does not count while it is blocked, because it is not running then. The leader tells
+  the sender when the command begins to wait.
 
-Only one party repeats a request, because the counts of two would add up. So a node forwards nothing for a
-proxy or for another node. Decision 32 gives the reasons.
+Only one party may retry a request, or their attempts would add up. So a node does not forward the requests of
+a proxy or of another node. Decision 32 in docs/decisions gives the reasons.
 """
 
 from __future__ import annotations
@@ -41,9 +44,11 @@ NOT_READ: Final = NotAvailable("CLUSTERDOWN the leader was lost before it answer
 
 
 def is_exhausted(tried_in: Terms, term: int, transferred: Iterable[int]) -> bool:
-    """Return whether a request must not be sent to the leader of `term`.
+    """Return whether a request has lost too many leaders to be sent to the leader of `term`.
 
-    `transferred` holds the terms that are known to have ended with a leadership transfer.
+    `tried_in` has the terms whose leaders received the request and did not answer. `transferred` has the
+    terms that are known to have ended with a leadership transfer. Those terms, and `term` itself, do not
+    count as lost.
     """
     lost = tried_in.difference(transferred, [term])
     return len(lost) >= LOST_LEADERS_MAX
