@@ -60,9 +60,10 @@ class Announcements(Feature):
 
     @serves("CLIENT|MAINT_NOTIFICATIONS")
     def client_maint_notifications(self, client: Client, args: Args) -> Reply:
-        """CLIENT MAINT_NOTIFICATIONS (ON | OFF) [option value ...].
+        """CLIENT MAINT_NOTIFICATIONS (ON | OFF) [option value ...]: turn `MOVING` messages on or off.
 
-        The option MOVING-ENDPOINT-TYPE is the form of the new address. Only `none` has a meaning here.
+        With the option `MOVING-ENDPOINT-TYPE none`, the messages contain no address. All other options and
+        values are ignored.
         """
         if not len(args) % 2 or args[2].upper() not in (b"ON", b"OFF"):
             raise CommandSyntaxError

@@ -79,10 +79,7 @@ class Notifications(Feature, Observer):
             )
 
     def _configure(self) -> None:
-        """Select events as `notify-keyspace-events` does.
-
-        The letters stand for classes of events. `K` and `E` select the two kinds of channels.
-        """
+        """Work out from the current value of `notify-keyspace-events` which events to publish."""
         letters = set(event_classes(self.server).replace("A", ALL))
         self._by_key = "K" in letters
         self._by_event = "E" in letters

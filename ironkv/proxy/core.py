@@ -303,7 +303,7 @@ class ProxyCore:
         self._leader_changed_at = self.now
 
     def _on_shards_change(self) -> None:
-        """Let all clients follow: idle ones may hold links to a removed shard, or need some to a new one."""
+        """Wake all clients, even idle ones, so that they connect to new shards and leave removed ones."""
         self._waiting.update(self.clients)
 
     def wake(self) -> None:

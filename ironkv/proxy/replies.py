@@ -69,7 +69,7 @@ def is_not_served(wire: bytes) -> bool:
 
 
 def is_unknown(wire: bytes) -> bool:
-    """Return whether a node or the proxy does not know the outcome of a write. The next leader may know."""
+    """Return whether `wire` is an UNKNOWN error, by which a node or the proxy reports an uncertain write."""
     return wire.startswith((UNKNOWN, TIMED_OUT, LINK_LOST, b"-UNKNOWN this node "))
 
 

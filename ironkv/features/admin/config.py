@@ -40,14 +40,17 @@ class ConfigCommands(Feature):
         self.submit = ExtensionPoint[Callable[[Client, Args], ReplyFuture]](
             "ConfigCommands.submit", server.writes.submit_everywhere
         )
-        """Logs a change of the settings that all nodes share. A shard has the first shard do that."""
+        """Hook that logs a change of cluster-wide settings. With shards, the first shard logs it."""
         server.live_settings.on_change(self._set_log_level, "log.level")
         self.wrap(self._await_log, lambda command: command.name == "CONFIG|SET")
 
     def _await_log(self, here: Executor, client: Client, command: Command, args: Args) -> bool:
-        """Let a CONFIG SET that must be logged wait for the entries that concern it. This is a `Wrapper`.
+        """Delay a CONFIG SET of a cluster-wide setting until earlier writes that may affect it are applied.
 
-        A user whose deletion is in flight must not set the password of the default user (`UserChanges`).
+        It waits for the client's own earlier writes, and for pending changes of ACL users (`UserChanges`).
+        For example, a user whose deletion is logged but not yet applied must not be able to set
+        `requirepass`. This is a `Wrapper`: it calls the usual executor `here`, or returns False if the
+        request must wait.
         """
         if not (self.group.leading and sets_shared(args)):
             return here(client, command, args)
@@ -108,10 +111,11 @@ class ConfigCommands(Feature):
         return self._propose(client, shared, logged)
 
     def set_own_part(self, args: Args) -> Args:
-        """Change this node's own settings of a CONFIG SET, and return the request that the leader must run.
+        """On a follower, apply the local settings of a CONFIG SET, and return a request for the rest.
 
-        That request holds no password, because links between nodes may be unencrypted. Raises CommandError,
-        and then changes nothing.
+        The returned request sets the cluster-wide settings, and must be forwarded to the leader. It contains
+        no plaintext password, because the connections between nodes may be unencrypted. Raises CommandError
+        if a setting is invalid, and then changes nothing.
         """
         own, shared = divided(parse_set(args))
         changes = changes_of(self.settings, own)

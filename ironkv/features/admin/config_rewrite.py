@@ -63,10 +63,11 @@ def rewritten(text: str, changes: Mapping[str, Any]) -> str:
 
 
 def rewritten_redis_conf(name: str, data: bytes, settings: Settings, keys: Iterable[str]) -> bytes:
-    """Return the redis.conf `name` with the present values of these settings. Raises ConfigError.
+    """Return the redis.conf content `data`, updated with the current values of the settings `keys`.
 
-    The line that decides a setting is replaced. If it is in an included file, or there is none, a new line is
-    appended, because the last one counts.
+    `name` is the file's path. For each setting, the last line that sets it is replaced. If that line is in an
+    included file, or if there is none, a new line is appended, which overrides any earlier one. Raises
+    ConfigError.
     """
     changes = Translation(redis_conf.read(name, data)).changes
     lines = data.split(b"\n")

@@ -25,7 +25,7 @@ from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.tables.users import DEFAULT_NAME
 
 LOGS_IN: Final = OwnTrait("logs_in")
-"""The command may check a password. So a node whose users may be out of date confirms them first."""
+"""Marks a command that may check a password. A node with possibly outdated users first catches up."""
 
 _WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."
 _NO_PASSWORD: Final = (
@@ -104,7 +104,7 @@ class ConnectionCommands(Feature):
             raise self._authorizer.stale_denials.error_for(client, CommandError(_WRONG_PASSWORD))
 
     def _run_login(self, executor: Executor, client: Client, command: Command, args: Args) -> bool:
-        """Run AUTH or HELLO, unless users that may be out of date would refuse it. This is a `Wrapper`."""
+        """Run AUTH or HELLO. If it would fail and this node's users may be outdated, make it wait instead."""
         return not self._must_wait(client, command, args) and executor(client, command, args)
 
     def _must_wait(self, client: Client, command: Command, args: Args) -> bool:

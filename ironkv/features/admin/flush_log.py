@@ -1,4 +1,4 @@
-"""Flush log: names the entry of each FLUSHALL and FLUSHDB, and keeps the chance to undo it."""
+"""Reports the Raft log index of each FLUSHALL and FLUSHDB, so that an operator can undo a mistaken one."""
 
 from __future__ import annotations
 

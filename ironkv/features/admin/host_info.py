@@ -30,9 +30,10 @@ def host_info(data_dir: Path) -> dict[str, object]:
 
 
 def fingerprint(secret: bytes) -> str:
-    """Return four hex digits by which nodes with different secrets are found; `none` without a secret.
+    """Return a hash of `secret` in four hex digits, or `none` if the secret is empty.
 
-    They say too little about the secret to help an attacker to guess it.
+    `ironkv doctor` compares these hashes to find nodes that are configured with different secrets. The hash
+    is too short to help an attacker guess the secret.
     """
     return hashlib.blake2b(secret, digest_size=2, person=b"ironkv doctor").hexdigest() if secret else "none"
 

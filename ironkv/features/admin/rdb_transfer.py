@@ -1,14 +1,16 @@
-"""RDB transfer: sends the state to a client as an RDB file, for `redis-cli --rdb`.
+"""Sends the node's data to a client as an RDB file, for `redis-cli --rdb`.
 
-    ReadIndex round → snapshot on disk, as for a backup → its records, 1 MB at a time → RDB → client
+The node first catches up with the leader in a ReadIndex round, so that the file has every write that was
+acknowledged before the request. It then writes one of its own snapshots to disk, as for a backup. It reads
+that snapshot back 1 MB at a time, converts the records to RDB, and sends them.
 
-So the file has every write that was acknowledged before the request, on any node. The event loop works in
-short slices, and a thread encodes large values. Memory holds 1 MB of records, the largest value and what the
-client has not read yet.
+The conversion runs on the event loop in short time slices, and a thread encodes large values. It needs memory
+only for 1 MB of records, the largest value, and the output that the client has not read yet.
 
-A client that has not announced `capa eof`, such as `redis-cli --cluster backup`, needs the length of the file
-in advance. Redis writes the file to its disk for that. Here the snapshot is converted twice, and the first
-pass only counts the bytes. That takes twice as long, but needs no space that the journal might lack.
+A client that has not announced `capa eof`, such as `redis-cli --cluster backup`, must be told the length of
+the file in advance. Redis writes the file to disk for that. IronKV instead converts the snapshot twice, and
+only counts the bytes in the first pass. That takes twice as long, but uses no disk space that the Raft log
+might need.
 """
 
 from __future__ import annotations
@@ -204,7 +206,11 @@ class RdbTransfer:
             self._scheduler.call_soon(self._step)
 
     def _version(self) -> int:
-        """Return the RDB version of the file. The protocol has no way to warn the client, so the log does."""
+        """Return the RDB format version for the file.
+
+        If any hash field has a TTL, the file needs a newer version than the configured one. That is logged as
+        a warning, because the replication protocol has no way to warn the client.
+        """
         version = FORMATS[self._group.settings.snapshot.rdb_format]
         if version >= VERSION_FIELDS or not self._options.has_keys:
             return version

@@ -38,8 +38,8 @@ class Shutdown(Feature):
     def shutdown(self, client: Client, args: Args) -> Reply:
         """Stop the node: SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT].
 
-        Every acknowledged write is already on disk. A leader transfers its leadership first. The caller's
-        connection is closed without a reply.
+        No option is needed to keep the data, because every acknowledged write is already on disk. A leader
+        transfers its leadership before it stops. The caller's connection is closed without a reply.
         """
         options = [word.upper() for word in args[1:]]
         if not SHUTDOWN_OPTIONS.issuperset(options) or {b"NOSAVE", b"SAVE"} <= set(options):
@@ -60,9 +60,10 @@ class Shutdown(Feature):
     def failover(self, client: Client, args: Args) -> Reply:
         """Transfer the leadership: FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds].
 
-        Replies OK once the transfer has begun. Without TO, the target is the follower with the most complete
-        log. The transfer waits and gives up as RAFT TRANSFER does. FORCE has no effect, because a follower
-        without the last writes cannot be elected.
+        The reply is OK as soon as the transfer has begun. Without TO, the target is the follower with the
+        most complete log. TIMEOUT has no effect: the transfer has the same time limits as RAFT TRANSFER.
+        FORCE has no effect either, because Raft cannot elect a follower that is missing committed writes.
+        ABORT always returns an error.
         """
         host, port, abort = _parse_failover(args)
         if not self.settings.cluster.enabled:

@@ -1,6 +1,6 @@
-"""SLOWLOG and COMMANDLOG: the commands with a long execution time, and those with a large request or reply.
+"""SLOWLOG and COMMANDLOG, which list the commands that were slow, or had a large request or reply.
 
-Waiting for the log or the disk does not count as execution time.
+Only execution time counts as slow. The time that a write waits for Raft replication or for the disk does not.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE, and the commands of `ironkv backup`: snapshots of this node.
+"""SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE, and the commands that `ironkv backup` uses.
 
-Every acknowledged write is already on disk. A snapshot only shortens a restart and allows the journal to be
-trimmed.
+All of them work with snapshots of this node. Unlike in Redis, durability does not depend on them, because
+every acknowledged write is already in the *journal*, which is the Raft log on disk. A snapshot only makes the
+next restart faster, and allows old entries to be removed from the journal.
 """
 
 from __future__ import annotations
@@ -75,10 +76,11 @@ class Snapshots(Feature):
 
     @serves("IRONKV|BACKUP")
     def backup(self, client: Client, args: Args) -> Reply:
-        """Take a snapshot of all applied entries: IRONKV BACKUP [WITHANCESTRY].
+        """IRONKV BACKUP [WITHANCESTRY]: take a snapshot that the client can then read with IRONKV RECORDS.
 
-        Once it is on disk, the reply is [manifest, cluster, version]. The option adds the cluster's ancestry
-        as JSON.
+        The snapshot covers all log entries that this node has applied. Once it is on disk, the reply is
+        [manifest, cluster, version], where the manifest describes the snapshot and gives its log index.
+        WITHANCESTRY adds a fourth element: the clusters from which this cluster was restored, as JSON.
         """
         if len(args) == 2:
             return self.group.persistence.backup()
@@ -94,9 +96,11 @@ class Snapshots(Feature):
 
     @serves("IRONKV|RECORDS")
     def records(self, client: Client, args: Args) -> Reply:
-        """Return [key, record, ...], about 1 MB of a backup's snapshot: IRONKV RECORDS index after.
+        """IRONKV RECORDS index after: return about 1 MB of the snapshot that IRONKV BACKUP has taken.
 
-        The records follow the key `after`. The reply is empty at the end.
+        `index` is the snapshot's log index. The reply is a flat list [key, record, key, record, ...] from the
+        snapshot's store, and begins after the key `after`. To read on, pass the last key of the previous
+        reply. An empty reply marks the end.
         """
         future = ReplyFuture()
 

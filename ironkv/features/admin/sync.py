@@ -1,7 +1,7 @@
-"""SYNC, PSYNC and REPLCONF: send the state as an RDB file to `redis-cli --rdb` and similar tools.
+"""SYNC, PSYNC and REPLCONF, which send the data as an RDB file to `redis-cli --rdb` and similar tools.
 
-The members of a cluster use Raft instead. There is no stream of changes after the file, so a Redis server
-cannot become a replica.
+IronKV's own nodes replicate through Raft, and do not use these commands. No stream of later changes follows
+the file, so a Redis server cannot become a replica of an IronKV node.
 """
 
 from __future__ import annotations

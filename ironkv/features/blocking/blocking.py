@@ -296,7 +296,11 @@ class Blocking(Feature, Observer):
         return None
 
     def _wakes_to_wrong_type(self, waiter: Waiter) -> bool:
-        """Return whether a key has an element, but an earlier key or the destination has the wrong type."""
+        """Return whether an attempt's WRONGTYPE error must go to the client, instead of being ignored.
+
+        That is the case if one of the waiter's keys now has an element, but an earlier key of the command, or
+        the destination of a BLMOVE, holds the wrong type.
+        """
         filled = next((queue.key[1] for queue in waiter.queues if queue.available(self.keyspace)), None)
         if filled is None:
             return False
@@ -442,7 +446,7 @@ class Blocking(Feature, Observer):
 
     @reports("clients")
     def _keys(self) -> Fields:
-        """Count the keys with waiters, and those with a waiter that also wakes if the key is deleted."""
+        """Report the number of keys with blocked clients, and how many of them have an XREADGROUP waiting."""
         of_groups = sum(
             any(interest.group_name is not None for interest in queues) for queues in self.queues.values()
         )

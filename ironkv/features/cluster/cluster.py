@@ -250,7 +250,7 @@ class ClusterCommands(Feature):
         return len(self._keys(_slot(args[2], "ERR Invalid slot")))
 
     def _keys(self, slot: int) -> Collection[bytes]:
-        """Return the keys of a slot. Keys that are still arriving or are left over from a move are hidden."""
+        """Return the keys of a hash slot. During a slot move, only the slot's owner shows them."""
         database = self.keyspace.database(0)
         return database.values[slot] if database.owned[slot] else ()
 

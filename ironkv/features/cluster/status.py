@@ -1,4 +1,4 @@
-"""Status: the state of Raft and of the members, as this node knows it. INFO, RAFT and HTTP show it."""
+"""Collects this node's view of Raft and of the members, for INFO, the RAFT commands and the HTTP port."""
 
 from __future__ import annotations
 

@@ -52,7 +52,11 @@ class OwnSession:
         return False
 
     def opened(self, session: bytes | None) -> None:
-        """Handle the answer to OPEN: the id, b"" if it was refused, or None if the node does not lead."""
+        """Handle the leader's answer to this node's request for a session.
+
+        `session` is the new session's id. It is empty if the leader has refused to open one, and None if the
+        node that was asked is not the leader.
+        """
         self._asked = None
         if session == b"":
             self._without_until_ms = self._group.scheduler.monotonic_ms() + WITHOUT_MS

@@ -1,9 +1,12 @@
-"""Health: the facts from which `ironkv.admin.diagnosis` judges a cluster. Nothing is judged here.
+"""Collects the facts about a node that `ironkv doctor`, `ironkv status` and the alerts evaluate.
 
-recent               what has happened on this node in the last ten minutes, and its CPU use
-warm_up              the work that follows this node's start
-connection_failures  why this node's lookups and connections have failed
-last_backup          when the last backup of the cluster was taken
-proxies              what the proxies have reported
-exchange             asks all nodes of all shards for their facts
+This package only reports facts, mostly as fields of INFO. The health checks themselves are in
+`ironkv.admin.diagnosis`.
+
+    recent               reports what has happened on this node in the last ten minutes, and its CPU use
+    warm_up              reports whether this node is still catching up after its start
+    connection_failures  reports why this node's DNS lookups and connections have failed
+    last_backup          reports when the last backup of the cluster was taken
+    proxies              reports what the proxies have said about themselves
+    exchange             asks all nodes of all shards for their facts
 """

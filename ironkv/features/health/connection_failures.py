@@ -7,7 +7,10 @@ from ironkv.server.server import Fields
 
 
 class ConnectionFailures(Feature):
-    """One field for each target of the node's `FailureLog`. The text comes last, because it has commas."""
+    """Adds a field to `INFO health` for each host that this node has recently failed to reach.
+
+    A field looks like `target=...,age=...,text=...`. The text comes last because it may contain commas.
+    """
 
     @reports("health")
     def _info(self) -> Fields:

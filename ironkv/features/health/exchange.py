@@ -1,8 +1,12 @@
-"""Exchange of facts: a node asks all nodes of all shards for their INFO fields, settings and members.
+"""Lets one node collect the INFO fields, settings and member lists (the *facts*) of all nodes of all shards.
 
-The doctor asks each node at its client port. A node cannot do that, because it has no password, and the HTTP
-ports are usually closed to other machines. So the questions travel on the cluster ports. They are sent only
-when the HTTP port needs a verdict, and no decision of the cluster depends on the answers.
+A node needs these facts to run the health checks for its HTTP port, for example for the metrics and the web
+console. The program `ironkv doctor` gets them from each node's client port. A node cannot do that, because it
+has no password, and the other nodes' HTTP ports are usually closed to other machines. So it asks through the
+cluster ports, which the nodes also use for Raft.
+
+The questions are sent only when an HTTP request needs them, and no decision of the cluster depends on the
+answers.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Last backup: when a client last read a complete backup from any node of this cluster.
+"""Remembers when the cluster was last backed up, so that `ironkv doctor` and an alert can warn about it.
 
-A backup is read from one node. If only that node knew of the backup, the doctor and the alert would forget it
-whenever the node is down or has been replaced. So each node tells the other nodes the newest time that it
-knows, and keeps that time across restarts. No decision of the cluster depends on the time.
+A backup is read from one node. If only that node knew of it, the information would be lost whenever the node
+is down or replaced. So each node tells the other nodes the newest backup time that it knows, and stores that
+time across restarts. The time does not go through the Raft log, and no decision of the cluster depends on it.
 """
 
 from __future__ import annotations

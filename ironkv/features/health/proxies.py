@@ -1,7 +1,8 @@
-"""Reports of proxies: what each has last said about itself in IRONKV LEADER, for `INFO health`.
+"""Stores the status report that each `ironkv proxy` sends with its polls, and shows it in `INFO health`.
 
-A proxy has no password, so any client that reaches the port can send a report. Reports are therefore checked
-strictly, bounded in number, and only ever shown to operators.
+A proxy polls with IRONKV LEADER, which needs no login because the proxy has no password. So any client that
+reaches the port could send a forged report. Reports are therefore validated strictly, limited in number, and
+only displayed to operators.
 """
 
 from __future__ import annotations

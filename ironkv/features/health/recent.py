@@ -1,12 +1,14 @@
-"""Recent past: what has happened on this node in the last ten minutes, for `INFO health` and `INFO host`.
+"""Reports what has happened on this node in the last ten minutes, for `INFO health` and `INFO host`.
 
-A check sees the facts of one moment, and cannot compute a rate as Prometheus does. Figures since the start of
-the node would not do: a disk that has become slow disappears behind a month of fast writes, and one that has
-recovered looks slow for days. So the node keeps samples of its counters, and reports the differences.
+A health check reads INFO only once, so it cannot compute a rate as Prometheus does. Totals since the node's
+start would mislead it: a disk that has just become slow would be hidden by a month of fast writes, and a disk
+that has recovered would look slow for days. So the node samples its own counters, and reports how they have
+changed in the last ten minutes.
 
-Starts and elections are also kept in a file. When one leader after another crashes, every node has only just
-started, and none of them would remember the earlier elections. The file also tells whether the last stop was
-orderly. If so, neither the start nor the first leader after it is a sign of trouble.
+Starts and elections are also stored in a file. If one leader after another crashes, every node has only just
+restarted, and without the file none would remember the earlier elections. The file also records whether the
+last shutdown was clean. After a clean shutdown, neither the start nor the first leader that the node sees
+counts as a sign of trouble.
 """
 
 from __future__ import annotations

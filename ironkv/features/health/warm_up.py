@@ -1,11 +1,13 @@
-"""Warm-up: the time after a start in which a node catches up, and modules derive their data from the keys.
+"""Reports a node as not ready after its start, until it has caught up and has built its search indexes.
 
-The node serves its clients meanwhile. But the next node of a rolling restart must not stop yet, or soon no
-node would have its search indexes. So `ironkv status` and /readyz fail during the warm-up.
+This phase is the *warm-up*. The node serves its clients during the warm-up, but `ironkv status` and /readyz
+fail. That makes a rolling restart wait before it stops the next node. Otherwise soon no node would have its
+indexes.
 
-The warm-up happens once in a process. Later work, such as the build after FT.CREATE, begins on all nodes at
-the same moment, and would make all of them unready. That is also why the node first catches up with the
-leader: the entries or the snapshot that it has missed may bring such work.
+The warm-up happens only once after each start. Later index builds, for example after FT.CREATE, do not count,
+because they begin on all nodes at the same moment and would make all of them unready. The warm-up includes
+catching up with the leader, because the entries or the snapshot that the node has missed may start further
+builds.
 """
 
 from __future__ import annotations
@@ -45,9 +47,11 @@ class WarmUp(Feature):
         """Whether the cluster may have no other node that is ready."""
 
     def wait_for(self, work: Callable[[], str], progress: Callable[[], object]) -> None:
-        """Continue the warm-up while `work` returns a text, such as `building 2 search indexes`.
+        """Register a module's startup work, which the warm-up must wait for.
 
-        The result of `progress` changes as long as that work advances.
+        `work` returns a description such as `building 2 search indexes`, or an empty string when the work is
+        done. `progress` returns any value that changes whenever the work advances. If nothing advances for
+        `LIMIT_S` seconds, the warm-up ends anyway.
         """
         self._sources.append(work)
         self._gauges.append(progress)

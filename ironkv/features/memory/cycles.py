@@ -1,12 +1,14 @@
-"""Cycles: runs Python's cycle collector on young objects whenever memory use has grown.
+"""Runs Python's garbage collector on recently created objects whenever the memory use has grown.
 
-A full garbage collection visits every key and value, and would block a large node for seconds. So a node
-collects only the young generations, and long-lived objects must not be part of a reference cycle when they
-are dropped. The simulation checks that rule (`tests.sim.whole.cycles`).
+A full garbage collection would visit every key and value, and would block a large node for seconds. So a node
+collects only the young generations. As a consequence, a long-lived object is never freed if it is part of a
+reference cycle, and the code must avoid such cycles. The simulation tests check that
+(`tests.sim.whole.cycles`).
 
 Short-lived cycles cannot be avoided: a caught exception refers to its stack frames, which refer to the
 request. Python starts a collection after a fixed number of new objects, regardless of their size, so a few
-failed requests of 100 MB could stay in memory for a long time. This module also starts one by size.
+failed requests of 100 MB could stay in memory for a long time. This file therefore also starts a collection
+after each `GROWTH_BYTES` of growth.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Headroom: how many more bytes writes may add."""
+"""Calculates the *headroom*: how many more bytes writes may add before a memory limit is reached.
+
+Writes may exceed `limits.maxmemory` by a *margin* (`margin_of`), but must always fit into the free memory of
+every voting node.
+"""
 
 from __future__ import annotations
 
@@ -72,11 +76,11 @@ class WriteHeadroom:
         return Headroom(data, machine, table, max(limit - used, UNNOTICED_MIN), 0, is_ample)
 
     def headroom_for_import(self, *, is_frozen: bool) -> int:
-        """Return the bytes that keys from another shard may add. The result may be negative.
+        """Return how many bytes a slot move from another shard may still add. The result may be negative.
 
-        No keys are evicted for a slot move. `is_frozen` says that the moving slots are frozen, so their
-        clients are blocked until the move completes. The last keys may then also use half of the minimum
-        margin.
+        No keys are evicted to make space for a move. `is_frozen` is True in the move's last phase, in which
+        clients of the moving slots must wait. So that this phase can complete, the last keys may exceed
+        `maxmemory` by half of `MARGIN_MIN`.
         """
         limit = self._settings.limits.maxmemory
         machine = self._free.for_writes()

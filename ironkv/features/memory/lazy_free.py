@@ -1,4 +1,7 @@
-"""Lazy free: frees flushed databases and large deleted values in short slices of time (Redis: lazyfree)."""
+"""Frees flushed databases and large deleted values gradually, in short time slices, like Redis's lazyfree.
+
+Data that is deleted but not yet freed is called *garbage*.
+"""
 
 from __future__ import annotations
 
@@ -33,10 +36,11 @@ class LazyFree:
         """Monotonic time in ms at which the next slice is due; None if no slice is scheduled."""
 
     def refresh_allowance(self) -> None:
-        """Set how many bytes of garbage may wait to be freed. While the log is replayed, nothing may wait.
+        """Update the limit on garbage. Values that are deleted beyond this limit are freed immediately.
 
-        A replay applies within seconds the deletes that were originally minutes apart, so the timer could not
-        keep up.
+        The limit is `MACHINE_SHARE` of the available memory, and at most `maxmemory`. While the log is
+        replayed at startup, it is 0: a replay applies within seconds the deletes that were originally minutes
+        apart, and gradual freeing could not keep up.
         """
         allowance = 0
         if not self._group.is_replay(self._group.machine.applied + 1):

@@ -1,10 +1,12 @@
-"""Memory limit: lowers `limits.maxmemory` to fit the container, and shrinks a cache that is fragmented.
+"""Adapts the memory limit: lowers `limits.maxmemory` to fit the container, and shrinks a fragmented cache.
 
-A write can be refused for two reasons: the data exceeds `maxmemory`, or a voting node has too little
-free memory. Fragmentation makes these two differ. Python keeps objects of up to 512 bytes in separate pages,
-and rarely returns those pages. So if the values of a cache grow from 200 bytes to 5 kB, the resident size
-nearly doubles while the size of the data stays the same. A cache that evicted only for `maxmemory` would then
-refuse writes forever, so it also evicts when free memory is low (decision 69).
+A write can be rejected because the data exceeds `maxmemory`, or because a voting node has too little free
+memory. Fragmentation can cause the second without the first. Python keeps objects of up to 512 bytes in
+separate pages, and rarely returns those pages. So if the values grow from 200 bytes to 5 kB, the resident
+size nearly doubles, while the size of the data stays the same.
+
+A *cache* (a node with an eviction policy) that evicted only at `maxmemory` would then reject writes forever.
+So it also evicts when free memory is low (decision 69).
 """
 
 from __future__ import annotations
@@ -32,14 +34,14 @@ SLOPE: Final = 3
 
 
 def cache_size(maxmemory: int, free: int) -> int:
-    """Return the size of the data in bytes above which keys are evicted.
+    """Return the size of the data in bytes above which keys are evicted. It is at most `maxmemory`.
 
-    `free` is the free memory of the fullest voting node.
+    `free` is the free memory in bytes of the voting node that has the least.
 
-    Evicting keys hardly lowers the resident size. It mostly frees blocks inside pages that stay resident. A
-    cache that evicted until enough memory was free would therefore end up empty. Instead, the size of the
-    cache falls linearly with the free memory, down to a floor. The floor is two thirds of `maxmemory`. It is
-    lower if the container could not hold that much in addition to the pages of a previous full cache.
+    Simply evicting until enough memory is free would empty the cache, because eviction mostly frees blocks
+    inside pages that stay resident. Instead, the result falls linearly with `free`, but never below a floor.
+    The floor is two thirds of `maxmemory`. In a small container it is lower, down to a quarter, so that it
+    fits next to the fragmented pages that a full cache can leave behind.
     """
     return min(_floor(maxmemory) + SLOPE * max(free - HEADROOM, 0), maxmemory)
 

@@ -1,7 +1,8 @@
-"""Machine memory: how much more memory this process can get from the machine, its container and `ulimit`.
+"""Finds out how much more memory this process can get from the machine, its container and `ulimit`.
 
-All of this is independent of `limits.maxmemory`. *Unused* bytes are resident in the process, but are not
-allocated to any object.
+All of this is independent of `limits.maxmemory`. Writes must always leave a *reserve* of `RESERVE` bytes
+free, so that reads, deletes and snapshots still work on a full node. *Unused* bytes are resident in the
+process, but are not allocated to any object. Some of them count as free, because new values can reuse them.
 """
 
 from __future__ import annotations
@@ -51,9 +52,10 @@ def usable_in_container() -> int:
 
 
 def available_bytes(unused: int) -> int:
-    """Return the bytes that writes may take now, given the `unused` bytes of this process.
+    """Return how many more bytes writes may allocate now. The result may be negative.
 
-    A limit is ignored if the operating system does not report how much of it is in use.
+    `unused` is the number of unused bytes in this process. A limit is ignored if the operating system does
+    not report how much of it is in use.
     """
     machine = _fields("/proc/meminfo")
     free = int(machine["MemAvailable"] * SHARE_OF_MACHINE) if "MemAvailable" in machine else UNLIMITED
@@ -73,10 +75,11 @@ def reusable(unused: int) -> int:
 
 
 def free_for_query() -> int:
-    """Return the bytes that a search query, or any other read, may still allocate.
+    """Return how many bytes a search query, or any other read, may still allocate.
 
-    Fewer unused bytes count as free than for writes, so that a quarter of the reserve always remains. That
-    quarter is needed for log entries and network frames, which are too large to reuse fragmented memory.
+    Unlike a write, a read may use half of the reserve. Unused bytes count as free only up to another quarter
+    of the reserve, so the last quarter is always really free. It is needed for log entries and network
+    messages, which are too large to reuse fragmented memory.
     """
     return available_bytes(min(process_memory.unused, RESERVE // 4)) + int(QUERY_RESERVE_SHARE * RESERVE)
 
@@ -95,10 +98,10 @@ def below_limits() -> int:
 
 
 def without_fragmentation(counted: int) -> int:
-    """Return what `below_limits` would be if only `counted` bytes of fragmentation counted against `ulimit`.
+    """Return the free bytes as `below_limits` does, but assume that fragmentation takes only `counted` bytes.
 
-    In a container, fragmentation always counts in full: those pages are resident, and large values cannot use
-    them.
+    This affects only `ulimit`, which counts address space. In a container, fragmentation always counts in
+    full, because those pages are resident, and large values cannot use them.
     """
     free = min(_limits().values(), default=UNLIMITED) - process_memory.bytes() - counted
     if (container := _container_limit()) is not None:
@@ -122,9 +125,10 @@ def has_limit_on_addresses() -> bool:
 
 
 def _fields(path: str) -> dict[str, int]:
-    """Return the fields that `_find_sizes` matches in a file of /proc, in bytes; none if the file is missing.
+    """Return the few memory sizes that this module needs from a file in /proc, as {field name: bytes}.
 
-    A running script may call this every 10 ms, so the other fifty lines of the file are not parsed.
+    The result is empty if the file is missing. The other fifty lines are not parsed, because this is called
+    every 10 ms while a script runs.
     """
     try:
         with open(path, "rb", buffering=0) as file:

@@ -1,11 +1,11 @@
-"""Memory pressure: frees garbage and aborts snapshots when a node needs the memory to apply entries.
+"""Frees garbage and aborts snapshots when a node needs the memory to apply log entries.
 
-When a follower applies an entry, it may be using much more memory than the leader did for the same entry. For
-example, it may not have freed a flushed database yet, or its own snapshot may be keeping old values alive.
-The follower cannot refuse the entry, and its reports of free memory (`free_memory`) would reach the leader
-too late.
+A follower may need much more memory than the leader did at the same entry. For example, it may still hold
+*garbage* (deleted data that is freed gradually, such as a flushed database), or its own running snapshot may
+keep old values alive. The follower cannot reject the entry, and its reports of free memory (`free_memory`)
+would reach the leader too late.
 
-So while a node holds any such extra memory, it checks its free memory between entries, and releases the extra
+So while a node holds such extra memory, it checks its free memory between entries, and releases the extra
 memory if it runs short. Garbage and running snapshots are not part of the replicated state, so this never
 changes the result of an entry (decision 69). For the same reason, a follower may free its old keys early
 while it loads a snapshot from the leader (`storage.snapshots.transfer`).
@@ -49,10 +49,11 @@ class MemoryPressure:
         group.keyspace.observers.report_string_copies(self._before_string_copy)
 
     def _before_string_copy(self, size: int) -> None:
-        """Abort the snapshot, even in the middle of an entry, if a string of `size` bytes cannot be copied.
+        """Abort the running snapshot if there is no memory to copy a string of `size` bytes for it.
 
-        Waiting until the next entry could be too late. A short entry that sets one bit in each of many
-        bitmaps copies all of them, and can double the memory use.
+        A snapshot needs the old value, so a string is copied before it is changed in place. This check runs
+        in the middle of an entry, because the usual check between entries could come too late. A short entry
+        that sets one bit in each of many bitmaps copies all of them, and can double the memory use.
         """
         if not _has_room_for_snapshot(size):
             self._persistence.give_up_snapshot()

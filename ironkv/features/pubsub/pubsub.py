@@ -115,7 +115,7 @@ class PubSub(Feature, Observer):
 
     @property
     def heard(self) -> bool:
-        """Whether any client of this node is subscribed to a channel or pattern."""
+        """Whether any client of this node is subscribed to a channel or a pattern."""
         return bool(self._channels or self._patterns)
 
     @serves("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE")
@@ -151,9 +151,10 @@ class PubSub(Feature, Observer):
 
     @serves("UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE")
     def unsubscribe(self, client: Client, args: Args) -> Reply:
-        """(P|S)UNSUBSCRIBE [name ...]: cancel these subscriptions, or without names all of this kind.
+        """(P|S)UNSUBSCRIBE [name ...]: cancel the named subscriptions, or all of that kind if none is named.
 
-        As in Redis, a client that has no subscriptions gets one confirmation with a null name.
+        The client gets one confirmation for each name. As in Redis, if there is nothing to confirm, it gets
+        one confirmation with a null name.
         """
         word = args[0].lower()
         kind = SubscriptionKind(word.removesuffix(b"unsubscribe"))

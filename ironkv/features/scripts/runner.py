@@ -212,7 +212,7 @@ class Runner:
         return clock.stopwatch_ns() > self._slice_ends_ns
 
     def limit_lua(self) -> None:
-        """Keep scripts from taking the memory that this node needs to apply entries."""
+        """Set Lua's memory limit, so that scripts leave enough memory for applying log entries."""
         if self.lua.is_built and self.running is None:
             self.lua.interpreter.fit_into(machine_memory.free_for_lua())
             self._limited_until_s = clock.stopwatch_s() + LIMIT_AGE_S

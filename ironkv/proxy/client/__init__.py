@@ -1,20 +1,23 @@
 """What the proxy does for one client: it sends the requests to the leader, and returns the replies.
 
-Reading order
+Each client has its own connection to the leader, called a *link*. Consecutive requests are sent together as a
+*request group*, and the cluster stores the replies to a group's writes, so that they survive a failover. Read
+the files in this order:
+
     client            decides what happens next for one client, and lists the components that do it
     client_context    has the state that these components share
-    client_socket     buffers the client's input and output, and applies back-pressure
+    client_socket     buffers the client's input and output, and applies backpressure
     request_queue     holds the requests that have no reply yet
-    dispatcher        finds the shard and the link for the first requests, or fails them after the timeout
-    group_sender      makes a request group of these requests, and sends it
-    backend           holds the request link and the open request group, and continues both at the next leader
-    responder         gives the requests their replies, and follows the connection state
-    reply_counter     counts the replies in a chunk that can be passed on as it is
+    dispatcher        finds the shard and the link for the next requests, or fails them after the timeout
+    group_sender      sends these requests as a request group
+    backend           holds the link, and continues an unanswered request group at the next leader
+    responder         passes the replies to the client, and updates the connection state from them
+    reply_counter     counts the replies that can be passed on without being inspected
     connection_state  remembers what the client has set up, such as its user, database and transaction
-    link_setup        builds the request that sets this up again on a new link, and classifies its refusals
-    link_keeper       sets up the client's links, passes on messages, and handles the loss of a link
+    link_setup        builds the request that restores this state on a new link
+    link_keeper       sets up the client's links, passes on push messages, and handles the loss of a link
     invalidations     empties the application's cache if invalidations may have been lost
-    attempts          counts the leaders that were lost while they ran a request
+    attempts          counts the leaders that have failed while running a request
     routing/          chooses the shards for the requests
     pubsub/           keeps the client's subscriptions
 

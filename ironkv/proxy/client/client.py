@@ -127,7 +127,11 @@ class ProxyClient(ClientPart):
         self._socket.evict()
 
     def on_leave(self) -> None:
-        """Update the statistics if the application has disconnected while a write is unanswered."""
+        """Count this client in the statistics if it has disconnected with a write still unanswered.
+
+        Operators should know of such clients, because the write may still run, and the client's library may
+        also repeat it on a new connection.
+        """
         if not self._has_abandoned and self._state.reply_mode == b"ON" and any(map(is_write, self._requests)):
             self._has_abandoned = True
             self._proxy.count_abandoning_client()

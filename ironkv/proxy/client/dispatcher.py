@@ -273,6 +273,10 @@ class Dispatcher(ClientPart):
         return not (backend.is_busy or backend.has_answered_write)
 
     def _needs_other_shards(self) -> bool:
-        """Return whether to keep the connection open, because other shards can still serve its requests."""
+        """Return whether to keep the connection open during an outage, because other shards still work.
+
+        Several threads of the application may share the connection, and some of them may have requests for
+        those shards.
+        """
         others = [shard for shard in self._proxy.shards.all if shard is not self._backends.current.shard]
         return any(shard.tracker.leader is not None for shard in others) and not self._client.is_blocked_first

@@ -112,7 +112,11 @@ class GroupSender(ClientPart):
         return NEVER
 
     def send_group(self, plan: GroupPlan) -> bool:
-        """Send the next request group if it may go now. Return True if there is more to do at once."""
+        """Send the next request group, as `plan` describes it, unless the group has to wait.
+
+        Return True if the caller should continue immediately, for example because the proxy has answered the
+        requests itself. Return False if the client must wait for replies or for a timer tick.
+        """
         if plan.refusal:
             self._send(encode([self._refuse_through_leader(plan.refusal)]), 1, 0, unseen_from=NEVER)
             return False

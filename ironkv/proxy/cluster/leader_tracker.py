@@ -114,7 +114,7 @@ class _PollAnswer(NamedTuple):
 
 
 def _parse(wire: bytes) -> _PollAnswer | None:
-    """Return the answer in a reply; None if the reply is an error, or comes from another kind of server."""
+    """Parse a reply to IRONKV LEADER. Return None for an error, or another kind of server's reply."""
     try:
         term, leader, node, _, members, cluster, transferred, of_shards, *later = decode(wire)
         addresses = [NodeAddress(host.decode(), int(port), name.decode()) for name, host, port, *_ in members]
@@ -248,7 +248,11 @@ class _PolledNode(LinkOwner):
         self._tracker.choose_leader(self)
 
     def _objection(self, answer: _PollAnswer) -> str:
-        """Return why an answer does not count, or "" if it does. The tracker learns what it can from it."""
+        """Return the reason for ignoring a poll's answer, or an empty string if the answer is valid.
+
+        For example, the node may belong to another cluster. As a side effect, the answer is shown to the
+        tracker, which may choose its cluster or adopt a slot map from it.
+        """
         tracker = self._tracker
         stranger = (
             f"another server answers in place of {self.address.node}, which the proxy expects at this address"
@@ -385,7 +389,7 @@ class LeaderTracker:
         return {term for _, answer in self._answers() for term in answer.transferred}
 
     def is_removed(self, node: str) -> bool:
-        """Return whether a node is no longer a member. It may still answer, but the log does not reach it."""
+        """Return whether a node has been removed from the cluster, even if it still answers polls."""
         return bool(self._member_ids) and node not in self._member_ids
 
     def begin_at(self, now: float) -> None:

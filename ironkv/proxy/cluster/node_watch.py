@@ -82,7 +82,11 @@ class NodeWatch:
         return node not in self._states.reachable or self._lost_until[node] > since
 
     def request_check(self, watcher: NodeWatcher) -> None:
-        """Wake a watcher when it is its turn. If a node dies, thousands of them ask at the same moment."""
+        """Queue a subscriber for a check of its links.
+
+        At most `CHECKS_PER_TICK` checks start per timer tick, because when a node fails, thousands of
+        subscribers ask at the same moment.
+        """
         self._unchecked[watcher] = None
         self._wake()
 

@@ -77,7 +77,7 @@ class ProxyShard:
 
     @property
     def is_used(self) -> bool:
-        """Whether any client has links here. A shard that has left the map is polled as long as one has."""
+        """Whether any client still uses this shard. A removed shard is polled until none does."""
         return bool(self.users or self.watch.watchers)
 
     def is_overdue(self, waited_s: float) -> bool:

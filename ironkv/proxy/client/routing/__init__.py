@@ -1,10 +1,11 @@
-"""The choice of shards for a client's requests. In a cluster without shards, there is nothing to choose.
+"""Chooses the shards for a client's requests. In a cluster without shards, all go to the one leader.
 
-Reading order
-    router          says which shards get the first requests of a queue
-    backends        holds the client's backend at each shard, and takes a transaction to the owner of its slot
-    wave            sends requests to several shards at once, and puts the replies in order
-    gathered_reply  makes one reply out of the replies of several shards, for example for MGET
+Read the files in this order:
+
+    router          decides which shards get the next requests in a client's queue
+    backends        holds the client's connection to each shard, and moves a transaction to the right shard
+    wave            sends requests to several shards in parallel, and puts the replies in order
+    gathered_reply  combines the replies of several shards into one, for example for MGET
 
 This package may import the other files of `client`, and whatever `client` may import, but not `pubsub`.
 """

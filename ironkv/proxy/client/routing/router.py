@@ -259,7 +259,10 @@ class _ExpectedConnection:
 
 
 def _plan_group(requests: Iterable[Args], connection: _ExpectedConnection) -> GroupPlan:
-    """Return how many of the first requests go to the same shard; 0 if the first one needs a wave."""
+    """Return a plan for the longest prefix of `requests` that goes to a single shard.
+
+    The plan's size is 0 if the first request itself needs several shards, and so needs a wave.
+    """
     shard = None
     size = 0
     settled = 0  # requests up to the last one that needs a particular shard

@@ -295,7 +295,11 @@ class Wave:
         self._refuse(share, count, error)
 
     def _withhold(self, share: _Share) -> int:
-        """Refuse the first pieces if they must not be sent again. Return how many of the rest may be sent."""
+        """Before a share is sent again, answer with an error the first pieces that must not be retried.
+
+        `Backend.withheld` decides which pieces those are. Return how many of the remaining pieces can be sent
+        now.
+        """
         backend = share.backend
         is_half_closed = self.owner.socket.is_half_closed
         while backend.attempts is not None:
