@@ -139,7 +139,7 @@ class PeerEvents(LinkEvents):
         if up:
             group.scheduler.guard(group.events.peer_connected, peer)
         else:
-            group.membership.is_lost(peer)
+            group.membership.on_peer_lost(peer)
             group.channel.lost(peer)
             group.scheduler.guard(group.events.peer_lost, peer)
 

@@ -175,7 +175,7 @@ class Membership:
             del self._passed_on[answer.number]
             request.respond(answer.error)
 
-    def is_lost(self, peer: str) -> None:
+    def on_peer_lost(self, peer: str) -> None:
         """Handle a broken connection to `peer`. A leader that has removed itself closes it immediately."""
         for request in self._passed_on.values():
             if request.leader == peer and not request.is_lost:
@@ -254,13 +254,13 @@ class Membership:
             request.respond(UNKNOWN if request.begun else f"TRYAGAIN nothing was changed: {request.obstacle}")
         elif not self._driver.leading:
             if request.yielded and not request.begun:
-                return self._left_to_the_next(request)
+                return self._forward_to_next_leader(request)
             # The next leader may complete a change that has begun, or may not.
             request.respond(UNKNOWN if request.begun else str(self._env.not_leader()))
         elif request.begun:
             return False
         else:
-            return not self._begun(request)
+            return not self._begin(request)
         return True
 
     def _is_done(self, request: _PendingChange) -> bool:
@@ -271,7 +271,7 @@ class Membership:
         rules = self._driver.core.configuration
         return done(applied) and not applied.joint and rules == applied
 
-    def _left_to_the_next(self, request: _PendingChange) -> bool:
+    def _forward_to_next_leader(self, request: _PendingChange) -> bool:
         """Forward this node's removal to the next leader. Return False while no leader is known."""
         if self._driver.core.leader is None:
             return False
@@ -292,7 +292,7 @@ class Membership:
                 self._driver.transfer()
         return self._driver.transferring
 
-    def _begun(self, request: _PendingChange) -> bool:
+    def _begin(self, request: _PendingChange) -> bool:
         """Begin the change if that is possible now. Return False if it has failed."""
         if self._hands_over(request):
             return True
