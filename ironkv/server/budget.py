@@ -34,7 +34,7 @@ class Budget:
         self._spent_ns = 0
         self.is_spent = False
         self.is_held = False
-        """Whether the budget stays spent until `release`, however little work it has counted."""
+        """Whether the budget counts as spent until `release`, however little work has been done."""
         self.waiting: deque[Callable[[], None]] = deque()
         """Work that waits for the next iteration, oldest first."""
         self._was_emptied = True

@@ -360,11 +360,11 @@ class Reads:
 
 
 def _read_command(args: Args, *, is_first: bool) -> Command | None:
-    """Return the command of a queued request that fails if no leader can be confirmed, or else None.
+    """Return the command of a queued request if it needs current data, and otherwise None.
 
-    That applies to reads and to other commands that need current data. It always applies to the first request
-    in the queue (`is_first`), whatever its command, because that request is the one that was waiting for the
-    confirmation.
+    When a ReadIndex round fails, the caller uses this to pick the queued requests that must get an error. The
+    first request in the queue (`is_first`) always counts, whatever its command, because it is the one that
+    was waiting for the round.
     """
     try:
         command = find(args)

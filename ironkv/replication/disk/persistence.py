@@ -512,12 +512,12 @@ class Persistence:
 
     @property
     def receiving_steps(self) -> int:
-        """Count that rises as long as this node receives or loads the snapshot of another one."""
+        """Counter that keeps rising while this node receives or loads another node's snapshot."""
         return self._receiving.steps
 
     @property
     def _held_index(self) -> int:
-        """Entry up to which the snapshot of another node is of no use to this one."""
+        """Index up to which a snapshot from another node would be of no use to this node."""
         return self.refetching.wanted - 1 if self.refetching.wanted else self._machine.applied
 
     def refetch(self, index: int) -> None:

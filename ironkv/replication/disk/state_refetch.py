@@ -43,7 +43,7 @@ def _difference_in(file: Path) -> int:
 
 
 class RefetchEnv(Protocol):
-    """What a refetch needs of its node."""
+    """The services of the node that `StateRefetch` uses."""
 
     def monotonic_ms(self) -> float: ...
 

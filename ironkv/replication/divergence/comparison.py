@@ -40,7 +40,7 @@ log = logging.getLogger(__name__)
 
 REPORT_EVERY_MS: Final = 5_000.0
 SUSPECT_MS: Final = 2_000.0
-"""Time in ms after its last message for which the leader takes a member for suspect."""
+"""Time in ms for which the leader regards a member as suspect after its last SUSPECT message."""
 RETRY_MS: Final = 1_000.0
 """Time in ms after which the leader requests a comparison again, if a reachable member has sent no digest.
 

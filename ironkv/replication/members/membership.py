@@ -86,7 +86,7 @@ class _PendingChange:
 
 @dataclass(slots=True)
 class _StateCheck:
-    """Wait for a current state, like that of a client's read."""
+    """Result of a ReadIndex round, which shows whether this node's configuration is current."""
 
     seen: bool | None = None
     """Whether the state is current; None until that is known."""
@@ -231,7 +231,7 @@ class Membership:
             self._requests.pop(0)
 
     def _found(self, request: _PendingChange) -> bool:
-        """Return whether a current state shows the requested change. If not, start another check."""
+        """Return whether a ReadIndex round has shown the change to be done. If not, start another round."""
         poll = request.poll
         current = False
         if poll is not None:

@@ -38,7 +38,7 @@ HOW_TO_RELOCATE: Final = (
 
 
 class RelocationEnv(Protocol):
-    """What a relocation needs of its node."""
+    """The services of the node that `Relocation` uses."""
 
     @property
     def scheduler(self) -> Scheduler: ...
