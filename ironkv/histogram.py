@@ -59,6 +59,13 @@ class Histogram:
         for bucket in sorted(self.counts):
             yield _max(bucket), self.counts[bucket]
 
+    def cumulative(self) -> Iterator[tuple[int, int]]:
+        """Yield (largest value of the bucket, number of values up to that) in ascending order."""
+        so_far = 0
+        for maximum, count in self.buckets():
+            so_far += count
+            yield maximum, so_far
+
     def doublings(self) -> Iterator[tuple[int, int]]:
         """Yield (2ⁿ - 1, number of values up to that) in ascending order."""
         by_doubling: dict[int, int] = {}
@@ -75,9 +82,7 @@ class Histogram:
         The result is the upper bound of a bucket, so it can be up to 25 % above the true value.
         """
         wanted = self.count * percent / 100
-        so_far = 0
-        for maximum, count in self.buckets():
-            so_far += count
+        for maximum, so_far in self.cumulative():
             if so_far >= wanted:
                 return maximum
         return 0

@@ -119,6 +119,7 @@ class NodeAdapter:
                 "us": each.amount,
                 "args": each.args,
                 "client": each.address,
+                "client_name": each.name,
             }
             for each in islice(node.server.command_stats.slow_log.entries, SLOW_MAX)
         ]

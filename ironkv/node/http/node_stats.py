@@ -143,7 +143,7 @@ def _calls() -> dict[str, dict[str, Any]]:
             "rejected": command.usage.rejected,
             "failed": command.usage.failed,
             "shared": command.usage.shared,
-            "buckets": list(command.usage.doublings()),
+            "buckets": list(command.usage.cumulative()),
         }
         for command in every()
         if (command.usage.counts or command.usage.rejected or command.usage.failed)
@@ -230,7 +230,7 @@ def _tls(node: Node) -> dict[str, Any] | None:
 def _histograms(node: Node) -> dict[str, dict[str, Any]]:
     meter = node.group.stats
     return {
-        name: {"sum": histogram.total, "buckets": list(histogram.doublings())}
+        name: {"sum": histogram.total, "buckets": list(histogram.cumulative())}
         for name, histogram in (
             ("commit_us", meter.commits),
             ("apply_us", meter.applies),

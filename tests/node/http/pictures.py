@@ -63,6 +63,7 @@ def shop(cluster: Cluster, stop: threading.Event) -> None:
     while not stop.is_set():
         try:
             with cluster.wait_for_leader().connect() as client:
+                client.call("CLIENT", "SETNAME", "storefront")
                 while not stop.is_set():
                     _requests(client, pick)
                     time.sleep(0.08 + 0.03 * math.sin(time.time() / 7))

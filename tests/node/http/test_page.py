@@ -12,7 +12,7 @@ from urllib.parse import quote
 import pytest
 
 from ironkv.admin.client.connection import Client
-from ironkv.testing import Cluster, Node, wait_for
+from ironkv.testing import Cluster, Node, Server, wait_for
 from tests.cluster.conftest import CALM
 from tests.modules.migration.source_server import PASSWORD, running_source
 from tests.node.http.chromium import Page
@@ -473,3 +473,29 @@ def test_percentiles_cover_the_calls_of_all_nodes(page: Page, cluster: Cluster) 
     page.look("document.getElementById('all-calls').click()")
     page.find("#calls tr", "LCS1,001", "window.median = it.cells[4].textContent")
     assert page.look("median").endswith("µs")
+
+
+def test_slow_call_shows_its_client_and_a_close_bound_for_its_median(page: Page, cluster: Cluster) -> None:
+    leader = cluster.wait_for_leader()
+    with leader.connect() as client:
+        client.call("CLIENT", "SETNAME", "nightly-report")
+        client.call("EVAL_RO", "local n = 0 for i = 1, 3000000 do n = n + i end return n", 0)
+    page.log_in(url(leader, "/commands"), TOKEN)
+    page.find("#slow tr", "nightly-report 127.0.0.1:")
+    page.look("document.getElementById('all-calls').click()")
+    page.find("#calls tr", "EVAL_RO1", "window.times = [3, 4].map((at) => it.cells[at].textContent)")
+    mean, median = page.look("times")
+    assert median.startswith("≤ ")
+    mean_ms, median_ms = (
+        float(each.split()[-2]) * (1 if each.endswith("ms") else 1000) for each in (mean, median)
+    )
+    assert 0.95 * mean_ms <= median_ms <= 1.35 * mean_ms  # a quarter for the bucket, the rest for rounding
+
+
+def test_biggest_keys_say_that_the_scan_is_incomplete(page: Page, tmp_path: Path) -> None:
+    with Server(parent=tmp_path, settings={"http": {"enabled": True, "token": TOKEN}}) as server:
+        with server.connect() as client:
+            client.call("MSET", *(word for n in range(50_000) for word in (f"user:{n}", "x")))
+        page.log_in(url(server, "/keys"), TOKEN)
+        page.find("#biggest-among", "of the keys scanned so far")
+        page.find("#prefixes tr", "user:≈ ")

@@ -68,7 +68,7 @@ function drawStorage({ nodes }) {
     [["Node"], ["Disk"], ["Write p50", "number"], ["Write p99", "number"], ["Journal", "number"], ["Entries", "number"], ["Snapshots", "number"], ["Newest snapshot", "rest"]],
     nodes.filter((node) => node.told).map((node) => {
       const { journal, snapshot, histograms } = node.told;
-      return [nameOf(node), diskOf(node.told), ...[50, 99].map((rank) => micro(percentile(histograms.journal_us.buckets, rank))), size(journal.bytes_used),
+      return [nameOf(node), diskOf(node.told), ...[50, 99].map((rank) => percentile(histograms.journal_us.buckets, rank)), size(journal.bytes_used),
         count(Math.max(journal.last_index + 1 - journal.first_index, 0)), size(snapshot.bytes_used), snapshotOf(node.told)];
     }));
 }

@@ -45,7 +45,7 @@ function drawCalls(state) {
     [hint("Batched", "Fast calls that were timed together with others, so that their time is an average"), "number"], ["Share of time", "rest"],
   ], all.slice(0, showAll ? Infinity : FEW).map(([name, each]) => [
     name.replace("|", " ").toUpperCase(), count(each.calls), micro(1e6 * each.seconds), micro((1e6 * each.seconds) / (each.calls || 1)),
-    ...[50, 99].map((rank) => micro(percentile(merged(each.histograms), rank))),
+    ...[50, 99].map((rank) => percentile(merged(each.histograms), rank)),
     problems(each.failed), problems(each.rejected), timedInBatches(each), [bar(each.seconds / total, "long"), percent(each.seconds / total)],
   ]), "No commands yet");
   const more = byId("all-calls");
@@ -57,10 +57,13 @@ function drawCalls(state) {
   };
 }
 
+// Show the name from CLIENT SETNAME before the address. Nodes of version 0.7.0 report no name.
+const clientOf = ({ client, client_name: name }) => (name ? [`${shown(atob(name), { limit: 40 })} `, make("span", { class: "soft" }, client)] : client);
+
 function drawSlow({ nodes }) {
   const rows = nodes.flatMap((node) => (node.told?.slow ?? []).map((each) => ({ ...each, node: node.id })))
     .sort((a, b) => b.at - a.at).slice(0, SLOW_SHOWN)
-    .map((each) => [moment(each.at), micro(each.us), each.node, each.client, shown(each.args.map((word) => atob(word)).join(" "))]);
+    .map((each) => [moment(each.at), micro(each.us), each.node, clientOf(each), shown(each.args.map((word) => atob(word)).join(" "))]);
   fill(byId("slow"), [["Time"], ["Duration", "number"], ["Node"], ["Client"], ["Command", "code rest wrap"]], rows,
     "No command took longer than slowlog-log-slower-than");
 }

@@ -53,9 +53,11 @@ export function moment(unix) {
   return date === day(new Date()) ? clock(unix) : `${date} ${clock(unix)}`;
 }
 
-// Return the upper bound of a percentile, from cumulative [upper bound, count] pairs.
+// Format a percentile of microseconds, from cumulative [upper bound, count] pairs. A histogram knows only the bucket
+// of each value, so the result is marked as a bound: a single call of 1.1 s has the median "≤ 1.3 s".
 export function percentile(buckets, rank) {
-  if (!buckets.length) return 0;
+  if (!buckets.length) return NONE;
   const wanted = (buckets.at(-1)[1] * rank) / 100;
-  return buckets.find(([, upTo]) => upTo >= wanted)[0];
+  const [wholeMicroseconds] = buckets.find(([, upTo]) => upTo >= wanted);
+  return `≤ ${micro(wholeMicroseconds + 1)}`; // a call of 0.9 µs is counted as 0
 }

@@ -65,9 +65,11 @@ function drawAnalysis({ nodes, mine }) {
     : make("span", { class: "soft" }, "(no prefix)"));
   // The survey is slow. Keys with one hash tag share a slot, so it may find none of them for a while.
   const empty = mine.keys.some((each) => each.keys > 0) ? "Scanning the keys …" : "No keys";
+  const about = (figure) => (surveyed < 1 ? `≈ ${figure}` : figure);
   update(byId("surveyed"), surveyed < 1 ? `all databases, estimated from ${percent(surveyed)} of the keys` : "all databases");
+  update(byId("biggest-among"), surveyed < 1 ? `only among the ${percent(surveyed)} of the keys scanned so far` : "in the last scan");
   fill(byId("prefixes"), [["Prefix", "code"], ["Keys", "number"], ["Mean size", "number"], ["Memory", "number"], ["", "rest"]],
-    prefixes.map((each) => [filter(atob(each.prefix)), count(each.keys), size(each.bytes / each.keys), size(each.bytes), bar(each.bytes / prefixes[0].bytes, "long")]), empty);
+    prefixes.map((each) => [filter(atob(each.prefix)), about(count(each.keys)), size(each.bytes / each.keys), about(size(each.bytes)), bar(each.bytes / prefixes[0].bytes, "long")]), empty);
   fill(byId("biggest"), [["Memory", "number"], ["Key", "code rest wrap"]], biggest.map((each) => [size(each.bytes), link(each)]), empty);
   fill(byId("hottest"), [["Accesses", "number"], ["Key", "code rest wrap"]], hottest.map((each) => [percent(each.share), link(each)]), "No recent requests");
 }
