@@ -4,6 +4,7 @@
     parser      the table of subcommands, and the parser that is built from it
     arguments   argument types and options that several subcommands share
     failure     the one line and the exit status for an error
+    advice      adds the connection options to the commands that a message recommends
     files       files to read and write, and `-` for standard input and output
     output      tables, JSON and progress bars
     serve       runs a node; `ironkv.__main__` does the work

@@ -23,7 +23,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
         os.umask(0o077)  # backups, data directories and logs hold values and password hashes
         atexit.register(gc.freeze)  # or Python would free a loaded state key by key, for seconds
-        return guarded(options.program, lambda: options.run(options))
+        return guarded(options)
     except SystemExit as ended:  # --help, --version, or wrong usage
         return int(ended.code or 0)
     except KeyboardInterrupt:

@@ -7,12 +7,13 @@ import os
 import pwd
 import re
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from ironkv import exit_status
 from ironkv.admin.client.access import Unreachable
 from ironkv.admin.client.connection import PASSWORDS, ErrorReply, InvalidReply
 from ironkv.admin.client.outcomes import is_rejected_login
+from ironkv.cli.advice import with_connection
 from ironkv.cli.arguments import one_line
 from ironkv.cli.pages import with_full_paths
 from ironkv.errors import IronKVError
@@ -59,10 +60,10 @@ def user_name() -> str:
         return str(os.geteuid())
 
 
-def guarded(program: str, run: Callable[[], int]) -> int:
-    """Run a subcommand and return its exit status. `program` begins the line that reports an error."""
+def guarded(options: argparse.Namespace) -> int:
+    """Run a parsed command line and return its exit status. An error is reported in one line on stderr."""
     try:
-        status = run()
+        status: int = options.run(options)
         sys.stdout.flush()
         return status
     except Exception as error:
@@ -72,7 +73,7 @@ def guarded(program: str, run: Callable[[], int]) -> int:
         if isinstance(error, BrokenPipeError):  # | head
             return 0
         message = with_full_paths(one_line(without_credentials(_describe(error))))
-        print(f"{program}: error: {message}", file=sys.stderr)
+        print(f"{options.program}: error: {with_connection(message, options)}", file=sys.stderr)
         return _status_of(error)
 
 

@@ -17,6 +17,7 @@ from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, T
 from rich.table import Table
 from rich.text import Text
 
+from ironkv.cli.advice import with_connection
 from ironkv.resp.quoting import quoted as quoted
 from ironkv.system.units import size as size
 
@@ -114,7 +115,7 @@ def result(options: argparse.Namespace, text: str, **facts: object) -> None:
     if options.json:
         as_json(facts)
     else:
-        line(text)
+        line(with_connection(text, options))
 
 
 def _plain(value: object) -> object:

@@ -109,9 +109,9 @@ class AddressCheck:
         self._group.waits_for_operator = (
             f"{node} last ran at {self._previous}, and waits until a member connects to it at its new "
             f"address {self._address}. {HOW_TO_RELOCATE}. If the cluster still has a leader, run `ironkv "
-            f"members add {node} {own.host} {own.port} {own.cluster_port}` there instead. If this node runs "
-            "on a copy of the data directory, do neither, because that would disrupt the original cluster "
-            "(docs/guides/members.md#copy-a-cluster)"
+            f"members add {node} {own.host} {own.port} {own.cluster_port} --host LEADER` instead. If this "
+            "node runs on a copy of the data directory, do neither, because that would disrupt the original "
+            "cluster (docs/guides/members.md#copy-a-cluster)"
         )
         if self._group.keyspace.slot_ownership is not None:
             self._group.waits_for_operator += ". If other shards have moved too, read that guide first"

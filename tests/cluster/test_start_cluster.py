@@ -515,7 +515,10 @@ def test_commands_work_with_a_tls_only_client_port(tmp_path: Path) -> None:
         done = script.run("status")
         assert done.returncode == 0
         for port in (node.port, proxy_port):
-            assert f"redis-cli --tls --cacert {mine.authority} -p {port}" in done.stdout
+            assert (
+                f"--cacert {mine.authority} --cert {mine.certificate} --key {mine.key} -p {port}"
+                in done.stdout
+            )
         context = ClusterDirectory(script.cluster.directory).access().context
         with Client("127.0.0.1", proxy_port, 60, context) as client:
             assert client.call("INCR", "counter") == 1

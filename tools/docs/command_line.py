@@ -55,7 +55,10 @@ Each option overrides only its own variable. For example, `ironkv snapshot -h no
 `node2:6379` with the login and TLS of the environment, and `--no-tls` turns TLS off for one command.
 With `--dir`, and for `ironkv cluster`, only the user and the password come from the environment. \
 `ironkv proxy` reads all variables except those two. `ironkv serve` reads none of them, and an empty \
-variable counts as unset."""
+variable counts as unset.
+
+When a message recommends a command, the tool adds the connection options of its own command line, so you \
+can run the command as printed. A password is never printed: `--askpass` takes the place of `-a`."""
 
 
 def text() -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import statistics
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -153,7 +154,7 @@ def _most_are_down(up: Sequence[NodeStatus], *, has_voters: bool) -> str:
     if any(node.waits_for_operator for node in up):
         return (
             "a majority of the nodes does not answer at the addresses that the cluster has recorded. If the "
-            "nodes have new addresses, run `ironkv relocate`, which loses no data. Otherwise start them, or "
+            "nodes have new addresses, run `ironkv relocate SETTINGS_FILE` for each, which loses no data. Otherwise start them, or "
             "see docs/guides/repair.md#when-a-majority-is-lost-for-good"
         )
     state = "too few nodes are up to form a majority"
@@ -178,7 +179,7 @@ def _how_to_recover(up: Sequence[NodeStatus]) -> str:
         )
     if best.is_recovering:
         return f"restore a backup, because {best.id} has started without its data"
-    directory = best.config.get("dir", "DIR")
+    directory = shlex.quote(best.info.get("host_data_dir", "DIR"))  # version 0.7.0 does not report it
     return (
         f"stop {best.id}, run `ironkv recover {directory} --into {directory}-new --cluster NEW_NAME`, and start it "
         "with the flags that the command prints. Writes that had reached only the lost nodes are lost "

@@ -111,7 +111,8 @@ def _membership(node: NodeStatus) -> Iterator[Finding]:
         yield trouble(
             "state",
             f"{node.id} serves no keys, because its shard is not part of the cluster. Add a new shard with "
-            "`ironkv shards add`. Restore a shard that has lost its disks from a backup",
+            "`ironkv shards add ADDRESS --host FIRST_SHARD`. Restore a shard that has lost its disks "
+            "from a backup",
         )
 
 
@@ -182,7 +183,7 @@ def _storage(node: NodeStatus) -> Iterator[Finding]:
             "data directory",
             f"files of {node.id} were deleted or moved while the node was running, so it may lose its data "
             "when it stops. "
-            "If they were moved, move them back. Otherwise run `ironkv backup` now. Once that has "
+            "If they were moved, move them back. Otherwise run `ironkv backup FILE` now. Once that has "
             f"succeeded, {remedy}",
         )
     if node.info.get("rdb_last_bgsave_status") == "err" and not node.lacks_disk_space:

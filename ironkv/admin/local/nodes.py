@@ -27,6 +27,8 @@ from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.system.progress import progress_of
 
+LOOPBACK_OF = {"0.0.0.0": "127.0.0.1", "*": "127.0.0.1", "::": "::1", "::*": "::1"}
+"""Address at which this machine reaches a server that listens on every address."""
 HTTP_ABOVE = 2000
 """Offset of the default HTTP port from the client port."""
 LEADER = "leader"
@@ -90,8 +92,7 @@ class NodeFileSettings:
         http_port = http.get("port", me.get("http_port", port + HTTP_ABOVE))
         return cls(
             node_id=node_id,
-            # A server that listens on every address can be reached on the loopback address.
-            host={"0.0.0.0": "127.0.0.1", "*": "127.0.0.1", "::": "::1", "::*": "::1"}.get(bind, bind),
+            host=LOOPBACK_OF.get(bind, bind),
             port=port,
             cluster_port=cluster.get("port", me.get("cluster_port", 6380)),
             data_dir=node.get("data_dir", f"data/{node_id}"),

@@ -13,12 +13,12 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from ironkv import exit_status
-from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.admin.client.connection import ErrorReply, InvalidReply, info, mapped
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.admin.diagnosis.proxy_checks import proxies_of
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
-from ironkv.admin.local.nodes import FOLLOWER, LEADER, Facts, Node
+from ironkv.admin.local.nodes import FOLLOWER, LEADER, LOOPBACK_OF, Facts, Node
 from ironkv.admin.local.processes import port_is_free
 from ironkv.admin.local.proxy import HOST, LocalProxy, accepts_connections
 from ironkv.cli.failure import Refused
@@ -135,7 +135,8 @@ def _wait_until_ready(shard: NodeSet) -> str:
         if now >= deadline:
             why = "the nodes have not agreed on one leader in time"
             if silent := [name for name, each in facts.items() if each is None]:
-                why = f"got no status from {', '.join(silent)} (`ironkv status` shows why)"
+                command = f"ironkv status --dir {shlex.quote(str(shard.nodes[0].directory))}"
+                why = f"got no status from {', '.join(silent)} (`{command}` shows why)"
             why = wrong_password(shard.nodes, facts) or why
             raise Refused(f"{why}, so no further node is restarted")
         work = loading or warming
@@ -197,12 +198,23 @@ def start_proxy(proxy: LocalProxy) -> None:
 
 
 def _print_console(node: Node, token: str) -> None:
-    """Print the link to a node's console. The token is in the fragment, which a browser does not send."""
-    settings = node.settings
-    if settings.http_port is not None and settings.tls is None:
-        host = f"[{settings.host}]" if ":" in settings.host else settings.host
-        fragment = f"#token={token}" if token else ""
-        print(f"· the console is at http://{host}:{settings.http_port}/{fragment}")
+    """Print the link to a node's console. The token is in the fragment, which a browser does not send.
+
+    The node itself is asked for its HTTP settings, because environment variables may override its file.
+    """
+    try:
+        with node.connect() as client:
+            http = mapped(client.call("CONFIG", "GET", "http.*"))
+    except (OSError, ErrorReply, InvalidReply):
+        return
+    if http["http.enabled"] == "no" or http["http.port"] == "0":
+        return
+    scheme = "https" if http["http.tls"] == "yes" else "http"
+    host = LOOPBACK_OF.get(http["http.bind"], http["http.bind"])
+    if ":" in host:
+        host = f"[{host}]"
+    fragment = f"#token={token}" if token else ""
+    print(f"· the console is at {scheme}://{host}:{http['http.port']}/{fragment}")
 
 
 def _print_tools(node: Node) -> None:

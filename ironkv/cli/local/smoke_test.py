@@ -172,20 +172,21 @@ CHECKS: tuple[Callable[[Subject], None], ...] = (
     inline,
     resp3,
 )
+ADVICE = "repeat this command with `status` in place of `test`"
 
 
 def run(cluster: NodeSet, shard: str = "") -> dict[str, str]:
     """Run all checks and print one line each, then the score. Return the problem by check; empty: passed."""
     leader = cluster.leader()
     if leader is None:
-        print("✗ there is no leader: run `ironkv cluster status`")
+        print(f"✗ there is no leader: {ADVICE}")
         print(f"score: 0 of {len(CHECKS)}")
         return {check.__name__: "there is no leader" for check in CHECKS}
     print(f"leader{shard and f' of {shard}'}: {leader.id} at {leader.address}")
     try:
         prefix = _prefix_in(leader) if shard else _prefix()
     except ErrorReply as error:
-        print(f"✗ {error}: run `ironkv cluster status`")
+        print(f"✗ {error}: {ADVICE}")
         return {check.__name__: str(error) for check in CHECKS}
     if prefix is None:
         print("· this shard has no slots to test, so its checks are skipped")

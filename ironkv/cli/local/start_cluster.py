@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import json
 import os
+import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from typing import Final, NoReturn
@@ -146,7 +147,9 @@ def _start(options: argparse.Namespace) -> int:
     }
     if any(getattr(options, name) not in (None, value) for name, value in found.items()):
         given = " ".join(f"--{name} {value}" for name, value in found.items() if value)
-        more = ", or use `ironkv shards add`" * ((options.shards or 0) > found["shards"])
+        more = ""
+        if (options.shards or 0) > found["shards"]:
+            more = f", or use `ironkv shards add --dir {shlex.quote(str(directory.path))}`"
         raise WrongUsage(f"{directory.path} already has a cluster with {given}: choose another --dir{more}")
     with _changing(directory, options):
         running = [node.id for node in cluster.nodes if node.process() is not None]

@@ -6,8 +6,11 @@ health, so the verdict then comes from the checks that the doctor runs (`admin.d
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import json
+import os
+import shlex
 import time
 import unicodedata
 from collections.abc import Mapping, Sequence
@@ -28,7 +31,8 @@ from ironkv.admin.diagnosis.findings import (
 )
 from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
 from ironkv.admin.local.nodes import CANDIDATE, FOLLOWER, LEADER, LOADING, LOCKED, Facts, Node
-from ironkv.admin.local.proxy import LocalProxy, accepts_connections
+from ironkv.admin.local.proxy import HOST, LocalProxy, accepts_connections
+from ironkv.cli.advice import with_connection
 from ironkv.system.process_info import port_holder
 
 ELECTION_TIMEOUT = 2.0
@@ -115,7 +119,8 @@ def show(
         _print_problems(problems)
         if not (status or has_error):
             leader = next(row.node for row in rows if _role(row) == LEADER)
-            print(f"✓ the cluster is up, and {leader.id} leads: redis-cli{_how(leader)}")
+            way = _redis_cli_options(leader, leader.host, leader.port)
+            print(f"✓ the cluster is up, and {leader.id} leads: redis-cli {way}")
             if proxy is not None:
                 _print_way_to_proxy(proxy, leader)
     return exit_status.FAILED if has_error and not after_start else status
@@ -158,12 +163,15 @@ def show_shards(
             print("✗ the shards do not form a cluster yet: `start` joins them once all nodes are running")
         elif unjoined:
             for name in unjoined:
-                print(
-                    f"✗ {name} is not part of the cluster. If it is new, add it with `ironkv shards add`. "
-                    "If its nodes have lost their disks, restore it from a backup"
+                node = shards[name].nodes[0]
+                problem = (
+                    f"✗ {name} is not part of the cluster. If it is new, add it with `ironkv shards add "
+                    f"{node.address}`. If its nodes have lost their disks, restore it from a backup"
                 )
+                print(_with_directory(problem, node))
         elif not (status or has_error):
-            print(f"✓ the cluster is up: redis-cli -c{_how(first[0].node)}")
+            node = first[0].node
+            print(f"✓ the cluster is up: redis-cli -c {_redis_cli_options(node, node.host, node.port)}")
             if proxy is None:
                 print("  clients without cluster support need a proxy: `start --proxy-port PORT` adds one")
             else:
@@ -199,9 +207,15 @@ def _findings(node: Node) -> list[Finding]:
             warning("checks", f"the cluster's health was not checked, because {error.name} is not installed")
         ]
     try:
-        return judge(read_cluster(node.access))
+        found = judge(read_cluster(node.access))
     except Unreachable as error:
         return [trouble("nodes", f"{node.id} does not answer: {error}")]
+    return [each._replace(text=_with_directory(each.text, node)) for each in found]
+
+
+def _with_directory(message: str, node: Node) -> str:
+    """Add `--dir` with the directory of a node's cluster to the commands that a message recommends."""
+    return with_connection(message, argparse.Namespace(has_connection_options=True, dir=node.directory))
 
 
 def _texts(problems: Sequence[Finding]) -> dict[str, list[str]]:
@@ -236,7 +250,7 @@ def _proxy_document(row: ProxyRow | None) -> dict[str, object] | None:
 
 
 def _print_way_to_proxy(proxy: LocalProxy, node: Node) -> None:
-    print(f"  through the proxy, with any client: redis-cli{_tls_options(node)} -p {proxy.port}")
+    print(f"  through the proxy, with any client: redis-cli {_redis_cli_options(node, HOST, proxy.port)}")
 
 
 def _cluster_fields(rows: Sequence[Row]) -> Mapping[str, str]:
@@ -248,14 +262,22 @@ def _cluster_fields(rows: Sequence[Row]) -> Mapping[str, str]:
     return {}
 
 
-def _how(node: Node) -> str:
-    """Return the options of redis-cli for a node."""
-    return f"{_tls_options(node)} -p {node.port}"
-
-
-def _tls_options(node: Node) -> str:
-    tls = node.settings.tls or {}
-    return " --tls" * bool(tls) + (f" --cacert {tls['ca_cert_file']}" if tls.get("ca_cert_file") else "")
+def _redis_cli_options(node: Node, host: str, port: int) -> str:
+    """Return the options with which redis-cli connects to an address, with a node's TLS and login."""
+    words = []
+    if (tls := node.settings.tls) is not None:
+        words.append("--tls")
+        if authorities := tls.get("ca_cert_file"):
+            words += ["--cacert", str(node.directory / authorities)]
+        if own := node.settings.client_certificate:
+            words += ["--cert", str(node.directory / own[0]), "--key", str(node.directory / own[1])]
+    if node.user:
+        words += ["--user", node.user]
+    if node.password and node.password != os.environ.get("REDISCLI_AUTH"):
+        words.append("--askpass")
+    if host != HOST:
+        words += ["-h", host]
+    return shlex.join([*words, "-p", str(port)])
 
 
 def _exit_status(rows: Sequence[Row]) -> int:

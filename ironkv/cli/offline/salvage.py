@@ -14,6 +14,7 @@ rejoins the cluster that it came from.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -158,7 +159,7 @@ class SalvagedNode(OfflineNode):
             raise FatalError(
                 f"{reasons}{self.path} has no usable snapshot, and the journal (the Raft log on disk) does "
                 "not reach back to entry 1, so the data cannot be rebuilt. Restore a backup. `ironkv dump "
-                "--accept-loss --log` shows the writes that are still readable"
+                f"{shlex.quote(str(self.path))} --accept-loss --log` shows the writes that are still readable"
             )
         index = min(self.committed if index is None else index, self.last)
         newest = self._snapshot_before(index)
@@ -239,6 +240,6 @@ class SalvagedNode(OfflineNode):
             raise Refused(
                 f"the part of the snapshot in {self.path} that holds the users, functions and indexes is "
                 "damaged, and a cluster without its users could let anybody log in. Restore a backup, or "
-                f"copy the keys into a new server with `ironkv dump {self.path} --accept-loss --format resp "
-                "| redis-cli --pipe`"
+                f"copy the keys into a new server with `ironkv dump {shlex.quote(str(self.path))} "
+                "--accept-loss --format resp | redis-cli --pipe`"
             )

@@ -163,7 +163,8 @@ def _show(options: argparse.Namespace) -> int:
         if not node.journal.first_index <= options.index <= node.journal.last_index:
             raise Refused(
                 f"the journal of {options.directory} does not hold entry {options.index}: check --index. "
-                "`ironkv dump` shows which entries this node's Raft log has"
+                f"`ironkv dump {shlex.quote(str(options.directory))}` shows which entries this node's "
+                "Raft log has"
             )
         (entry,) = node.entries(options.index, options.index)
     if entry.kind is not EntryKind.BATCH:

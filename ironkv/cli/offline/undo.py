@@ -12,6 +12,7 @@ the two states is in memory at a time.
 
 from __future__ import annotations
 
+import shlex
 from array import array
 from collections.abc import Iterator, Sequence
 from contextlib import closing
@@ -143,7 +144,8 @@ def _find(source: DataSource, index: int, position: int, last: int) -> Omission:
     if not lines or position > len(lines) or (not position and len(lines) > 1):
         raise Refused(
             f"entry {index} has {counted(len(lines), 'command')}: give --without the first word of the "
-            f"command's line in `ironkv dump --log --from {index} --to {index}`"
+            f"command's line in `ironkv dump {shlex.quote(str(source.path))} --log --from {index} "
+            f"--to {index}`"
         )
     position = position or 1
     line = lines[position - 1]

@@ -127,6 +127,7 @@ def add_options(parser: argparse.ArgumentParser, *, with_dir: bool = True) -> No
 
     `with_dir` is False for a command that reads or writes data directories, where --dir would be ambiguous.
     """
+    parser.set_defaults(has_connection_options=True)
     option = parser.add_argument_group("connection", argument_default=argparse.SUPPRESS).add_argument
     option(
         "-h", "--host", type=host, help=f"address of any node, in place of {ENDPOINTS} (default: 127.0.0.1)"

@@ -9,11 +9,13 @@ from typing import Final
 from rich.markup import escape
 
 from ironkv.admin.client.access import Unreachable
+from ironkv.admin.client.cluster_client import NoLeader
 from ironkv.admin.client.endpoints import choose_endpoint
 from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.admin.diagnosis.findings import Finding, Level, trouble, worst
 from ironkv.admin.diagnosis.judgment import judge
 from ironkv.cli import arguments, output
+from ironkv.cli.advice import with_connection
 from ironkv.cli.failure import WrongUsage
 from ironkv.cli.files import must_exist
 from ironkv.cli.online import disk
@@ -50,6 +52,8 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage(f"--data-dir: {options.data_dir} is not a directory")
     try:
         found = judge(read_cluster(choose_endpoint(endpoints)))
+    except NoLeader as error:
+        found = [trouble("leader", str(error))]
     except Unreachable as error:
         if is_rejected_login(error):
             raise
@@ -60,7 +64,7 @@ def run(options: argparse.Namespace) -> int:
         ]
     if options.data_dir is not None:
         found += disk.judge(options.data_dir)
-    _print(found, options.json)
+    _print([each._replace(text=with_connection(each.text, options)) for each in found], options.json)
     return worst(found).rank
 
 

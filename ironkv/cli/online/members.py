@@ -14,6 +14,7 @@ from ironkv.admin.client.connection import Argument, ErrorReply, mapped, maps
 from ironkv.admin.diagnosis.node_status import leader_of
 from ironkv.admin.local.cluster import NeverHappened, wait_for
 from ironkv.cli import arguments, output
+from ironkv.cli.advice import with_connection
 from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused, confirm
 from ironkv.cli.online import connection_options
@@ -82,7 +83,8 @@ def run(options: argparse.Namespace) -> int:
     else:
         output.report(_table(shown))
         if shard := shard_of(nodes):
-            output.line(f"These are the members of {shard}. `ironkv shards` lists the other shards")
+            note = f"These are the members of {shard}. `ironkv shards` lists the other shards"
+            output.line(with_connection(note, options))
     return 0
 
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from ironkv.admin.client.access import Access, StillLoading, Unreachable
+from ironkv.admin.client.cluster_client import NoLeader
 from ironkv.admin.client.connection import (
     Client,
     ErrorReply,
@@ -23,15 +24,18 @@ from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.errors import WAITING
 
 ANSWER_S: Final = 3.0
+_OUTAGE: Final = "this address is a proxy that cannot use a leader: "
 
 
 def read_status(access: Access, *sections: str, parameters: Sequence[str] = ()) -> list[NodeStatus]:
     """Query a node and all members that it lists, and return them sorted by id.
 
     `sections` are those of INFO, by default its default ones; `parameters` are for CONFIG GET.
-    Raises Unreachable if the first node does not answer.
+    Raises Unreachable if the first node does not answer, and NoLeader if it is a proxy without a leader.
     """
     first = ask_node(access, "", access.host, access.port, sections, parameters)
+    if first.why.startswith(_OUTAGE):
+        raise NoLeader(f"{first.why}. For details, repeat this command with the address of a node")
     if first.why:
         raise Unreachable(first.why)
     # Behind a proxy or a load balancer, the first node has another address. A proxy also changes its INFO.
@@ -68,13 +72,18 @@ def ask_node(
     """Query one node. If that fails, the result has the reason."""
     try:
         with access.connect(host, port, node_id, ANSWER_S) as client:
-            client.pipeline([["PING"]])  # the first round trip takes longer. A loading node replies LOADING
+            # The first round trip takes longer. A loading node replies LOADING, but still answers INFO.
+            (pong,) = client.pipeline([["PING"]])
+            if _is_outage_of_proxy(pong):
+                return NodeStatus(node_id, host, port, why=f"{_OUTAGE}{pong!s}")
             sent_us = _now_us()
             fields = info(client.call("INFO", *sections))
             back_us = _now_us()
             members = maps(client.call("RAFT", "MEMBERS"))
             config = _config(client, parameters)
     except StillLoading as error:
+        if _is_outage_of_proxy(error.login_reply):
+            return NodeStatus(node_id, host, port, why=f"{_OUTAGE}{error.login_reply}")
         node = _ask_loading(replace(access, password=None), node_id, host, port)
         if reason := str(error).partition(WAITING)[2]:  # a node that requires a login says no more than this
             return replace(node, info={**node.info, "ironkv_waits_for_operator": reason})
@@ -88,6 +97,17 @@ def ask_node(
     half = (back_us - sent_us) // 2
     return NodeStatus(
         fields.get("ironkv_node_id", node_id), host, port, fields, members, "", config, middle, half
+    )
+
+
+def _is_outage_of_proxy(reply: object) -> bool:
+    """Return whether a reply to AUTH or PING is a proxy's error in an outage, which gives the reason.
+
+    The proxy uses the code LOADING so that libraries retry. Only the text distinguishes that error from the
+    one of a loading node.
+    """
+    return isinstance(reply, ErrorReply) and str(reply).startswith(
+        ("LOADING the proxy", "LOADING the leader")
     )
 
 

@@ -21,6 +21,7 @@ from ironkv.admin.diagnosis.judgment import ClusterFacts, judge, notes_of
 from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus, leader_of
 from ironkv.admin.diagnosis.proxy_checks import ProxyStatus, proxies_of
 from ironkv.cli import arguments, output
+from ironkv.cli.advice import with_connection
 from ironkv.cli.online.connection_options import access_from, add_options, endpoints_from
 from ironkv.cli.online.shard_queries import read_cluster
 
@@ -35,12 +36,20 @@ STYLES: Final = {LEADER: "bold green", "follower": "", "unreachable": "bold red"
 
 
 class ClusterView:
-    """Facts about a cluster with the findings for them, as tables or as JSON."""
+    """Facts about a cluster with the findings for them, as tables or as JSON.
 
-    def __init__(self, facts: ClusterFacts) -> None:
+    `options` is the parsed command line, whose connection options are added to recommended commands.
+    """
+
+    def __init__(self, facts: ClusterFacts, options: argparse.Namespace) -> None:
+        self._options = options
         self._facts = facts
         self._shards = facts.shards
-        self._problems = [each for each in worst_first(judge(facts)) if each.is_problem]
+        self._problems = [
+            each._replace(text=with_connection(each.text, options))
+            for each in worst_first(judge(facts))
+            if each.is_problem
+        ]
         self._proxies = proxies_of(facts.nodes)
 
     @property
@@ -92,7 +101,9 @@ class ClusterView:
         tables = [_table(rows, *first_columns)]
         if self._proxies:
             tables.append(_proxy_table(self._proxies))
-        return Group(*tables, *self._verdict(), *(Text(f"i {note}") for note in notes))
+        return Group(
+            *tables, *self._verdict(), *(Text(f"i {with_connection(note, self._options)}") for note in notes)
+        )
 
     def _verdict(self) -> list[Text]:
         """Return one line for each problem, or else one that says that there is none."""
@@ -125,8 +136,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Show the cluster. Return 1 if it has an error, else 0."""
     if options.watch is not None:
-        return _watch(endpoints_from(options), max(options.watch, 0.1), as_json=options.json)
-    view = ClusterView(read_cluster(access_from(options)))
+        return _watch(options)
+    view = ClusterView(read_cluster(access_from(options)), options)
     if options.json:
         output.as_json(view.document())
     else:
@@ -134,12 +145,13 @@ def run(options: argparse.Namespace) -> int:
     return view.exit_status
 
 
-def _watch(endpoints: list[Access], every_s: float, *, as_json: bool) -> int:
+def _watch(options: argparse.Namespace) -> int:
     """Show the nodes again and again until Ctrl-C, then return the last exit status.
 
     If the queried node fails, another one is queried.
     """
-    known = endpoints
+    known = endpoints_from(options)
+    as_json = options.json
     status = 1
     live = Live(console=output.out, auto_refresh=False) if output.out.is_terminal and not as_json else None
     try:
@@ -151,7 +163,7 @@ def _watch(endpoints: list[Access], every_s: float, *, as_json: bool) -> int:
                     document = {**_document([], []), "problems": [why]}
                     shown = Group(Text(why, "bold red"))
                 else:
-                    view = ClusterView(facts)
+                    view = ClusterView(facts, options)
                     status = view.exit_status
                     document = view.document()
                     shown = view.shown()
@@ -161,7 +173,7 @@ def _watch(endpoints: list[Access], every_s: float, *, as_json: bool) -> int:
                     live.update(shown, refresh=True)
                 else:
                     output.report(shown)
-                time.sleep(every_s)
+                time.sleep(max(options.watch, 0.1))
     except KeyboardInterrupt:
         return status
 

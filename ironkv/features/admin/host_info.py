@@ -83,6 +83,8 @@ def _network() -> Facts:
 
 def _disk(directory: Path) -> Facts:
     on = mount(directory)
+    if str(absolute := directory.absolute()).isprintable():  # a line break would end the INFO field
+        yield "data_dir", absolute
     yield "disk_filesystem", on.kind
     yield "disk_options", on.options
     with contextlib.suppress(OSError):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
@@ -84,7 +85,7 @@ def _remedy(name: str, seen: Sequence[_ArchiveView]) -> str:
     if not configured:
         return (
             "Check that `ironkv archive` is running, and read its log. If you no longer use this archive, "
-            f"run `ironkv archive forget {name}`"
+            f"run `ironkv archive forget {shlex.quote(name)}`"
         )
     if lacking := [each.node.id for each in seen if not each.number("configured")]:
         return (
@@ -104,9 +105,10 @@ def _missing_points(name: str, seen: Sequence[_ArchiveView]) -> Iterator[Finding
         yield trouble(
             "archive",
             f"{name} was emptied or has lost objects. The uploader noticed this at {SINCE}, and has resumed "
-            "uploading. `ironkv archive list` shows what can still be restored. Find out what deleted the "
+            f"uploading. `ironkv archive list {shlex.quote(name)}` shows what can still be restored. "
+            "Find out what deleted the "
             "objects, for example a lifecycle rule of the bucket. Then clear this error with `ironkv archive "
-            f"forget {name}`, which does not stop the uploads",
+            f"forget {shlex.quote(name)}`, which does not stop the uploads",
             loss_s,
         )
     gap_s = int(max(each.number("last_gap_time") for each in seen))
@@ -114,7 +116,8 @@ def _missing_points(name: str, seen: Sequence[_ArchiveView]) -> Iterator[Finding
         text = (
             f"{name} has a gap: the nodes deleted log entries before they were uploaded, so the uploader "
             f"started over with a snapshot at {SINCE}. You cannot restore to a time inside the gap, which "
-            "`ironkv archive list` shows. Unless a node had a corrupt journal, the uploads fell too far "
+            f"`ironkv archive list {shlex.quote(name)}` shows. "
+            "Unless a node had a corrupt journal, the uploads fell too far "
             "behind: raise journal.max_archive_backlog to survive longer outages of the object store"
         )
         yield Finding(Level.WARNING, "archive", text, gap_s)

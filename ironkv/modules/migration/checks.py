@@ -36,7 +36,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
             "migration",
             f"the migration has had no connection to its source {source} for "
             f"{duration(node.number('migration_without_source_seconds'))}{why}, so the cluster's data is "
-            "stale. Bring the source back, or run `ironkv migrate` with the source's new address",
+            "stale. Bring the source back, or run `ironkv migrate SOURCE` with the source's new address",
         )
     elif state == "following" and lag_s > LAG_S:
         yield warning(

@@ -21,6 +21,7 @@ from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, ErrorReply, info, maps
 from ironkv.cli import arguments, output
+from ironkv.cli.advice import with_connection
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.online import connection_options
 from ironkv.cli.online.connection_options import access_from, add_options
@@ -157,7 +158,8 @@ def _run_step(target: ClusterClient, options: argparse.Namespace) -> str:
         )
         return "finished"
     migration_steps.begin(target, _named_source(options))
-    _explain_finish(options)
+    command = with_connection("`ironkv migrate --finish`", options).strip("`")
+    output.line(f"The cluster now serves reads. To switch the writes over: {command}")
     return "following"
 
 
@@ -222,12 +224,6 @@ def _sentinels(data: Access, addresses: list[tuple[str, int]], master_name: str,
     password = os.environ.get(sentinel_source.PASSWORD) or None
     login = Access(user=user, password=password, context=data.context)
     return SentinelSet([login.for_node(*address) for address in addresses], master_name)
-
-
-def _explain_finish(options: argparse.Namespace) -> None:
-    given = vars(options)
-    address = "".join(f" --{name} {given[name]}" for name in ("host", "port") if name in given)
-    output.line(f"The cluster now serves reads. To switch the writes over: ironkv migrate{address} --finish")
 
 
 def _scan(target: ClusterClient, options: argparse.Namespace) -> None:

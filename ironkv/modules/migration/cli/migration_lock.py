@@ -48,8 +48,8 @@ def _lock(server: Client, owner: str, subject: str) -> None:
     for address, other in re.findall(rf" addr=(\S+) .*? name={LOCK_NAME}(\w+) ", lines):
         if other != owner:
             raise MigrationLocked(
-                f"another `ironkv migrate` at {address} is working on {subject}, so nothing was changed. If "
-                f"that process no longer runs, send CLIENT KILL {address} to {subject}"
+                f"another run of ironkv migrate at {address} is working on {subject}, so nothing was "
+                f"changed. If that process no longer runs, send CLIENT KILL {address} to {subject}"
             )
 
 
@@ -75,7 +75,7 @@ def locked_nodes(cluster: ClusterClient, owner: str) -> Iterator[None]:
             except ErrorReply as error:
                 if error.code not in _NOT_SERVING:
                     raise MigrationLocked(
-                        f"cannot check on {subject} whether another `ironkv migrate` is running ({error}). "
+                        f"cannot check on {subject} whether another migration tool is running ({error}). "
                         "The user needs +client|setname +client|list on the nodes"
                     ) from None
             except (OSError, InvalidReply):

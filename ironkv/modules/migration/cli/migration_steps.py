@@ -129,9 +129,9 @@ def check_single_primary(source: Access) -> None:
 
 def _wrong_count(primaries: int, count: int) -> Refused:
     """Return the error for a cluster with another number of shards than the source has primaries."""
-    step = f"add {primaries - count} with `ironkv shards add`"
+    step = f"add {primaries - count} with `ironkv shards add ADDRESS`"
     if count > primaries:
-        step = f"remove {count - primaries} with `ironkv shards remove`"
+        step = f"remove {count - primaries} with `ironkv shards remove SHARD`"
     return Refused(
         f"the source has {primaries} {'primary' if primaries == 1 else 'primaries'} with slots, but this "
         f"cluster has {output.counted(count, 'shard')}. Each primary needs one empty shard: {step}, and run "

@@ -32,5 +32,5 @@ def mismatch(cluster: ClusterClient) -> str:
         return ""
     return (
         "a proxy relays to another source than the one that is being migrated. That proxy has logged a "
-        "warning. Restart it with --replace, and give --relay-to the same addresses as `ironkv migrate`"
+        "warning. Restart it with --replace, and give --relay-to the same addresses as this command"
     )

@@ -132,7 +132,7 @@ class SourceFence:
         if self.may_pause or self.may_refuse:
             does = "refuses" if self.may_refuse else "pauses"
             until = "until" if self.is_durable else "until it restarts, or until"
-            output.line(f"source:  it {does} writes {until} `ironkv migrate --release-source SOURCE`")
+            output.line(f"source:  it {does} writes {until} you release it with --release-source SOURCE")
         if not self.is_durable:
             output.line(
                 "source:  stop the server, or keep clients away from it: any write that it accepts would be "

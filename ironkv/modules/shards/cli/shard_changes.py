@@ -19,6 +19,7 @@ from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.admin.client.shard_status import ShardingStatus
 from ironkv.cli import arguments, output
+from ironkv.cli.advice import with_connection
 from ironkv.cli.failure import Refused, confirm
 from ironkv.modules.feeds.client import FeedInfo, list_feeds
 from ironkv.modules.shards import client as shards
@@ -31,10 +32,13 @@ from ironkv.state.slots import slot_of
 POLL_S: Final = 0.1
 SHOWN_MAX: Final = 40
 """Maximum characters of the ranges in a table."""
-NO_SHARDS: Final = "this cluster has no shards: to shard it, add a second cluster with `ironkv shards add`"
+NO_SHARDS: Final = (
+    "this cluster has no shards: to shard it, add a second cluster with `ironkv shards add ADDRESS`"
+)
 UNJOINED: Final = (
-    "this cluster serves no keys until it is a shard. If it is new, run `ironkv shards add`. If it has lost "
-    "its disks, restore it (docs/guides/shards.md#repair-a-shard)"
+    "this cluster serves no keys until it is a shard. If it is new, run "
+    "`ironkv shards add ADDRESS --host FIRST_SHARD`. If it has lost its disks, restore it "
+    "(docs/guides/shards.md#repair-a-shard)"
 )
 GO_ON: Final = (
     "The moves continue in the background. Watch them with `ironkv shards status`, or abort them with "
@@ -105,7 +109,7 @@ def short(ranges: str) -> str:
 
 def say(options: argparse.Namespace, text: str) -> None:
     with arguments.commentary(options):
-        output.line(text)
+        output.line(with_connection(text, options))
 
 
 # -- a further shard
@@ -162,7 +166,8 @@ def check_alone(first: ClusterClient, status: ShardingStatus) -> None:
     """Raise Refused unless the first shard can give up its map."""
     if others := [shard.name for shard in status.shards[1:]]:
         raise Refused(
-            f"only the last shard can be disabled: first remove {', '.join(others)} (`ironkv shards remove`)"
+            f"only the last shard can be disabled: first remove {', '.join(others)} "
+            "(`ironkv shards remove SHARD`)"
         )
 
 
@@ -288,7 +293,7 @@ class Change:
             if wait and (self.earlier or self.transfers):
                 shards.wait_until_known(self._watch([*self.earlier, *self.transfers]), self._first.access)
         except KeyboardInterrupt:
-            print(f"\n{GO_ON}.", file=sys.stderr)
+            print(f"\n{with_connection(GO_ON, self._options)}.", file=sys.stderr)
             raise
         except NoLeader as error:
             raise Refused(f"{error}. Moves that have started will continue once there is a leader") from error

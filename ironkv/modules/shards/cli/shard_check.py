@@ -5,6 +5,7 @@ The nodes count the requests that would be refused or split with shards (`module
 
 from __future__ import annotations
 
+import argparse
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -14,6 +15,7 @@ from ironkv.admin.client.cluster_client import PAUSE_S, ClusterClient
 from ironkv.admin.client.connection import ErrorReply, Reply
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli import output
+from ironkv.cli.advice import with_connection
 from ironkv.modules.shards.cli import shard_requirements
 from ironkv.modules.shards.client import SPREAD_S
 from ironkv.system.units import duration
@@ -93,7 +95,7 @@ class CheckReport:
             "requests": requests, "not_counting": self.not_counting, "absent": self.absent,
         }  # fmt: skip
 
-    def print(self) -> None:
+    def print(self, options: argparse.Namespace) -> None:
         """Print the requests by what would happen to them, and then the verdict."""
         for error in dict.fromkeys(each.error for each in self.requests):
             if error:
@@ -108,7 +110,7 @@ class CheckReport:
                 "Jobs that did not run during this time were not checked."
             )
         for objection in self.objections():
-            output.line(f"✗ {objection}")
+            output.line(f"✗ {with_connection(objection, options)}")
 
 
 def _print_requests(requests: Sequence[CountedRequests]) -> None:

@@ -47,7 +47,7 @@ def steps_to_shard(leader: ClusterClient, nodes: Sequence[NodeStatus]) -> Iterat
     if any(node.config.get("cluster.enabled") == "no" for node in there):
         yield (
             "Convert this standalone node into a cluster (one node is enough): stop the writes, run `ironkv "
-            "backup` and `ironkv restore --joinable`, and start the new directory with "
+            "backup FILE` and `ironkv restore --joinable`, and start the new directory with "
             "cluster.enabled = true."
         )
     newest = leader_of(there)

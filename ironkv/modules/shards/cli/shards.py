@@ -19,6 +19,7 @@ from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.admin.client.shard_status import ShardInfo, ShardingStatus
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli import arguments, output
+from ironkv.cli.advice import with_connection
 from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused, WrongUsage, confirm
 from ironkv.cli.local.directory import ClusterDirectory
@@ -176,7 +177,7 @@ def run(options: argparse.Namespace) -> int:
             output.line("")
             _print_moves(status.moves)
         for text in [*(f"✗ {each}" for each in problems), *(f"! {each}" for each in _advice(status, rows))]:
-            output.line(text)
+            output.line(with_connection(text, options))
     return exit_status.FAILED if problems else 0
 
 
@@ -263,7 +264,7 @@ def check(options: argparse.Namespace) -> int:
     elif report.not_counting and not report.has_keys and not report.requests:
         output.line(f"{report.name} has no keys, and checks no requests because cluster.sharded is not set")
     else:
-        report.print()
+        report.print(options)
     return exit_status.FAILED if any(report.objections()) else 0
 
 
@@ -273,7 +274,7 @@ def _check_requests(options: argparse.Namespace, first: ClusterClient) -> None:
         return
     report = shard_check.read(first)
     with arguments.commentary(options):
-        report.print()
+        report.print(options)
     is_accepted = options.force or (options.unchecked and not report.refused)
     if any(report.objections()) and not is_accepted:
         raise Refused(

@@ -61,7 +61,8 @@ class Unjoined(Gate):
             self._has_reported = True
             log.warning(
                 "cluster.sharded is set, but this cluster is not a shard, so it serves no keys. If it is "
-                "new, run `ironkv shards add`. If it has lost its disks, restore it"
+                "new, add it with `ironkv shards add ADDRESS --host FIRST_SHARD`. If it has lost its disks, "
+                "restore it"
             )
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:

@@ -54,7 +54,7 @@ def test_second_switch_is_refused_and_a_restore_does_not_follow_the_source(
         with pytest.raises(ErrorReply, match="NOREPLICAS"):
             client.call("SET", "lost", 1)
         assert (first.status, second[0].status) == (0, 1)
-        assert "another `ironkv migrate`" in second[0].err
+        assert "another run of ironkv migrate" in second[0].err
 
     restored = ironkv("restore", tmp_path / "backup", "--cluster", "new", "--into", f"n={tmp_path / 'new'}")
     keyspace = state_of(tmp_path / "new")
@@ -79,7 +79,7 @@ def test_abort_is_refused_during_a_switch_and_reports_a_fence(
         monkeypatch.setattr(migration_steps, "_wait_until_equal", with_abort)
         assert ironkv("migrate", "-p", node.port, "--finish", ACCEPT).status == 0
         assert ours.call("GET", "a") == b"x"
-        assert "another `ironkv migrate`" in aborts[0].err
+        assert "another run of ironkv migrate" in aborts[0].err
 
         empty(ours)
         assert ironkv("migrate", "-p", node.port, f"127.0.0.1:{source.port}").status == 0
@@ -104,7 +104,7 @@ def test_writes_after_an_early_end_of_the_pause_arrive(
         monkeypatch.setattr(migration_steps, "_check_unchanged", with_unpause)
         assert ironkv("migrate", "-p", node.port, "--finish", ACCEPT).status == 0
         assert ours.call("DBSIZE") == 20_000
-        assert "another `ironkv migrate`" in releases[0].err
+        assert "another run of ironkv migrate" in releases[0].err
 
 
 @pytest.mark.nightly

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from argparse import Namespace
 from dataclasses import replace
 
 import pytest
@@ -74,7 +75,7 @@ def wrong(shards: AllShards) -> list[Finding]:
 )
 def test_nothing_is_found(shards: AllShards) -> None:
     assert wrong(shards) == []
-    assert ClusterView(ClusterFacts([], shards)).exit_status == 0
+    assert ClusterView(ClusterFacts([], shards), Namespace()).exit_status == 0
 
 
 @pytest.mark.parametrize(
@@ -111,7 +112,7 @@ def test_one_problem_is_found(shards: AllShards, level: Level, said: str) -> Non
 def test_status_names_a_shard_without_a_leader(capsys: pytest.CaptureFixture[str]) -> None:
     down = {"shard_count_down": "1"}
     shards = with_move(with_shard(cluster(("node1", "", "node3"), s1=down, s3=down), 1, up=False))
-    seen = ClusterView(ClusterFacts(shards.nodes["s1"], shards))
+    seen = ClusterView(ClusterFacts(shards.nodes["s1"], shards), Namespace())
     assert "s2 has no leader, so its 5,461 slots are not served" in seen.document()["problems"]
     assert [(each["shard"], each["leader"]) for each in seen.document()["shards"]] == [
         ("s1", "node1"), ("s2", None), ("s3", "node3"),
