@@ -24,9 +24,9 @@ _is_closed = re.compile("closed the connection|reset by peer").search
 
 
 class Refused(Exception):
-    """A request that was refused or could not be completed. The message gives the reason.
+    """An expected failure of a subcommand, whose message is printed as one line for the operator.
 
-    Without a `status`, the exit status is that of the error's cause, or else 1.
+    `status` is the exit status. If it is None, the status follows from the exception's `__cause__`, or is 1.
     """
 
     def __init__(self, message: str, status: int | None = None) -> None:
@@ -78,7 +78,7 @@ def guarded(options: argparse.Namespace) -> int:
 
 
 def _flush_or_drop() -> None:
-    """Flush stdout. If it is broken or full, drop its data, or else Python would complain again at exit."""
+    """Flush stdout. If that fails, redirect it to /dev/null, so that Python's flush at exit succeeds."""
     try:
         sys.stdout.flush()
     except OSError:

@@ -24,14 +24,17 @@ from ironkv.system.units import size as size
 out: Final = Console(highlight=False)
 _errors: Final = Console(stderr=True, highlight=False)
 Report = Callable[[str, float | None], None]
-"""Receiver of progress: the stage, with details after a colon, and its share from 0 to 1 if that is known."""
+"""Callback for progress: `report("loading: entry 7", 0.4)`. The fraction is None if it is unknown.
+
+The text before a colon names the stage. A new stage gets a new progress bar.
+"""
 LINE_S: Final = 5.0
 BAR_S: Final = 0.1
 """Seconds between two lines about the progress, and between two updates of its bar."""
 PAGE_ROWS: Final = 1_000
 """Rows of a long table that are aligned and printed together."""
 COLUMN_MAX: Final = 80
-"""Width of a column of such a table at most. A longer cell shifts only the rest of its own row."""
+"""Maximum width of a column in `print_long_table`. A longer cell shifts only the rest of its own row."""
 YEAR_10000_MS: Final = 253_402_300_800_000
 """Start of the year 10000 in Unix ms. `datetime` cannot represent this time or a later one."""
 

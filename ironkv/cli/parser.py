@@ -123,9 +123,9 @@ class _Program(CommandLineParser):
 
 
 def build_parser(only: Collection[str] = SUBCOMMANDS) -> CommandLineParser:
-    """Return the parser of `ironkv`, by default with the arguments and help texts of all subcommands.
+    """Return the parser of `ironkv`, with the arguments of the subcommands in `only`, by default all.
 
-    A parser for `only` some subcommands saves the imports of the others. Its help still lists all.
+    Naming fewer subcommands avoids importing the others. The program's help still lists all of them.
     """
     parser = _Program(prog="ironkv", description=DESCRIPTION, epilog=EPILOG)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", parser_class=CommandLineParser)
@@ -188,9 +188,10 @@ def _with_bare_directories(words: list[str], commands: Mapping[str, argparse.Arg
 
 
 def _with_url_option(words: list[str], commands: Mapping[str, argparse.ArgumentParser]) -> list[str]:
-    """Rewrite a bare `HOST:PORT` or `redis://...` to the option --url, if the subcommand has that.
+    """Rewrite a bare `HOST:PORT` or `redis://...` to the option --url, if the subcommand has that option.
 
-    argparse cannot do this, because such a word may stand before, between or behind the other arguments.
+    For example, `members db:7000 remove n3` becomes `members --url=redis://db:7000 remove n3`. argparse
+    cannot do this by itself, because the address may come before, between or after the positional arguments.
     """
     actions = [action for command in commands.values() for action in command._actions]
     with_value = {flag for action in actions if action.nargs != 0 for flag in action.option_strings}
@@ -222,7 +223,7 @@ def _command_first(words: list[str]) -> list[str]:
 
 
 def _moved_to_front(words: list[str], names: Collection[str]) -> list[str]:
-    """Return the words with the first of these names in front; none if they have no such name."""
+    """Move the first word that is in `names` to the front. Return an empty list if there is no such word."""
     for index, word in enumerate(words):
         is_value = index > 0 and re.fullmatch("-[ahpu]|--(host|user|pass(word)?)", words[index - 1])
         if word in names and not is_value:

@@ -32,15 +32,15 @@ TLS_OPTIONS: Final = {
 """Option of the proxy for each setting of a node that an error of TLS can name."""
 MEMORY_MIN: Final = 32 << 20
 FILES_PER_CLIENT: Final = 100
-"""Open files that the proxy asks for, for each client: enough for a subscriber at 33 shards.
+"""File descriptors per client that the proxy requests from the system: enough for a subscriber at 33 shards.
 
-A client needs one for its own connection, and up to three for each shard. A running proxy follows its cluster
-to any number of shards, and a limit that it does not use costs nothing.
+A client needs one descriptor for its own connection, and up to three for each shard. The number is generous
+because shards may be added while the proxy runs, and an unused limit costs nothing.
 """
 
 
 def clients_allowed(wanted: int) -> int:
-    """Raise the limit on open files. Return how many of `wanted` clients can have a link to a leader."""
+    """Raise the limit on open files. Return `wanted`, reduced so that each client has two descriptors."""
     return max(1, min(wanted, raise_open_files_limit(FILES_PER_CLIENT * wanted) // 2))
 
 
@@ -185,9 +185,10 @@ def _name(options: argparse.Namespace) -> str:
 
 
 def _nodes(options: argparse.Namespace) -> list[tuple[str, int, str]]:
-    """Return host, port and id of the nodes that the command line or the environment names. Raises Refused.
+    """Return the host, port and id of each node to contact first. Raises Refused.
 
-    Only a directory tells the ids. A node's certificate may be valid for its id instead of its host.
+    The ids are known only with --dir, and are empty otherwise. They matter for TLS, because a node's
+    certificate may be issued for the node's id instead of its host.
     """
     addresses = options.nodes or options.endpoints
     if bool(addresses) == bool(options.dir):

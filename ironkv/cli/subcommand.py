@@ -32,13 +32,13 @@ class Subcommand(NamedTuple):
     """Dotted name of the file with `add_arguments` and `run`. It is imported at its first use."""
     summary: str
     parses_itself: bool = False
-    """True if the file's `run` takes the unparsed words, as `options.words`."""
+    """Whether `run` parses the command line by itself. It then gets the raw arguments as `options.words`."""
     default_action: str = ""
-    """Nested subcommand that runs if the words name none."""
+    """Nested subcommand to run if the command line names none, such as `run` for `ironkv archive URL`."""
     names_other_server: bool = False
-    """True if an address among its words is its own argument, and never that of a node."""
+    """Whether a bare address is a positional argument, as in `migrate SOURCE`, and not the node to use."""
     needs_word: bool = False
-    """True if a single word is its own argument even if that looks like HOST:PORT, as `user:1` does."""
+    """Whether a lone argument is never the node's address, even if it looks like one: `watch user:1`."""
 
     def load(self) -> ModuleType:
         return importlib.import_module(self.file)

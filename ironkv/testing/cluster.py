@@ -14,11 +14,11 @@ from ironkv.testing.workspace import Workspace, wait_until_loaded
 
 
 class Cluster(NodeSet):
-    """Real nodes in child processes, on free ports and in a temporary directory.
+    """A cluster of real nodes for a test, in child processes, on free ports and in a temporary directory.
 
-    `with Cluster(3) as cluster:` starts them and waits for a leader. When the block exits, it kills them and
-    deletes their data. `start` brings stopped nodes back. The other arguments are those of `Server`, and hold
-    for every node.
+    `with Cluster(3) as cluster:` starts three nodes and waits for a leader. Leaving the block kills the nodes
+    and deletes their data. `cluster.start()` restarts any nodes that the test has stopped. `parent`,
+    `settings` and `environment` are as for `Server`, and apply to every node.
     """
 
     def __init__(
@@ -77,9 +77,10 @@ class Cluster(NodeSet):
         return leader
 
     def newcomer(self, node_id: str, by: Node, otherwise: Mapping[str, TomlValue] | None = None) -> Node:
-        """Return a new node that joins through the node `by` when it is started.
+        """Create a node that will join the cluster through the existing node `by`, and return it unstarted.
 
-        The new node is not in `nodes` yet. `otherwise` goes into its cluster section.
+        The caller must start the node and append it to `nodes`. `otherwise` has additional settings for the
+        section `[cluster]` of the new node.
         """
         port, cluster_port, http_port = free_ports(3)
         cluster = {

@@ -16,10 +16,11 @@ _locks: list[socket.socket] = []
 
 
 def free_ports(count: int) -> list[int]:
-    """Return free ports that this function gives to no other process.
+    """Return `count` free TCP ports, which stay available while a test restarts the node that uses them.
 
-    So a restarted node finds its port still free. The ports are below the range that the system uses for
-    outgoing connections. Raises RuntimeError.
+    Each test process reserves its own block of ports, so parallel test runs do not take each other's ports.
+    The blocks lie below the range that the system uses for outgoing connections. Raises RuntimeError if too
+    few ports are free.
     """
     chosen: list[int] = []
     with contextlib.ExitStack() as held:
@@ -38,10 +39,10 @@ def free_ports(count: int) -> list[int]:
 
 
 def _reserve_block() -> None:
-    """Reserve a block of ports for this process.
+    """Reserve a block of ports by keeping the block's first port bound until this process exits.
 
-    The first port of the block is the lock: it stays bound until this process exits. If other processes hold
-    all blocks, the system chooses the ports, and may give one to another process while its node is stopped.
+    Other test processes skip a block whose first port is taken. If all blocks are taken, fall back to ports
+    that the system chooses. Another process may then get such a port while its node is stopped.
     """
     blocks = list(range(LOWEST_PORT, 32_600, PORTS_IN_A_BLOCK))
     random.SystemRandom().shuffle(blocks)

@@ -18,11 +18,12 @@ from ironkv.testing.proxy import Proxy
 
 
 class ShardedCluster:
-    """Several clusters that share the slots evenly, for clients of Redis Cluster or, with `proxy`, for any.
+    """A sharded cluster of real nodes for a test, with the hash slots divided evenly among the shards.
 
     `with ShardedCluster(3) as cluster:` starts the shards `shard1` to `shard3`, with `size` nodes each.
-    Leaving the block kills them and deletes their data. The other arguments are those of `Server`, and hold
-    for every node.
+    Leaving the block kills them and deletes their data. Redis Cluster clients connect to `url`, and other
+    clients to `proxy().url`. `parent`, `settings` and `environment` are as for `Server`, and apply to every
+    node.
     """
 
     def __init__(

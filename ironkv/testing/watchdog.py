@@ -1,10 +1,11 @@
-"""Watchdog: a small process that kills the nodes of a killed test run, and deletes their directories.
+"""A small helper process that kills a test run's nodes and deletes their directories if the run is killed.
 
-The nodes run in the watchdog's process group. The watchdog reads a pipe from the test process, which the
-kernel closes even if that process crashes. This also works for a paused node, for one that is still starting,
-and on systems without PR_SET_PDEATHSIG, which would moreover fire when the starting *thread* exits.
+The nodes run in the watchdog's process group. The watchdog reads from a pipe whose other end belongs to the
+test process. When the test process dies, the kernel closes the pipe, and the watchdog kills the whole group.
+That also reaches nodes that are paused or still starting. Linux's PR_SET_PDEATHSIG would not do: it is not
+portable, and it fires as soon as the *thread* that started a node exits.
 
-The watchdog runs this file as a script, so it imports only the standard library.
+The watchdog runs this file as a script, so the file imports only the standard library.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _watchdogs: list[_Watchdog] = []
 
 
 def guard(directory: str) -> int:
-    """Have a directory deleted when this process exits. Return the process group that is killed first."""
+    """Register a directory for deletion at exit, and return the process group that its nodes must join."""
     if _watchdogs:
         with contextlib.suppress(BrokenPipeError):  # the watchdog itself was killed
             return _watchdogs[-1].guard(directory)

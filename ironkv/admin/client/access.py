@@ -1,4 +1,4 @@
-"""Access to the nodes of a cluster: an address, and the login and TLS context for all of them."""
+"""How a tool reaches a cluster: one node's address, with the login and TLS context for all nodes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Unreachable(OSError):
 
 
 class StillLoading(Unreachable):
-    """A node that cannot check the password yet, because it loads its state."""
+    """The node answered AUTH with LOADING, because it cannot check passwords until its data is loaded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,19 +37,19 @@ class Access:
     context: ssl.SSLContext | None = None
     sni: str = ""
     name: str = ""
-    """Id of the node, if known. Its certificate may be for the id instead of the host."""
+    """Id of the node, such as `node1`; empty if unknown. A certificate for this id is accepted, too."""
     checks_name: bool = True
-    """False to accept a trusted certificate for any name, as for the nodes of a directory on this machine."""
+    """Whether the certificate must be for the host or the node id. False accepts any trusted certificate."""
 
     def for_node(self, host: str, port: int, name: str = "") -> Access:
         """Return the same login for another node. `name` is the id of that node, if known."""
         return replace(self, host=host, port=port, name=name)
 
     def connect(self, host: str = "", port: int = 0, name: str = "", timeout: float = 10.0) -> Client:
-        """Open an authenticated connection to this node, or to another node of its cluster.
+        """Open a connection and log in: at `host` and `port` if they are given, and otherwise at this node.
 
-        The certificate may be for the node's `name` as well as for its host. `timeout` is in seconds.
-        Raises Unreachable.
+        `name` is the id of that node. With TLS, its certificate must be for the host or for the id. `timeout`
+        is the number of seconds for which each later command waits for its reply. Raises Unreachable.
         """
         host = host or self.host
         port = port or self.port

@@ -1,15 +1,15 @@
-"""The client of a cluster: it finds the leader, and continues at the next leader after a failover.
+"""A blocking client for a whole cluster, which finds the leader and retries commands after a failover.
 
-Every tool that needs a leader uses this client. A call goes through these steps until it has its replies:
+Every tool that needs a leader uses this client. Each call repeats these steps until it has all replies:
 
-1. Connect to a node, and ask for RAFT STATUS. The reply names the node's role, the leader and the members.
-2. If the node will not do, go to the leader that it names, or else to the next known node. Pause when all
-   nodes have been asked, and give up there if the time is over.
-3. Send the commands. `outcomes` says for each error whether the command may be sent again. If so, go on
-   with step 2.
+ 1. Connect to a node, and send RAFT STATUS. The reply names the node's role, the leader and the members.
+ 2. If the node is down, or is not the leader, try the leader that it names, or else the next known node.
+    Trying each known node once is a *round*. After a round, pause briefly, or give up if the time is over.
+ 3. Send the commands. For each error, `outcomes` says whether the command may be sent again. If so,
+    continue with step 2.
 
-A command may itself be the reason why a leader dies. Sending it to one leader after the other would take the
-whole cluster down, so `CommandAttempts` stops at the second lost leader (`request_rules.retry_limit`).
+A command may itself be what crashes the leader. Retrying it at each new leader would then take down the whole
+cluster, so `CommandAttempts` gives up after two leaders were lost (`request_rules.retry_limit`).
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ HostAndPort: TypeAlias = tuple[str, int]
 
 
 class NoLeader(Unreachable):
-    """A cluster that had no leader, or none that took the command, for the whole time of waiting."""
+    """No leader was found, or none accepted the command, before the caller's time limit."""
 
 
 class CommandAttempts:
-    """The attempts of one command, or of several commands that are repeated together."""
+    """Counts the leaders that were lost while a command or pipeline was running, to limit its retries."""
 
     def __init__(self) -> None:
         self.tried_in = NO_TERMS
-        """Terms in which a leader had the commands, and was lost before their outcome was known."""
+        """Raft terms whose leader received the commands, but was lost before it reported their outcome."""
 
     def check(self, term: int) -> None:
         """Raise ErrorReply if the commands must not be sent to the leader of `term`."""
@@ -61,7 +61,7 @@ class CommandAttempts:
 
 
 class _LeaderSearch:
-    """Progress of one call through the nodes."""
+    """State of one call's search for a usable node: the deadline, the nodes tried, and the last errors."""
 
     def __init__(self, patience_s: float) -> None:
         self._deadline = time.monotonic() + patience_s
@@ -70,7 +70,7 @@ class _LeaderSearch:
         self.obstacle = "there is no leader"
         """Last reason why a node could not be used."""
         self.refusal = ""
-        """Last error of the commands themselves. It says more than the failure of some other node."""
+        """Last error that the commands themselves got. It is reported in preference to `obstacle`."""
 
     @property
     def is_over(self) -> bool:
@@ -78,19 +78,20 @@ class _LeaderSearch:
 
 
 class ClusterClient:
-    """A blocking client of one cluster, for one thread. It connects at its first call.
+    """A blocking client for one cluster or shard. It connects at its first call, and is not thread-safe.
 
-    The search begins with `members`, or else with the node of `access`, and learns the other members from
-    each node that it asks. Without `members`, the first node must answer, so that a wrong address or password
-    fails at once. With a `name`, nodes of a cluster with another `cluster.name` are passed over.
+    The client first tries the nodes in `members`, or else the node of `access`, and learns the addresses of
+    the other members from RAFT STATUS. Without `members`, a failure to connect to the first node is raised
+    immediately, because the address or the password is probably wrong. If `name` is given, nodes with a
+    different `cluster.name` are skipped.
 
-    By default, only the leader gets commands, because a follower would answer INFO or SHARDS STATUS with its
-    own view. With `any_node`, the client stays with any node that accepts the commands, and follows MOVED to
-    other shards. That also works through a proxy, if the leader's address cannot be reached from here, and
-    for a user who may not run RAFT STATUS.
+    By default, commands go only to the leader, because a follower would answer INFO or SHARDS STATUS with its
+    own, possibly older view. With `any_node`, the client uses any node that accepts the commands, and follows
+    MOVED redirects to other shards. That mode also works through a proxy, when the leader's address is
+    unreachable from this machine, and for a user who may not run RAFT STATUS.
 
-    `patience_s` limits the search of each call, and `answer_s` the wait for each reply. With `patience_s=0`,
-    a call asks each known node once, and sends its commands once.
+    Each call searches for a usable node for at most `patience_s` seconds, and waits `answer_s` seconds for
+    each reply. With `patience_s=0`, a call tries each known node once, and never repeats its commands.
     """
 
     def __init__(
@@ -118,7 +119,7 @@ class ClusterClient:
         self._db = 0
         """Database that the connection has selected."""
         self._term = 0
-        """Term of the connected node. If the node does not tell, each attempt counts as a new term."""
+        """Raft term of the connected node. Without RAFT STATUS, each connection counts as a new term."""
         self._named_leader: Access | None = None
         """Leader that the connected node has named."""
 
@@ -156,15 +157,19 @@ class ClusterClient:
         repeatable: bool = True,
         attempts: CommandAttempts | None = None,
     ) -> list[Reply]:
-        """Run commands in a database, and return their replies. Final error replies are returned, not raised.
+        """Run commands in database `db`, retry them through failovers, and return one reply for each command.
 
-        Only the commands that have failed are sent again, so no command may depend on an earlier one.
-        `repeatable` commands are also sent again if their outcome is unknown, and so may run twice. For other
-        commands that error is raised, and `outcome_of` recognizes it. A caller that then begins again passes
-        the same `attempts`, so that the lost leaders are still counted.
+        An error that a retry cannot cure, such as WRONGTYPE, is returned as that command's reply. After other
+        errors, only the failed commands are sent again, so no command may depend on an earlier one.
 
-        Raises NoLeader after `patience_s`, and ErrorReply if two leaders were lost or a node refuses
-        RAFT STATUS or SELECT. Raises OSError or InvalidReply if the first node of all cannot be used.
+        If a connection breaks, nobody knows whether the commands have run. `repeatable` commands are then
+        sent again, and may run twice. Otherwise the error is raised, and `outcome_of` classifies it as
+        UNKNOWN. A caller that then retries by itself should pass the same `attempts` each time, so that the
+        limit of two lost leaders still applies.
+
+        Raises NoLeader after `patience_s`, and ErrorReply if two leaders were lost or a node refuses RAFT
+        STATUS or SELECT. Raises OSError or InvalidReply if the client has never reached any node, and was
+        given no `members`.
         """
         attempts = attempts or CommandAttempts()
         search = _LeaderSearch(self.patience_s)
@@ -208,7 +213,7 @@ class ClusterClient:
             self._pause_after_round(search)
 
     def _try_node(self, db: int, *, needs_leader: bool) -> Client | None:
-        """Prepare the connection to the node in use. Return None if a leader is needed, and it is none."""
+        """Connect to the current node, and select `db`. Return None if it should lead, but does not."""
         if self._client is None or needs_leader:
             timeout_s = STATUS_S if len(self._nodes) > 1 else self._answer_s
             if self._client is None:
@@ -294,10 +299,11 @@ class ClusterClient:
 def _send(
     client: Client, commands: Sequence[Sequence[Argument]], places: list[int], replies: list[Reply]
 ) -> dict[int, Exception]:
-    """Send the commands at these places, and put their replies at the same places of `replies`.
+    """Send the commands with the indexes in `places`, and store each reply at the same index of `replies`.
 
-    Returns the errors that are not final, by their places. Raises ErrorReply if a node has given up a command
-    after two lost leaders, because the other commands of the pipeline may be the cause.
+    Returns the errors after which a retry may be possible, by index. Raises ErrorReply if a node reports that
+    one of the commands has already seen two leaders die. No command of the pipeline may then be retried,
+    because any of them could be the cause.
     """
     try:
         answers = client.pipeline([commands[place] for place in places])

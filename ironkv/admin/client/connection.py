@@ -59,7 +59,7 @@ class ReplyReader(ABC):
     """
 
     TEXT_ERRORS: ClassVar[str] = "surrogateescape"
-    """What becomes of bytes that are not UTF-8, in simple strings and errors."""
+    """Python's error handler for decoding simple strings and errors that are not valid UTF-8."""
 
     def __init__(self, received: bytes = b"") -> None:
         self._buffer = received
@@ -170,18 +170,20 @@ class Client(ReplyReader):
         self.socket.settimeout(seconds)
 
     def wait_while(self, keeps_waiting: Callable[[float], bool], interval_s: float) -> None:
-        """Replace the timeout: while the server is silent, ask `keeps_waiting` at this interval.
+        """Let a callback decide how long reads wait for the server, in place of the fixed timeout.
 
-        It gets the seconds of silence. If it returns False, the read raises TimeoutError.
+        Whenever the server has sent nothing for another `interval_s` seconds, `keeps_waiting` is called with
+        the total seconds of silence. If it returns False, the read raises TimeoutError.
         """
         self._keeps_waiting = keeps_waiting
         self.socket.settimeout(interval_s)
 
     @contextmanager
     def polling(self, poll: Callable[[], None], interval_s: float) -> Iterator[None]:
-        """Replace the timeout during a block: while the server is silent, call `poll`, which may raise.
+        """Within the `with` block, call `poll` every `interval_s` seconds while a read waits for the server.
 
-        A function of `wait_while` is still asked first.
+        The fixed timeout does not apply in the block, so `poll` must raise an exception to give up. A
+        callback from `wait_while` stays in effect, and is called before `poll`.
         """
         before = self._keeps_waiting
         timeout_s = self.socket.gettimeout()
@@ -239,7 +241,11 @@ class Client(ReplyReader):
             return False
 
     def _fill(self, missing: int = 1) -> None:
-        """Receive at least `missing` bytes. They are joined once, or a large value would take very long."""
+        """Receive at least `missing` bytes into the buffer. Raises OSError.
+
+        The pieces are joined only at the end. Appending each piece would take quadratic time for a large
+        value.
+        """
         pieces = [self._buffer[self._at :]]
         try:
             while missing > 0:
@@ -261,11 +267,12 @@ class Client(ReplyReader):
                     raise
 
     def _receive_once(self, maximum: int) -> bytes:
-        """Return the next bytes, or none at the end of the connection.
+        """Return the next bytes from the socket, or `b""` if the server has closed the connection.
 
-        With TLS, the first BrokenPipeError may be that of another connection which this thread has used
-        before. Python leaves it in OpenSSL's queue of errors (CPython issue 148594), and empties that queue
-        only when it sets up a connection.
+        With TLS, a BrokenPipeError may be left over from a different connection that this thread used
+        earlier, because Python leaves the error in OpenSSL's error queue (CPython issue 148594). Python
+        clears that queue only when it creates a TLS connection. So this function creates a dummy one, and
+        reads a second time.
         """
         with suppress(BrokenPipeError):
             return self.socket.recv(maximum)
@@ -298,9 +305,9 @@ def info(reply: Reply) -> dict[str, str]:
 
 
 def info_of_loading(client: Client) -> dict[str, str]:
-    """Return the INFO fields of a node that cannot check passwords yet, because it loads its state.
+    """Return the INFO fields of a node that is still loading its data, without logging in.
 
-    The node may require a login all the same. Then only `loading` is known.
+    A loading node cannot check passwords yet. If it refuses INFO without a login, return `{"loading": "1"}`.
     """
     try:
         return info(client.call("INFO"))

@@ -1,11 +1,11 @@
-"""The classification of errors: what a tool may conclude about a command that has failed.
+"""Classifies errors by what they say about the failed command, so that a tool knows whether it may retry.
 
-    nothing done   The command was not executed, and the cause may pass. Any command may be sent again.
-    unknown        The command may have been executed. It may be sent again only if that is safe.
+    nothing done   The command was not executed, and the cause is temporary. Any command may be sent again.
+    unknown        The command may have been executed. It may be sent again only if running twice is harmless.
     final          Another attempt would fail in the same way, or must not be made.
 
-This module holds the only list of such errors outside the proxy, and `tests/admin/client/test_outcomes.py`
-fails if another one appears. With a list for each tool, one tool would wait where another one gives up.
+All tools share this classification, so that they behave alike during a failover. Only the proxy has its own.
+`tests/admin/client/test_outcomes.py` fails if other code begins to list such errors.
 """
 
 from __future__ import annotations
@@ -22,16 +22,19 @@ GIVEN_UP: Final = (
     "UNKNOWN two leaders were lost while this command was running, perhaps because of it: "
     "it is not sent to a third. See the logs of the nodes"
 )
-"""Error with which a tool gives up. A tool has no session, so it cannot know what the attempts have done."""
+"""Error that a tool reports when two leaders were lost while running the same command.
+
+Unlike the proxy, a tool cannot ask the next leader whether the command took effect, hence UNKNOWN.
+"""
 
 _REDIRECTS: Final = ("NOTLEADER ", "MOVED ", "READONLY You can't write against a read only replica")
-"""Beginnings of the errors by which a node leaves a command to another node.
+"""Prefixes of the errors with which a node tells the client to send the command to another node.
 
-READONLY is spelled out, because a cluster that follows a Redis server has the same code. There no node
-accepts writes until an operator finishes the migration.
+The READONLY error is matched with its text, because a cluster that is being migrated from Redis also replies
+READONLY. In that case, no other node accepts writes either, so a retry would be useless.
 """
 _NOT_NOW: Final = frozenset({"CLUSTERDOWN", "TRYAGAIN", "LOADING", "BUSY"})
-"""Codes of the errors whose cause passes by itself: an election, a move of slots, a start, a long script."""
+"""Codes of temporary errors, caused by an election, a slot move, a restarting node or a long script."""
 _REJECTED_LOGIN: Final = re.compile(r"\b(NOAUTH|WRONGPASS|NOPERM)\b")
 
 

@@ -1,7 +1,8 @@
-"""Shard status: the reply to SHARDS STATUS, which tells a tool what else belongs to the cluster.
+"""The decoded reply to SHARDS STATUS, from which a tool learns the shards of a cluster and their nodes.
 
-A tool that works with and without shards takes a cluster without shards for `ONLY_SHARD`, so that it needs no
-second way.
+The *slot map*, or just the map, says which shard owns each hash slot. It has a version number, and the first
+shard is its authority. Tools treat a cluster without shards as the single shard `ONLY_SHARD`, so that the
+same code handles both kinds of cluster.
 """
 
 from __future__ import annotations
@@ -30,18 +31,18 @@ class MemberInfo:
 
 @dataclass(frozen=True, slots=True)
 class ShardInfo:
-    """One shard, as another one or itself knows it."""
+    """One shard, as seen by the node that answered SHARDS STATUS."""
 
     name: str
     slots: Ranges
     up: bool
-    """True if its leader has been heard of lately."""
+    """Whether the answering node has recently heard from this shard's leader."""
     version: int
     """Version of the map that its leader has last reported."""
     members: tuple[MemberInfo, ...]
     """Its nodes, the last known leader first. A new shard has none until its first heartbeat."""
     history: str = ""
-    """Name of its history if it was restored; empty for its original log."""
+    """Id that the shard's log received when the shard was restored; empty if it was never restored."""
 
     @property
     def slot_count(self) -> int:
@@ -65,7 +66,7 @@ class MoveInfo:
     target: str
     slots: Ranges
     state: str
-    """`waiting` for earlier moves, `copying`, or `frozen` for the hand-over."""
+    """`waiting` for earlier moves, `copying` keys, or `frozen` while the slots change their owner."""
     copied: int
     keys: int
     """Keys in these slots; 0 until the copy has begun."""
@@ -81,7 +82,7 @@ class ShardingStatus:
     """Name of the shard of the node that has answered."""
     token: bytes
     in_map: bool
-    """False if that shard has joined and is not added yet, or has been removed."""
+    """Whether the slot map lists the answering shard. False before it is added, and after its removal."""
     version: int
     shards: tuple[ShardInfo, ...]
     """Shards in the order in which they were added. The first holds the map."""

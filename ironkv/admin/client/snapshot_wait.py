@@ -1,7 +1,7 @@
-"""Wait for a node's snapshot, for as long as it makes progress.
+"""Waits for the reply to a command that takes a snapshot, and times out only if the snapshot stalls.
 
-The reply to a command that takes a snapshot comes at its end, which may be an hour later on a large and busy
-node. Meanwhile, a second connection reads the progress from INFO.
+The node replies when the snapshot is complete, which can take an hour on a large and busy node, so a fixed
+timeout does not work. While the command runs, a second connection reads the snapshot's progress from INFO.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ POLL_S: Final = 1.0
 
 
 class SnapshotWait:
-    """Wait for one snapshot. `report` gets the share that is encoded, from 0 to 1."""
+    """Waits for one snapshot on `node`, and calls `report` with the completed fraction, from 0 to 1."""
 
     def __init__(self, node: Access, report: Callable[[float], None]) -> None:
         self._node = node
@@ -29,9 +29,10 @@ class SnapshotWait:
         self._may_ask = True
 
     def call(self, client: Client, *command: Argument) -> Reply:
-        """Send a command that takes a snapshot, and return its reply. Raises ErrorReply, OSError.
+        """Send a command that takes a snapshot, and return its reply.
 
-        The client's own rule for a silent node applies, too, if it has one (`Client.wait_while`).
+        Raises ErrorReply and OSError, including TimeoutError after `STALLED_S` seconds without progress. A
+        callback that was set with `Client.wait_while` can also abort the wait.
         """
         with client.polling(self._poll, POLL_S):
             return client.call(*command)

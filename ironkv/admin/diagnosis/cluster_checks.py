@@ -1,4 +1,8 @@
-"""Checks of the members as a group: which are up, the leader, links, versions, clocks and access."""
+"""Health checks that compare the members of a cluster or shard: liveness, leader, links, versions, clocks.
+
+The checks get up to three lists: `nodes` has all members, `there` those that have answered the query, and
+`up` those that have answered and have finished loading their data.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from ironkv.system.tls import is_loopback
 CLOCKS_S: Final = 1.0
 """Maximum difference between clocks in seconds. Synchronized clocks differ by milliseconds."""
 SILENT_MS: Final = 1_500
-"""Time without a message after which the leader's connection to a follower proves nothing."""
+"""Milliseconds without a message to the leader after which a connected follower counts as hung."""
 ELECTIONS_MAX: Final = 4
 """Recent elections without a transfer that a start of the cluster and a few failures can explain."""
 CHANGES_MAX: Final = 7
@@ -135,10 +139,12 @@ def _why_no_answer(node: NodeStatus) -> str:
 
 
 def _how_to_start(node: NodeStatus, up: Sequence[NodeStatus], *, has_majority: bool) -> str:
-    """Return how to start a node. The others know the command, because all are started in the same way.
+    """Return the advice for starting a node that is down.
 
-    They cannot know why the node has stopped. One with a damaged file stops again at each start, so the advice
-    must cover that case. Without a majority, its directory may hold the only copy of some writes.
+    The command comes from the setting `node.start_command` of a running node, because all nodes are started
+    alike. The running nodes do not know why this one stopped, so the advice also covers a corrupt data
+    directory. Emptying that directory is recommended only while a majority is intact, because otherwise it
+    may hold the only copy of some writes.
     """
     commands = [command for other in up if (command := other.config.get("node.start_command"))]
     start = f"Start ironkv-server on {node.host}"
@@ -224,9 +230,10 @@ def _leader(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[F
 
 
 def _leader_without_answer(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> str | None:
-    """Return a node that has not answered this check, but that all others follow and are connected to.
+    """Return the id of a leader that did not answer, but that all answering nodes follow; else None.
 
-    Such a leader still commits writes, for example when it has reached maxclients. `_reach` reports it.
+    This happens when the leader has reached maxclients, for example. It still commits writes, so the cluster
+    must not be reported as leaderless. `_reach` reports that the node did not answer.
     """
     for node in nodes:
         is_followed = all(
@@ -261,7 +268,10 @@ def _elections(up: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 
 def _links(there: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """Check the links that the nodes report. A firewall may block the cluster ports from this machine."""
+    """Report broken connections between running nodes.
+
+    This relies on what the nodes report, because a firewall may hide their cluster ports from this machine.
+    """
     here = {node.id: node for node in there}
     cut = [(node.id, str(each["id"])) for node in there for each in node.members if not each["online"]]
     among = [(one, other) for one, other in cut if other in here]
@@ -320,7 +330,11 @@ def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 
 def _leases(there: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """Check election timeouts and clocks: a leader's lease is safe only if no other node times out earlier."""
+    """Report settings and clocks that could make lease reads stale.
+
+    A leader reads locally while it assumes that no other node can have started an election. That assumption
+    fails if another node has a shorter election timeout, or if the leader's clock stops during a VM pause.
+    """
     timeouts = {
         node.id: timeout for node in there if (timeout := node.config.get("raft.election_timeout_ms"))
     }
@@ -394,7 +408,7 @@ def _cluster_time(up: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 
 def _doors(there: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """Check which access other machines have."""
+    """Warn about nodes that listen beyond the loopback interface without a password or a cluster secret."""
     exposed = [node for node in there if node.config and not is_loopback(node.config.get("bind", ""))]
     for node in exposed:
         given = node.config

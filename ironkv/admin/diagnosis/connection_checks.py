@@ -14,7 +14,7 @@ from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.system.failures import LOOKUP
 
 ONGOING_S: Final = 6.0
-"""Seconds within which a node repeats a failed attempt to reach another shard, if it still needs to."""
+"""Seconds for which a failed connection to another shard is reported. A lasting fault recurs sooner."""
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:

@@ -34,7 +34,10 @@ EXPIRING: Final = {
 DAY_S: Final = 86_400
 SOON_S: Final = 14 * DAY_S
 SOON_SHARE: Final = 0.2
-"""Share of its lifetime below which a short-lived certificate is overdue. Tools renew at a third."""
+"""Fraction of its lifetime that a certificate must have left to avoid a warning, if less than `SOON_S`.
+
+Automatic renewal usually happens when a third is left, so short-lived certificates normally stay above it.
+"""
 
 
 def judge(there: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -98,8 +101,9 @@ def _acl_files(there: Sequence[NodeStatus]) -> Iterator[Finding]:
 def certificate_rejection(node: NodeStatus) -> str:
     """Return why the other nodes reject this node's certificate, with the remedy; empty if they do not.
 
-    The node can only check its certificate against its own authorities and names. So unless the node is
-    certain, its suspicion counts only while it is connected to none of the others.
+    A node tests its certificate against its own trusted CAs and the names that it knows for itself. The other
+    nodes may be configured differently, so a failed test is often only a suspicion. A suspicion is reported
+    only while the node is connected to no other member.
     """
     others = [each for each in node.members if each["id"] != node.id]
     is_cut_off = bool(others) and not any(each["online"] for each in others)

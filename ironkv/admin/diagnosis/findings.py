@@ -11,7 +11,7 @@ SINCE: Final = "{since}"
 CPU: Final = "cpu"
 """Subject of the findings about CPU use. The alert rule IronKVHighCPU selects it."""
 WARM_UP: Final = "warm-up"
-"""Subject of the errors that follow a node's restart for a while, during which no other node should stop."""
+"""Subject of the errors that say that a restart is not finished, so that no other node should stop yet."""
 
 
 class Level(IntEnum):
@@ -39,9 +39,9 @@ class Level(IntEnum):
 class Finding(NamedTuple):
     level: Level
     subject: str
-    """Subject of the check, such as `clocks` or `disk`. It is a label of alerts, so it holds no figures."""
+    """Topic of the check, such as `clocks`. It becomes a Prometheus label, so it must not contain figures."""
     text: str
-    """The observation, its consequence, and what to do. `SINCE` stands for the time `since`."""
+    """What was observed, its consequence, and the remedy. `shown` replaces the placeholder `SINCE` in it."""
     since: int | None = None
     """Unix time in seconds that the text mentions, usually the start of the problem; None without one."""
     node: str = ""

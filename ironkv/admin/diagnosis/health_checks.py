@@ -19,9 +19,9 @@ class AllShards:
 
     status: ShardingStatus
     nodes: Mapping[str, Sequence[NodeStatus]]
-    """Nodes by the name of their shard, which may be missing from the map.
+    """Nodes by the name of their shard. The list is empty if the shard's nodes could not be queried.
 
-    A shard has no nodes here if they could not be asked.
+    The shard of the node that was asked first is included even if the slot map does not list that shard.
     """
 
     @property
@@ -56,4 +56,4 @@ class HealthChecks(NamedTuple):
     of_whole_cluster: Sequence[NodesCheck] = ()
     """Checks that run once, and get the loaded nodes of all shards."""
     notes: Sequence[Callable[[Mapping[str, str]], str]] = ()
-    """Return a line for `ironkv status` about work in progress, or none. They get a leader's INFO."""
+    """Functions that turn a leader's INFO fields into a progress line for `ironkv status`, or into ""."""

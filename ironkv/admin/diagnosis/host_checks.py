@@ -25,7 +25,10 @@ QUICK_US: Final = 30
 SLOW_US: Final = 50_000
 LATE_US: Final = 100_000
 ENOUGH_SAMPLES: Final = 1_000
-"""Minimum number of samples of the event loop's delay. Among fewer, one pause at the start can be the 99th percentile."""
+"""Minimum number of samples of the event loop's delay for a warning.
+
+With fewer samples, a single pause during startup could become the 99th percentile.
+"""
 STALLS_MAX: Final = 9
 """Recent stalls of the event loop that chance can explain."""
 BACKLOG: Final = 511
@@ -190,7 +193,11 @@ def quick(place: str, us: float) -> Finding:
 
 
 def _disk_space(node: NodeStatus) -> Iterator[Finding]:
-    """Warn before a node refuses writes. Its files never shrink, so the free space alone says little."""
+    """Warn when a node is close to refusing writes for lack of disk space.
+
+    The check uses the node's own figure for the space left. The disk's free space alone would mislead,
+    because the node reuses free pages inside its files, which never shrink.
+    """
     free = node.number("host_disk_free")
     whole = node.number("host_disk_total")
     if free < 0 or node.lacks_disk_space:
@@ -210,9 +217,10 @@ def _reserve(node: NodeStatus) -> int:
 
 
 def _kernel(node: NodeStatus) -> Iterator[Finding]:
-    """Check kernel settings.
+    """Warn about kernel settings that can make allocations fail, pause the node, or drop connections.
 
-    Redis warns about overcommit and huge pages because it forks. A node never does, so fewer warnings remain.
+    Redis has further warnings about overcommit and huge pages, because it forks for snapshots. IronKV does
+    not.
     """
     if node.info.get("host_overcommit_memory") == "2":
         yield warning(

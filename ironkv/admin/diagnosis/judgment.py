@@ -1,4 +1,7 @@
-"""Judgment: runs all checks on the facts about a cluster. A check that is listed here appears everywhere."""
+"""Runs all health checks on the replies of a cluster's nodes, and orders the findings.
+
+A check that is listed in `CHECKS` appears in the doctor, `ironkv status`, the console and the alerts.
+"""
 
 from __future__ import annotations
 
@@ -101,7 +104,10 @@ def _of_shard(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 
 def _in_brief(shard: str, nodes: Sequence[NodeStatus], found: Sequence[Finding]) -> list[Finding]:
-    """Return the findings of a shard with its name. One line stands for all passed checks but the CPU."""
+    """Label a shard's findings with the shard's name, and drop the passed checks other than CPU use.
+
+    If the shard has no problem, one summary line takes the place of the dropped findings.
+    """
     brief = [
         each._replace(shard=shard) for each in found if each.level is not Level.FINE or each.subject == CPU
     ]

@@ -19,7 +19,7 @@ STUCK_S: Final = 5
 BEHIND_S: Final = 10
 """Seconds by which a follower may be behind the leader."""
 WAITED_S: Final = 10
-"""Recent seconds for which a node may have held back its clients on purpose."""
+"""Seconds of deliberate throttling of writers or publishers, within ten minutes, that cause a warning."""
 STANDBY_LAG_S: Final = 30.0
 SLOW_COMMIT_US: Final = 250_000
 COMMITS_MIN: Final = 100
@@ -27,7 +27,7 @@ COMMITS_MIN: Final = 100
 DAMAGE_SHOWN_S: Final = 86_400
 """Seconds for which repaired damage is reported."""
 STARTS_MAX: Final = 4
-"""Recent starts of one node without an orderly stop before them that a few failures can explain."""
+"""Maximum number of starts after a crash, within ten minutes, that cause no warning."""
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:

@@ -44,7 +44,7 @@ class NodeStatus:
 
     @property
     def waits_for_operator(self) -> str:
-        """Why the node cannot continue at new addresses, and what to do; empty if it does not wait."""
+        """Instructions for the operator if the node waits until its new address is confirmed; else ""."""
         return self.info.get("ironkv_waits_for_operator", "")
 
     @property
@@ -64,14 +64,14 @@ class NodeStatus:
 
     @property
     def lacks_disk_space(self) -> bool:
-        """Whether the node refuses writes for its disk. Only the check of `writes` reports that."""
+        """Whether the node refuses writes because its disk is full."""
         return self.journal_waits or self.info.get("ironkv_writes_refused", "").startswith("the disk")
 
     @property
     def held_memory(self) -> int:
-        """Resident bytes without the pages of files, which the kernel takes back when it needs them.
+        """Resident memory in bytes, without file-backed pages, which the kernel can reclaim.
 
-        Nodes on other systems than Linux report only the whole resident size.
+        On systems other than Linux, this is the whole resident size.
         """
         anonymous = self.number("host_memory_anonymous")
         return anonymous if anonymous >= 0 else self.number("used_memory_rss")
@@ -115,9 +115,10 @@ class NodeStatus:
 
 
 def leader_of(nodes: Sequence[NodeStatus]) -> NodeStatus | None:
-    """Return the leader; None without one.
+    """Return the node that reports being the leader, or None.
 
-    If two nodes report to be it, the one with the lower term does not know yet that it was replaced.
+    If several do, return the one with the highest term. The others have not noticed yet that they were
+    replaced.
     """
     claims = [node for node in nodes if node.role == LEADER]
     return max(claims, key=lambda node: node.number("raft_term"), default=None)

@@ -1,4 +1,8 @@
-"""Checks of the proxies, from what they have reported to the nodes (`features.health.proxies`)."""
+"""Health checks of the proxies.
+
+The tools never connect to a proxy. Each proxy reports its state to the nodes when it polls them, and the
+nodes list these reports in INFO (`features.health.proxies`).
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from ironkv.admin.diagnosis.node_status import NodeStatus, fields, leader_of
 from ironkv.system.units import duration
 
 SILENT_S: Final = 3.0
-"""Seconds without a poll at any node after which a proxy counts as gone. It polls ten times a second."""
+"""Seconds without a poll at any node after which a proxy counts as dead. A proxy polls ten times a second."""
 LEADERLESS_S: Final = 3.0
 """Seconds for which a proxy may lack a leader that the nodes have."""
 NEAR: Final = 0.9
@@ -41,7 +45,7 @@ class ProxyStatus(NamedTuple):
     is_log_failing: bool
     """Whether the proxy cannot write its log."""
     failure: str
-    """Why the proxy's lookups or connections fail; empty if none do, or if the node in question is down."""
+    """Error of a failing DNS lookup or connection; empty if none fails, or if its target node is down."""
     cpu_percent: int | None
     """Share of one core in the last seconds; None if the proxy is silent, or too old to report it."""
     cpu_sustained_percent: int

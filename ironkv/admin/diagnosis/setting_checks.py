@@ -1,7 +1,7 @@
-"""Checks of settings that differ between nodes or between shards.
+"""Health checks that warn about settings that differ between nodes or between shards.
 
-Every parameter of CONFIG GET is compared, unless it is listed here. So a new setting cannot be forgotten: if
-it may differ, the first cluster that uses it says so.
+Every parameter of CONFIG GET is compared, except for those that this file exempts. So a newly added setting
+is compared by default. If it may legitimately differ, add it to `OF_ONE_NODE` or `OF_ONE_SHARD`.
 """
 
 from __future__ import annotations

@@ -14,9 +14,11 @@ from ironkv.admin.local.processes import Process
 
 
 class BackgroundProgram(ABC):
-    """A program on this machine. `directory` is its working directory, with its log and its pid file.
+    """A process that runs in `directory`, where it also has its log file and its pid file.
 
-    Its process joins `process_group`. Without one, it gets its own session, and so outlives the terminal.
+    If `process_group` is given, the process joins that Unix process group, so that a test can kill all of its
+    processes together. Otherwise the process gets its own session, and keeps running after the terminal
+    closes.
     """
 
     def __init__(

@@ -30,10 +30,10 @@ class NeverHappened(AssertionError):
 def wait_for(
     condition: Callable[[], T | None], what: str, timeout: float = TIMEOUT, pause: float = 0.02
 ) -> T:
-    """Poll a condition until it is true, and return its value.
+    """Call `condition` until it returns a true value, and return that value.
 
-    `timeout` and `pause` are in seconds. Pauses grow to five times `pause`, because a query of all nodes
-    takes milliseconds of each. Raises NeverHappened.
+    The pause between calls begins at `pause` seconds and grows to five times that, because frequent queries
+    would load the nodes. After `timeout` seconds, raises NeverHappened with the description `what`.
     """
     deadline = time.monotonic() + timeout
     longest = 5 * pause
@@ -63,9 +63,10 @@ class NodeSet:
             return dict(zip((node.id for node in nodes), pool.map(Node.facts, nodes), strict=True))
 
     def leader(self) -> Node | None:
-        """Return the node that reports to be the leader; None without one.
+        """Return the node that reports being the leader, or None.
 
-        If two do, the one with the lower term does not know yet that it was replaced.
+        If several do, return the one with the highest term. The others have not noticed yet that they were
+        replaced.
         """
         claims = [
             (facts.term, node_id) for node_id, facts in self.facts().items() if facts and facts.role == LEADER
@@ -119,9 +120,10 @@ class NodeSet:
         self._wait(level, "all nodes level with the leader", timeout)
 
     def write(self, *command: str | bytes | int, timeout: float = TIMEOUT) -> Reply:
-        """Run one command on the leader, and again after a failover. It must be safe to run twice.
+        """Run one command on the leader, and return its reply.
 
-        Raises ErrorReply, and NeverHappened if no leader has taken the command within `timeout` seconds.
+        After a failover the command is sent again, so running it twice must be harmless. Raises ErrorReply,
+        and NeverHappened if no leader has accepted the command within `timeout` seconds.
         """
         try:
             with self.follow_leader(timeout) as leader:
@@ -175,9 +177,11 @@ def node_file(
     settings: Sections,
     http_ports: Mapping[str, int] | None = None,
 ) -> str:
-    """Return the TOML file of a node in a cluster of `members` (id, client port, cluster port).
+    """Return the text of the TOML settings file for the node `node_id`.
 
-    A single member is standalone, and the HTTP port is off, unless `settings` say otherwise.
+    `members` has the id, client port and cluster port of every node, all on 127.0.0.1. `settings` has further
+    values by section, which override the defaults. By default, HTTP is disabled, and a single member is a
+    standalone server.
     """
     port, cluster_port = next((p, c) for name, p, c in members if name == node_id)
     sections: dict[str, dict[str, TomlValue]] = {

@@ -68,10 +68,10 @@ class NodeFileSettings:
 
     @property
     def client_certificate(self) -> tuple[str, str] | None:
-        """Files of the node's certificate for outgoing connections and of its key, if clients need one.
+        """Paths of the certificate and key that a tool presents to this node; None if the node requires none.
 
-        An optional certificate is not presented. If it were valid for servers only, the node would refuse the
-        very tools that can report that.
+        The tool borrows the node's own files. It presents them only if it must, because they may be valid for
+        servers only. The node would then reject the very tools that can diagnose that mistake.
         """
         if self.tls is None or self.tls.get("auth_clients", "yes") != "yes":
             return None
@@ -241,10 +241,11 @@ class Node(BackgroundProgram):
         return next((given[name] for name in names if given.get(name)), self.settings.password)
 
     def _context(self) -> ssl.SSLContext | None:
-        """Return the TLS context for a port that accepts only TLS, else None.
+        """Return the TLS context for connecting to this node, or None if its client port has no TLS.
 
-        The client uses the node's own certificate, which the cluster trusts. The host name is not checked,
-        because the certificate may be for a different name than this machine's.
+        The context trusts the CA in the node's settings, and borrows the node's certificate if clients need
+        one. It does not check the host name, because a local connection often uses another name than the
+        certificate has.
         """
         section = self.settings.tls
         if section is None:

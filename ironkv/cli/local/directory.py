@@ -54,7 +54,11 @@ class ClusterDirectory:
 
     @classmethod
     def find(cls, given: Path | None) -> ClusterDirectory:
-        """Return the given directory, that of the environment, a checkout that we are in, or the default."""
+        """Return the cluster directory to use.
+
+        That is `given`, or else $IRONKV_START_DIR, or else the working directory if it has config/node1.toml,
+        or else ./ironkv-cluster.
+        """
         # Removed from the environment, because the nodes would inherit it as an unknown setting.
         from_environment = os.environ.pop(VARIABLE, "")
         fallback = Path() if Path("config/node1.toml").exists() else DEFAULT
@@ -125,10 +129,11 @@ class ClusterDirectory:
         return next(iter(self.shards(cluster).values()))
 
     def create(self, port: int, count: int, shards: int = 0) -> None:
-        """Write the files of `count` nodes, with the client ports `port`, `port` + 2 and so on.
+        """Write the settings files for a new cluster of `count` nodes, or of `count` nodes per shard.
 
-        The port after each is for the other nodes. With `shards`, each of these gets so many nodes.
-        Raises Refused, and then nothing is written: the user can try again with another port.
+        The nodes get the client ports `port`, `port` + 2 and so on. Each node's cluster port is its client
+        port plus 1. If a port is taken, raises Refused before anything is written, so that the user can retry
+        with another port.
         """
         ports = range(port, port + 2 * count * max(shards, 1))
         if ports[-1] > PORT_MAX:
@@ -214,10 +219,11 @@ class ClusterDirectory:
         return self.path / local_cluster.TOKEN
 
     def share_token(self, cluster: NodeSet) -> str:
-        """Pass the console's token to the nodes in their environment, and return it.
+        """Add the console's token to each node's environment, and return the token.
 
-        Returns an empty string if the settings have a token, or if the cluster has run without one before:
-        /metrics needs the token, too, so a new one would cut off the monitoring.
+        A new cluster gets a random token. Returns an empty string if the user has configured a token, or if
+        the cluster has already run without one. /metrics requires the token too, so adding one to an existing
+        cluster would break its monitoring.
         """
         if os.environ.get(TOKEN) or any(node.settings.has_token for node in cluster.nodes):
             return ""
@@ -261,9 +267,11 @@ def _number(file: Path) -> int:
 def _node_files(
     number: int, ports: range, reserved: list[int], shard: str, index: int, inherited: Sections | None = None
 ) -> dict[str, str]:
-    """Return the files of one cluster by the ids of its nodes, and add their HTTP ports to `reserved`.
+    """Return the settings file of each node of one cluster or shard, by node id.
 
-    The shard at `index` prefers the node at that position as its leader, as it would on shared machines.
+    The ids begin at `node<number>`, each node takes two of the `ports`, and the chosen HTTP ports are
+    appended to `reserved`. `index` is the shard's position, and selects its preferred leader: the first shard
+    prefers its first node, the second shard its second node, and so on, as shards on shared machines should.
     """
     members = [(f"node{each}", port, port + 1) for each, port in enumerate(ports[::2], number)]
     http_ports: dict[str, int] = {}
@@ -333,10 +341,10 @@ def _has_run(node: Node) -> bool:
 
 
 def share_secret(cluster: NodeSet, *, make: bool) -> None:
-    """Pass a shared secret to the nodes in their environment, unless their settings contain one.
+    """Add the path of the cluster secret to each node's environment, unless the user has configured a secret.
 
-    `make`: create the secret if the cluster is new and has no nodes elsewhere. An existing cluster without a
-    secret stays without one: nodes with a secret and nodes without one do not connect.
+    With `make`, a random secret is created if no node has run yet and all members are in this directory. An
+    existing cluster never gets a new secret, because nodes with a secret cannot connect to nodes without one.
     """
     given = any(os.environ.get(name) for name in ("IRONKV_CLUSTER_SECRET", SECRET_FILE))
     members = {member for node in cluster.nodes for member in node.settings.members}

@@ -30,13 +30,13 @@ from ironkv.system.progress import CHECKING
 GRACE_S = 15.0
 """Default seconds from SIGTERM to SIGKILL."""
 START_TIMEOUT = 60.0
-"""Seconds for which `start` waits for a leader. They begin again while a node loads its state."""
+"""Seconds for which `start` waits for a leader. The timeout restarts while a loading node progresses."""
 TRANSFER_TIMEOUT = 20.0
 """Seconds for which `start` then waits until the preferred node leads."""
 REPORT_INTERVAL = 2.0
 """Seconds between two reports on nodes that load their state."""
 PASSWORD_TIMEOUT = 1.0
-"""Seconds for which a node may reject the password: after an absence, it may not know a new one yet."""
+"""Seconds for which a rejected login is retried: a restarted node may not know a new password yet."""
 # All nodes get the same environment, and these settings must differ between them.
 PER_NODE = ("IRONKV_SERVER_PORT", "IRONKV_CLUSTER_PORT", "IRONKV_NODE_ID", "IRONKV_NODE_DATA_DIR")
 
@@ -83,9 +83,10 @@ def _launch(directory: ClusterDirectory, cluster: NodeSet, nodes: Sequence[Node]
 def restart_in_turn(
     directory: ClusterDirectory, cluster: NodeSet, wanted: Sequence[Node], grace_s: float
 ) -> None:
-    """Restart one node after the other, each once all nodes of its shard are ready.
+    """Perform a rolling restart of the `wanted` nodes: stop each node only when its whole shard is ready.
 
-    The leader comes last, so that it hands over only once. Raises Refused, and then stops no further node.
+    The leader is restarted last, so that leadership changes only once. If a node does not become ready,
+    raises Refused and leaves the remaining nodes running.
     """
     for shard in directory.shards(cluster).values():
         own = [node for node in shard.nodes if node in wanted]
@@ -106,9 +107,10 @@ def restart_in_turn(
 
 
 def _wait_until_ready(shard: NodeSet) -> str:
-    """Wait until all nodes follow one leader and have warmed up, and return that leader's id.
+    """Wait until all nodes follow one leader and have finished their warm-up, and return the leader's id.
 
-    Loading may take as long as it progresses, and each node limits its own warm-up. Raises Refused.
+    Warm-up is the work after a start, such as building search indexes. The timeout does not run while a node
+    is warming up, or is making progress with loading. Raises Refused after the timeout, or if a node exits.
     """
     deadline = time.monotonic() + START_TIMEOUT
     reported = time.monotonic()
@@ -148,9 +150,10 @@ def _wait_until_ready(shard: NodeSet) -> str:
 
 
 def _wait_for_subscribers(shard: NodeSet) -> None:
-    """Wait until the proxies have connected all their subscribers to two nodes again.
+    """Wait until the proxies have connected each pub/sub subscriber to two nodes again, as before a restart.
 
-    The wait may take as long as the number of the remaining subscribers falls. Raises Refused.
+    Otherwise, restarting the next node could disconnect subscribers. Raises Refused if the number of
+    subscribers with only one connection has not fallen for `START_TIMEOUT` seconds.
     """
     deadline = time.monotonic() + START_TIMEOUT
     fewest = math.inf
@@ -232,10 +235,10 @@ def _short(path: Path) -> str:
 
 
 def _make_preferred_lead(cluster: NodeSet, started: Sequence[Node]) -> None:
-    """Transfer the leadership to the node with the highest priority, if it is among the started ones.
+    """Transfer leadership to the node with the highest `raft.priority`, if that node has just been started.
 
-    The leader would do so by itself, but only after that node has been stable for a while. This is no
-    choice of the operator, so NOPIN lets the node hand over again if it falls sick.
+    The cluster would do this by itself, but only after the node has been stable for a while. A normal RAFT
+    TRANSFER counts as the operator's choice, and keeps the new leader even if it stalls. NOPIN avoids that.
     """
     preferred = max(cluster.nodes, key=lambda node: node.settings.priority)
     if preferred not in started:
@@ -278,11 +281,12 @@ def _check_ports(nodes: Sequence[Node]) -> None:
 
 
 def wait_for_leader(cluster: NodeSet, started: Sequence[Node], shard: str = "") -> bool:
-    """Wait until there is a leader, and the nodes that run answer and are not recovering.
+    """Wait until there is a leader, and all running nodes have loaded their data and may vote.
 
-    While the nodes of a new cluster recover, all of them are needed: the others would wait for what a missing
-    one might know. A node that loads its state may take as long as it progresses. Returns False after
-    the timeout. Raises Refused if a node exits or rejects the password.
+    A node that started with an empty directory may not vote until it has caught up, so a new cluster cannot
+    survive the loss of a node before that. Returns True on success, and also if too few nodes run for an
+    election. Returns False after `START_TIMEOUT`, which restarts while a node makes progress. Raises Refused
+    if a node exits or rejects the password.
     """
     # Other nodes may be stopped on purpose, so only nodes that run are expected to answer.
     expected = [node for node in cluster.nodes if node in started or node.process() is not None]

@@ -1,7 +1,7 @@
-"""Status of a local cluster: one row for each node, and a verdict.
+"""`ironkv cluster status`: a table with one row for each local node, followed by a verdict.
 
-The table is about the processes of one directory. That all of them run says little about the cluster's
-health, so the verdict then comes from the checks that the doctor runs (`admin.diagnosis.judgment`).
+The table shows which processes run, and their Raft roles. Running processes can still be unhealthy, so if all
+nodes are up, the verdict comes from the same health checks as in `ironkv doctor`.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from ironkv.system.process_info import port_holder
 ELECTION_TIMEOUT = 2.0
 """Seconds for which `status` waits until an election is over and all nodes follow the leader."""
 SETTLING_TIMEOUT = 2.0
-"""Seconds for which it then waits while the checks find an error. Nodes that have just started cause some."""
+"""Seconds for which `status` repeats failing health checks, because new nodes cause brief errors."""
 JOINING_TIMEOUT = 30.0
 """Seconds for which a start waits until all running nodes answer and follow, and the proxy serves."""
 ROLES = {
@@ -98,10 +98,10 @@ class ProxyRow:
 def show(
     cluster: NodeSet, proxy: LocalProxy | None, *, as_json: bool = False, after_start: bool = False
 ) -> int:
-    """Print the state of all nodes, and return the exit status for it.
+    """Print the state of all nodes. Return 0 if they are up and no health check reports an error.
 
-    `after_start` says that the exit status only tells whether the nodes are up. A developer who restarts the
-    cluster often causes an error of the checks, but each of these starts has succeeded.
+    With `after_start`, errors of the health checks are printed, but do not change the exit status. For
+    example, frequent restarts on a developer's machine cause such errors, although each start has succeeded.
     """
     rows = _read_settled(cluster, after_start=after_start)
     status = _exit_status(rows)
@@ -328,7 +328,7 @@ def _read_settled(cluster: NodeSet, *, after_start: bool) -> list[Row]:
 
 
 def _is_joining(rows: Sequence[Row]) -> bool:
-    """Return whether the nodes are not up, but may soon be without help.
+    """Return whether the cluster is not up yet, but all of its processes run and may only need more time.
 
     On a busy machine, a node may miss one query, or need seconds to hear from the leader.
     """
@@ -424,7 +424,7 @@ def _padded(text: str, width: int) -> str:
 
 
 def leader_elsewhere(facts: Mapping[str, Facts | None]) -> str:
-    """Return the leader that the nodes follow if it has no file here, else an empty string."""
+    """Return the id of the nodes' common leader if that leader is not one of the local nodes; else ""."""
     followed = {seen.all.get("raft_leader", "") for seen in facts.values() if seen}
     return "".join(followed - facts.keys()) if len(followed) == 1 else ""
 

@@ -70,11 +70,11 @@ def _must_lack_parts(path: Path) -> None:
 def founders(
     nodes: dict[str, Path], ownership: SlotOwnership | None = None, *, joinable: bool = False
 ) -> Configuration:
-    """Return the Raft configuration of the new cluster: its members and its cluster id.
+    """Return the Raft configuration of a new cluster with these nodes: its members and its cluster id.
 
     A single node becomes a standalone server without members or id, unless `joinable` is set so that other
-    nodes can join it later. A shard uses the history id from `ownership` as its cluster id. Any other cluster
-    gets a random id.
+    nodes can join it later. A shard uses the id that the other shards have recorded for its log
+    (`ownership.history_id`). Any other cluster gets a random id.
 
     The cluster needs an id from the start. Suppose that a node of the original cluster, or of an earlier
     restore, is still running under the same cluster name. Without an id, the new nodes could elect that node,

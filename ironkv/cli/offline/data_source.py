@@ -106,7 +106,7 @@ class DataSource(ABC):
     # -- choosing an entry
 
     def last_index_until(self, time_ms: int) -> int:
-        """Return the index of the last entry up to a Unix time. Without one, that is `first_entry - 1`."""
+        """Return the index of the last entry written at or before `time_ms`, or else `first_entry - 1`."""
         indexes = range(self.first_entry, self.last + 1)
         return self.first_entry - 1 + bisect_right(indexes, time_ms, key=self._time_from)
 

@@ -38,9 +38,10 @@ class LogLine(NamedTuple):
     """None for an internal line, such as TICK."""
     words: list[bytes]
     write: list[Any] | None = None
-    """The list in the decoded entry that this line shows; None for MULTI, EXEC and internal lines.
+    """The write that this line shows: the same list object as in the decoded entry, for `undo` to edit.
 
-    The lines with a write are numbered from 1 within their entry. That number is a command's *position*.
+    It is None for MULTI, EXEC and internal lines. The other lines are numbered from 1 within their entry, and
+    that number is the command's *position*, as in `4711:2`.
     """
 
 
@@ -82,7 +83,7 @@ def commands_in(items: Iterable[Any]) -> Iterator[LogLine]:
 
 
 def _lines_of_effects(effects: list[Any], database: int) -> list[LogLine]:
-    """Return the lines for the effects of a script, or for effects that the leader has logged.
+    """Return the lines for a list of effects: the logged writes of a script, or changes such as evictions.
 
     Several commands are wrapped in MULTI and EXEC, because they were applied atomically. Internal effects
     have no Redis command, so they are shown by name.
@@ -121,11 +122,12 @@ def written_keys(words: list[bytes]) -> list[bytes]:
 
 
 class KeyHistory:
-    """Filter for the lines that write certain keys. It must see all lines, in the order of the log.
+    """Selects the log lines that write the keys of `ironkv dump --log --key` or `--keys`.
 
-    The filter does not rebuild the data, so it also works for entries that are older than every snapshot.
-    In return, it cannot know whether a command has really changed a key. It keeps each flush, unless the log
-    shows that the flushed databases had none of the keys.
+    The caller must pass all lines in log order. The filter does not rebuild the data, so it also works for
+    entries that are older than every snapshot, but it cannot know whether a command really changed a key. It
+    selects each FLUSHALL and FLUSHDB, unless the earlier lines prove that the flushed databases had none of
+    the keys.
     """
 
     def __init__(self, name: bytes, database: int | None, *, is_pattern: bool, begins_empty: bool) -> None:

@@ -3,11 +3,11 @@
 For example, a list has 100 elements, somebody sends FLUSHALL, and a client pushes two more. The state before
 the flush has 100 elements, and the cluster has 2. The replay without the flush has all 102.
 
-The later commands then meet other data than they did in the cluster: the first RPUSH returns 101 instead of
-1, and a SETNX may now do nothing. The log holds no replies. So the log is replayed twice, first as it is, and
-the tool lists the keys of the commands whose replies differ. It also lists a key that a command finds in only
-one of the replays, because a SET replies OK whether it creates a key or overwrites a rescued one. Only one of
-the two states is in memory at a time.
+Without the mistake, later commands may behave differently than they did in the cluster: the first RPUSH
+returns 101 instead of 1, and a SETNX may now do nothing. The operator should check the keys of such commands.
+The log holds no replies, so the tool replays it twice, first unchanged and then without the mistake, and
+compares the replies. It also compares whether each written key existed, because SET replies OK whether it
+creates a key or overwrites a rescued one. Only one of the two states is in memory at a time.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slots import SLOTS
 
 _NOTHING: Final[Sequence[Any]] = (EXEC, 0, [])
-"""Replacement for a write. An empty transaction has a reply, too, so the two replays stay in step."""
+"""An empty transaction, which replaces an omitted write, so that both replays have as many replies."""
 _EMPTY_REPLIES: Final = frozenset(map(hash, (encode(None), encode(NULL_ARRAY), encode([]))))
 """Hashes of the replies of a pop that has found no element."""
 
@@ -51,7 +51,7 @@ class Omission(NamedTuple):
 
 
 class _Result(NamedTuple):
-    """What one write has met and replied in a replay."""
+    """The outcome of one write in a replay: its keys, and hashes for the comparison with the other replay."""
 
     database: int
     keys: list[bytes]
@@ -61,7 +61,7 @@ class _Result(NamedTuple):
 
 
 class _History(NamedTuple):
-    """What has happened in the cluster since the mistake. The sequences have one number for each write."""
+    """Results of the unchanged replay, from the mistake on. The sequences have one hash for each write."""
 
     reply_hashes: Sequence[int]
     presence_hashes: Sequence[int]
@@ -186,10 +186,11 @@ def _replay(
     old_replies: Iterator[int] | None,
     report: Report,
 ) -> Iterator[_Result]:
-    """Apply the entries up to `last`, and yield the result of each write in them.
+    """Apply the entries up to `last` to `machine`, and yield the result of each write in them.
 
-    The first replay has no `old_replies`, and applies all writes. The second one gets the hashes of the first
-    one's replies. It leaves out the `omissions`, and the pops whose clients have received no element.
+    For the unchanged replay, `old_replies` is None, and all writes are applied. For the second replay, it has
+    the reply hashes of the first. That replay leaves out the `omissions`. It also leaves out pops that
+    originally found nothing, because they would now remove rescued elements that no client has received.
     """
     machine.handlers = {**machine.handlers, EFFECTS: _apply_effects}
     doing = "replaying the journal" + ("" if old_replies is None else " without the command")
@@ -219,9 +220,10 @@ def _replay(
 
 
 def _is_skipped_if_empty(write: list[Any]) -> bool:
-    """Return whether the undo leaves out this write if its reply was empty. Examples: LPOP, LMOVE.
+    """Return whether this write pops an element, as LPOP does, and is left out if it originally got none.
 
-    GETSET must stay, because it has written something. GETDEL stays, because it names what it deletes.
+    GETSET is never left out, because it writes a value even if it replies nil. Neither is GETDEL, because its
+    client wanted that particular key to be deleted.
     """
     command = command_named(write[0])
     if command is None or REPEATED_BY_UNDO in command.own_traits:
@@ -232,11 +234,12 @@ def _is_skipped_if_empty(write: list[Any]) -> bool:
 def _presence(
     keyspace: Keyspace, writes: Sequence[tuple[int, list[Any]]], mistakes: Sequence[list[Any]]
 ) -> Iterator[tuple[list[bytes], int]]:
-    """Yield the keys of each write of an entry that is about to be applied, and a hash of which ones exist.
+    """For each write of the next entry, yield the write's keys and a hash of which of them exist.
 
-    An entry is applied as a whole, so the state between two of its writes cannot be seen. For the writes
-    after one of the `mistakes`, its keys count as missing. After a mistake without keys, such as FLUSHALL,
-    all keys do.
+    An entry is applied as a whole, so the state between two of its writes cannot be inspected. The existence
+    is therefore read before the entry, with one correction: for writes that follow one of the `mistakes` in
+    the same entry, the mistake's keys count as missing. After a mistake without keys, such as FLUSHALL, all
+    keys count as missing.
     """
     removed: set[bytes] = set()
     is_flushed = False
@@ -267,9 +270,10 @@ def _pair(
 
 
 def _apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply the effects of a script like a transaction, which has a reply for each of its writes.
+    """Apply the logged writes of a script as a transaction, so that each write has a reply to compare.
 
-    On a node, an effect that fails means that the replicas differ. Here it is just another result.
+    On a node, a failure of such a write means that the replicas have diverged. Here a failure is expected
+    when the mistake is left out, so it only counts as a different reply.
     """
     return execute(db, now_ms, 0, item[1], _apply_effect)
 

@@ -1,7 +1,7 @@
 """Subcommands that talk to a running cluster.
 
-They use a node as any client does, through its socket, so a broken node cannot break the tool that has to
-report it. They get the list of members from one node, and then query all members on their client ports.
+They connect like any Redis client, so they can still report on a node that hangs. They get the list of
+members from one node, and then query all members on their client ports.
 
     connection_options   the options and environment variables that name the nodes and a login
     node_queries         the state of every node, queried at the same time (`shard_queries` for all shards)
@@ -10,5 +10,5 @@ report it. They get the list of members from one node, and then query all member
     members              list, add, remove and promote members; transfer leadership
     snapshot             take snapshots now
 
-Whatever needs a leader uses `admin.client.cluster_client`. A cluster without shards counts as one shard.
+Commands that need the leader use `admin.client.cluster_client`. A cluster without shards counts as one shard.
 """

@@ -26,7 +26,7 @@ from ironkv.system.progress import progress_of
 TIMEOUT_S = 30.0
 """Seconds to wait for a leader that accepts a change, and for the end of a transfer."""
 ANSWER_S = 60.0
-"""Seconds to wait for a reply. The cluster itself gives up a change earlier, and then says how it stands."""
+"""Seconds to wait for the reply to a change. The cluster times out sooner, with a more helpful error."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -172,10 +172,10 @@ def transfer(options: argparse.Namespace) -> int:
 
 
 def _change(access: Access, *command: Argument) -> None:
-    """Send a change to a node, which passes it on to the leader. Raises ErrorReply, OSError.
+    """Send a membership change or a transfer to any node, which forwards it to the leader.
 
-    A change with an unknown outcome is not sent again: a second REMOVE would report that there is no such
-    member, and a second TRANSFER would depose the new leader.
+    If the outcome is unknown, the command is not repeated: a second REMOVE would fail because the member is
+    gone, and a second TRANSFER would depose the new leader. Raises ErrorReply and OSError.
     """
     with ClusterClient(access, patience_s=TIMEOUT_S, answer_s=ANSWER_S, any_node=True) as cluster:
         cluster.call(*command, repeatable=False)

@@ -28,10 +28,11 @@ _OUTAGE: Final = "this address is a proxy that cannot use a leader: "
 
 
 def read_status(access: Access, *sections: str, parameters: Sequence[str] = ()) -> list[NodeStatus]:
-    """Query a node and all members that it lists, and return them sorted by id.
+    """Query the node of `access` and all members that it lists, and return their replies sorted by node id.
 
-    `sections` are those of INFO, by default its default ones; `parameters` are for CONFIG GET.
-    Raises Unreachable if the first node does not answer, and NoLeader if it is a proxy without a leader.
+    `sections` are the arguments for INFO, and `parameters` are the patterns for CONFIG GET. A member that
+    does not answer has the reason in `NodeStatus.why`. Raises Unreachable if the first node does not answer,
+    and NoLeader if its address is a proxy without a leader.
     """
     first = ask_node(access, "", access.host, access.port, sections, parameters)
     if first.why.startswith(_OUTAGE):
@@ -52,7 +53,7 @@ def read_status(access: Access, *sections: str, parameters: Sequence[str] = ()) 
 
 
 def _is_indirect(access: Access, node: NodeStatus, listed: Mapping[str, Any]) -> bool:
-    """Return whether a node that has answered should be asked again, at its own address."""
+    """Return whether `node` may have answered through a proxy, and should be queried directly, too."""
     if (listed["host"], listed["port"]) == (node.host, node.port):
         return False
     if len(node.members) > 1:

@@ -32,9 +32,10 @@ def shard_of(nodes: Sequence[NodeStatus]) -> str:
 def _read_shards(
     access: Access, nodes: Sequence[NodeStatus], *sections: str, parameters: Sequence[str] = ()
 ) -> AllShards | None:
-    """Query the other shards of the cluster to which `nodes` belong. Return None if it has no shards.
+    """Query the nodes of all other shards, given the replies of one shard. Return None without shards.
 
-    The other arguments are those of `read_status`. Raises Unreachable if none of `nodes` names the shards.
+    `sections` and `parameters` are as for `read_status`. Raises Unreachable if none of `nodes` answers SHARDS
+    STATUS.
     """
     if not (own := shard_of(nodes)):
         return None
