@@ -27,7 +27,7 @@ from ironkv import exit_status
 from ironkv.config.command_line import describe
 from ironkv.config.settings import ConfigError, Settings
 from ironkv.config.sources import load_here
-from ironkv.errors import FatalError
+from ironkv.errors import FatalError, LoginRejected
 from ironkv.storage.integrity_check import check_unlocked
 from ironkv.system import clock, log_format, units
 from ironkv.system.log_output import protect_standard_error
@@ -221,6 +221,8 @@ def _serve(settings: Settings) -> int:
                 uvloop.run(node.run())
     except (FatalError, lmdb.Error) as fault:
         logging.critical("%s", fault)
+        if isinstance(fault, LoginRejected):
+            return exit_status.NO_PERMISSION
         if isinstance(fault.__cause__, BlockingIOError):  # another process has locked the data directory
             return exit_status.UNAVAILABLE
         return (

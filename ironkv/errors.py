@@ -95,6 +95,10 @@ class FatalError(IronKVError):
     """The node cannot trust its disk or state, and must exit. The message tells the operator what to do."""
 
 
+class LoginRejected(FatalError):
+    """The cluster has rejected the secret or the password of a node that wants to join."""
+
+
 class DamagedEntry(FatalError):
     """An entry of the Raft log on disk is corrupt or missing. A caller that does not need it may continue."""
 

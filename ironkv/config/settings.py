@@ -178,6 +178,11 @@ class ClusterSection(Struct):
     standby: bool = False
     sharded: bool = False
 
+    @property
+    def previous_secret_bytes(self) -> bytes:
+        """`previous_secret` without white space at its ends, because it may be copied from a secret file."""
+        return self.previous_secret.strip().encode("utf-8", "surrogateescape")
+
 
 class TlsSection(Struct):
     port: PortOrZero = 0

@@ -26,6 +26,7 @@ from ironkv.features.audit.audit import Audit
 from ironkv.features.blocking.blocking import Blocking
 from ironkv.features.cluster.cluster import ClusterCommands
 from ironkv.features.cluster.discovery import NotLoggedIn, OpenDiscovery
+from ironkv.features.cluster.joining import Joining
 from ironkv.features.cluster.raft import RaftCommands
 from ironkv.features.cluster.roles import Roles
 from ironkv.features.cluster.sentinel import Sentinel
@@ -176,6 +177,7 @@ class Features:
         self.topology = Topology(server, authorizer.accounts)
         self.cluster = ClusterCommands(server, self.topology)
         self.raft = RaftCommands(server)
+        self.joining = Joining(server)
         self.sentinel = Sentinel(server)
         self.discovery = OpenDiscovery(server, authorizer, self.announcements)
         self.forwarding: Forwarding | None = None

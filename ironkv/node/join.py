@@ -1,8 +1,11 @@
 """Join: a node with an empty data directory asks a member of a running cluster to add it.
 
-The node connects to that member as a client, and the member passes the request on to the leader. The new data
-directory begins with the members and addresses from the reply. Once the log arrives, the configuration in the
-log takes precedence.
+The node connects to that member's client port, and the member passes the request on to the leader. The node
+identifies itself with the cluster secret (`features.cluster.joining`). Only if one of the two has no secret,
+or the member runs version 0.7.0, does the node log in as the default user and send RAFT ADD.
+
+The new data directory begins with the members and addresses from the reply. Once the log arrives, the
+configuration in the log takes precedence.
 """
 
 from __future__ import annotations
@@ -15,14 +18,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply, mapped, maps
-from ironkv.admin.client.outcomes import Outcome, outcome_of
-from ironkv.errors import FatalError
+from ironkv.admin.client.outcomes import Outcome, is_rejected_login, outcome_of
+from ironkv.errors import FatalError, LoginRejected
+from ironkv.features.cluster.joining import is_second_voter, other_cluster
+from ironkv.node.ports import cluster_secret
 from ironkv.raft.configuration import Address, Configuration
+from ironkv.replication.peers.secret import join_proof
 from ironkv.storage.directory import refuse_if_moved
 from ironkv.system import tls
 
 if TYPE_CHECKING:
-    from ironkv.config.settings import Settings
+    from ironkv.config.settings import MemberSettings, Settings
 
 log = logging.getLogger(__name__)
 
@@ -61,33 +67,25 @@ def _join_with_retry(settings: Settings) -> Configuration:
 
 
 def join(settings: Settings) -> Configuration:
-    """Have this node added as a learner. Raises OSError if a retry may succeed, else FatalError."""
+    """Have this node added as a learner, and return the members.
+
+    Raises OSError if a retry may succeed, LoginRejected for a wrong secret or password, and else FatalError.
+    """
     me = next(node for node in settings.cluster.nodes if node.id == settings.node.id)
+    secret = cluster_secret(settings.cluster)
     try:
         # The cluster would otherwise get a member that can never connect to it.
         rejection = tls.peer_rejection(settings.tls.files, me.id, me.host) if settings.tls.cluster else None
         if rejection is not None and rejection.is_certain:
             raise FatalError(rejection.text)
-        with _connect(settings) as client:
-            name = mapped(client.call("RAFT", "STATUS"))["cluster"]
-            if name != settings.cluster.name:
-                raise FatalError(
-                    f"that node belongs to cluster {name!r}, this one to {settings.cluster.name!r}: check "
-                    "cluster.name and cluster.join"
-                )
-            announced = me.announce_host or me.host, me.announce_port or me.port
-            check_duplicate_id(me.id, {(me.host, me.port), announced}, maps(client.call("RAFT", "MEMBERS")))
-            address = Address(me.host, me.port, me.cluster_port)
-            standby = ["STANDBY"] if settings.cluster.standby else []
-            try:
-                client.call("RAFT", "ADD", me.id, *address, *standby)
-            except ErrorReply as error:
-                if error.code != "CLUSTERDOWN" or not _is_needed(client, me.id, address):
-                    raise
-            members = maps(client.call("RAFT", "MEMBERS"))
+        members = _join_with_secret(settings, me, secret) if secret else None
+        if members is None:
+            members = _join_with_password(settings, me)
     except (OSError, ErrorReply, InvalidReply, tls.TlsError, KeyError, FatalError) as error:
         message = f"--join {settings.cluster.join}: {error}"
-        # RAFT ADD is safe to repeat. A reply that is not RESP comes from a wrong address, and would recur.
+        if is_rejected_login(error):
+            raise LoginRejected(message) from error
+        # A join is safe to repeat. A reply that is not RESP comes from a wrong address, and would recur.
         if outcome_of(error) is Outcome.FINAL or isinstance(error, InvalidReply):
             raise FatalError(message) from error
         raise OSError(message) from error
@@ -95,15 +93,57 @@ def join(settings: Settings) -> Configuration:
     return parse_members(members)
 
 
-def _is_needed(client: Client, me: str, address: Address) -> bool:
-    """Return whether this node is one of only two voters, at this address, and so has lost its disk.
+def _join_with_secret(settings: Settings, me: MemberSettings, secret: bytes) -> list[dict[str, Any]] | None:
+    """Send RAFT JOIN, and return the members. Return None if the member cannot check the secret."""
+    cluster = settings.cluster
+    kind = "STANDBY" if cluster.standby else "LEARNER"
+    request = [str(each).encode() for each in (cluster.name, me.id, me.host, me.port, me.cluster_port, kind)]
+    # During a rotation, the member may know only the previous secret.
+    known = [each for each in (secret, cluster.previous_secret_bytes) if each]
+    with _access(settings).connect(timeout=ANSWER_S) as client:
+        try:
+            challenge = client.call("RAFT", "CHALLENGE")
+        except ErrorReply as error:
+            if outcome_of(error) is Outcome.FINAL:
+                return None
+            raise
+        if not isinstance(challenge, bytes):
+            raise InvalidReply("the reply to RAFT CHALLENGE is not a string")
+        return maps(client.call("RAFT", "JOIN", *request, join_proof(known, challenge, request)))
 
-    It need not be added then, and could not be: the other voter cannot lead until this one has started.
-    """
-    if not mapped(client.call("RAFT", "STATUS"))["last_index"]:  # the other node has no data either
-        return False
-    members = parse_members(maps(client.call("RAFT", "MEMBERS")))
-    return len(members.voters) == 2 and me in members.voters and (me, address) in members.addresses
+
+def _join_with_password(settings: Settings, me: MemberSettings) -> list[dict[str, Any]]:
+    """Log in as the default user, send RAFT ADD, and return the members."""
+    try:
+        with _log_in(settings) as client:
+            return _add(client, settings, me)
+    except (Unreachable, ErrorReply) as error:
+        if not is_rejected_login(error):
+            raise
+        raise LoginRejected(
+            f"{str(error).rstrip('.')}. Set server.requirepass to the current password of the user "
+            "`default`, who must be allowed to run RAFT. A node needs no password to join if it has the "
+            "member's cluster.secret, and the member is newer than version 0.7.0"
+        ) from error
+
+
+def _add(client: Client, settings: Settings, me: MemberSettings) -> list[dict[str, Any]]:
+    """Send RAFT ADD after the checks that RAFT JOIN makes by itself, and return the members."""
+    status = mapped(client.call("RAFT", "STATUS"))
+    if status["cluster"] != settings.cluster.name:
+        raise FatalError(other_cluster(status["cluster"], settings.cluster.name))
+    members = maps(client.call("RAFT", "MEMBERS"))
+    announced = me.announce_host or me.host, me.announce_port or me.port
+    check_duplicate_id(me.id, {(me.host, me.port), announced}, members)
+    address = Address(me.host, me.port, me.cluster_port)
+    standby = ["STANDBY"] if settings.cluster.standby else []
+    try:
+        client.call("RAFT", "ADD", me.id, *address, *standby)
+    except ErrorReply as error:
+        is_returning = is_second_voter(me.id, address, parse_members(members), status["last_index"])
+        if not (error.code == "CLUSTERDOWN" and is_returning):
+            raise
+    return maps(client.call("RAFT", "MEMBERS"))
 
 
 def check_duplicate_id(me: str, mine: set[tuple[str, int]], members: list[dict[str, Any]]) -> None:
@@ -125,9 +165,9 @@ def parse_members(members: list[dict[str, Any]]) -> Configuration:
     return Configuration(voters).located(addresses)
 
 
-def _connect(settings: Settings) -> Client:
-    """Connect to the member. During a rotation it may know only the previous password."""
-    access = _access(settings)
+def _log_in(settings: Settings) -> Client:
+    """Connect to the member as the default user. During a rotation it may know only the previous password."""
+    access = replace(_access(settings), password=settings.server.requirepass or None)
     try:
         return access.connect(timeout=ANSWER_S)
     except Unreachable as error:
@@ -138,12 +178,8 @@ def _connect(settings: Settings) -> Client:
 
 
 def _access(settings: Settings) -> Access:
-    """Return the address and login of the member to ask.
-
-    It is assumed to use TLS if this node's own client port does.
-    """
+    """Return the address of the member to ask. It is assumed to use TLS if this node's client port does."""
     host, _, port = settings.cluster.join.rpartition(":")
     encrypted = settings.tls.port == settings.server.port
     context = tls.client_context(settings.tls.files) if encrypted else None
-    password = settings.server.requirepass or None
-    return Access(host.strip("[]"), int(port), password=password, context=context)
+    return Access(host.strip("[]"), int(port), context=context)

@@ -156,7 +156,7 @@ class Group:
             replies_to_caller=lambda peer: not self.loading and self.relocation.may_have_moved(peer),
             incarnation=self.persistence.directory.incarnation,
             secret=secret,
-            previous_secret=settings.cluster.previous_secret.strip().encode("utf-8", "surrogateescape"),
+            previous_secret=settings.cluster.previous_secret_bytes,
             allow_insecure=settings.cluster.allow_insecure,
             feature_level=feature_level.LEVEL,
         )

@@ -84,3 +84,14 @@ def test_further_shard_takes_the_access_settings_of_the_first(tmp_path: Path) ->
     first, new = (load(["--config", str(each)], {}) for each in directory.files())
     for key in (*access_settings(first), "server.users"):
         assert new.value(key) == first.value(key)
+
+
+def test_further_shard_gets_the_current_password(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    directory = ClusterDirectory(tmp_path)
+    directory.create(port_for_a_cluster(), 1, 1)
+    (tmp_path / "data").mkdir()
+    (file,) = directory.files()
+    file.write_text(file.read_text().replace("[server]", '[server]\nrequirepass = "outdated"'))
+    monkeypatch.setenv("IRONKV_PASSWORD", "current")
+    directory.add_shard("shard2")
+    assert load(["--config", str(directory.files()[1])], {}).server.requirepass == "current"

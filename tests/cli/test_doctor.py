@@ -155,7 +155,7 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"host_clock_may_stop": "1"}, Level.WARNING, "leases", "stale reads"),
         ({"connected_clients": "9500"}, Level.WARNING, "clients", "9,500 of 10,000"),
         ({"protected-mode": "no"}, Level.WARNING, "settings", "protected-mode differs"),
-        ({"requirepass": ""}, Level.WARNING, "access", "rejects clients"),
+        ({"host_password": "none"}, Level.WARNING, "access", "rejects clients"),
         ({"cluster.allow_insecure": "yes"}, Level.WARNING, "access", "can act as a node"),
         ({"host_open_files": "1024"}, Level.WARNING, "limits", "no more than 768 clients"),
         ({"host_address_space": str(GIB)}, Level.WARNING, "limits", "ulimit -v"),
@@ -222,7 +222,7 @@ def test_one_fact_of_the_leader_makes_one_error(facts: dict[str, str], subject: 
 def test_a_rolling_restart_is_no_unsteady_leadership() -> None:
     """A node that has just started takes the present leader for elected, but the others know better."""
     nodes = cluster(recent_leader_terms=",".join(f"{term}=election" for term in range(1, 7)))
-    assert [each.subject for each in wrong(nodes)] == ["elections"]
+    assert [(each.subject, each.level) for each in wrong(nodes)] == [("elections", Level.WARNING)]
     transfers = ",".join(f"{term}=transfer" for term in range(2, 7))
     nodes[2] = replace(nodes[2], info={**INFO, "recent_leader_terms": transfers})
     assert wrong(nodes) == []
@@ -237,7 +237,7 @@ def test_any_new_setting_is_compared_but_no_secret() -> None:
 
 
 def test_open_access_is_found() -> None:
-    found = wrong(cluster(**{"requirepass": "", "protected-mode": "no"}))
+    found = wrong(cluster(**{"host_password": "none", "protected-mode": "no"}))
     assert [each.subject for each in found] == ["access", "settings"]
     assert "node2 serves any client" in found[0].text
 
@@ -374,7 +374,19 @@ def test_rotation_is_a_reminder_and_no_difference() -> None:
         host_previous_settings="cluster.previous_secret",
     )  # fmt: skip
     (found,) = credential_checks.judge(rotating)
-    assert "node2 still accepts cluster.previous_secret" in found.text
+    assert "node2 still has cluster.previous_secret" in found.text
+    assert found.level is Level.ADVICE
+
+
+def test_password_that_the_cluster_has_stored_is_no_problem() -> None:
+    """CONFIG GET shows no password then, and the settings still have the old one."""
+    nodes = [
+        replace(node, info={**node.info, "users_differing_from_file": "app default"})
+        for node in cluster(requirepass="")
+    ]
+    assert wrong(nodes) == []
+    (found,) = (each for each in judged(nodes) if each.subject == "users")
+    assert "node1, node2, node3 have other passwords or rules than the cluster" in found.text
 
 
 def test_full_disk_is_reported_once_and_only_while_it_is_full() -> None:

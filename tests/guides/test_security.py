@@ -8,19 +8,25 @@ import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trustme
 
+from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import Client, ErrorReply
+from ironkv.admin.diagnosis.findings import Level
+from ironkv.admin.diagnosis.judgment import judge
+from ironkv.cli.online.shard_queries import read_cluster
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
 from tests.cluster.test_renewal import section
 from tests.guides.deployment import Deployment, Style, configure, restart, start_proxy
-from tests.guides.sections import Section, commands_in
+from tests.guides.sections import Section, commands_in, shell
 from tests.health.observers import Problem, texts_of, tool
+from tests.programs import ANY_REDIS
 from tests.system.test_certificates import MountedSecret, for_clients_only, for_servers_only
 from tests.write_load import Pattern, WriteLoad
 
@@ -45,6 +51,47 @@ def redis_cli(page: Section, position: int) -> list[str]:
     return shlex.split(calls[position], comments=True)[1:]
 
 
+def password_change(folder: Path, position: int, user: str, old: str, new: str) -> list[str]:
+    """Return the first or the second ACL SETUSER of the guide's procedure, for this user."""
+    values = {"app": user, ">$(cat app.secret)": f">{old}", ">$(cat app.secret.new)": f">{new}"}
+    values["<$(cat app.secret)"] = f"<{old}"
+    _, *words = redis_cli(Section("security.md", "Change a password", folder), position)
+    return [values.get(word, word) for word in takewhile(lambda word: word != "&&", words)]
+
+
+@pytest.mark.parametrize("user", ["app", "default"])
+def test_password_is_changed_without_an_alert(tmp_path: Path, user: str) -> None:
+    page = Section("security.md", "Change a password", tmp_path)
+    server = {"requirepass": "of-default", "users": "app on >of-app ~* +@all", "bind": "0.0.0.0"}
+    settings: Any = {**CALM, "server": server, "cluster": {"secret": "the secret of this cluster"}}
+    ANY_REDIS.require()
+    with Cluster(1, parent=tmp_path, settings=settings) as cluster:
+        (node,) = cluster.nodes
+        (tmp_path / "app.secret").write_text(f"of-{user}\n")
+        add, remove = (each for each in commands_in(page.text) if each.startswith("redis-cli"))
+
+        def run(command: str, password: str) -> None:
+            command = command.replace("SETUSER app", f"SETUSER {user}")
+            shell(f"REDISCLI_AUTH={password} " + command.replace("-e", f"-e -p {node.port}", 1), tmp_path)
+
+        def accepts(password: str) -> bool:
+            with Client("127.0.0.1", node.port) as client:
+                return client.pipeline([["AUTH", user, password]]) == ["OK"]
+
+        page.run("openssl rand")
+        new = (tmp_path / "app.secret.new").read_text().strip()
+        run(add, "of-default")
+        assert accepts(f"of-{user}")
+        assert accepts(new)
+        run(remove, "of-default")
+        assert not accepts(f"of-{user}")
+        assert accepts((tmp_path / "app.secret").read_text().strip())
+        findings = judge(read_cluster(Access(port=node.port, user=user, password=new)))
+        levels = {each.subject: each.level for each in findings}
+        assert levels["users"] is Level.ADVICE
+        assert not levels.keys() & {"access", "secrets"}
+
+
 @pytest.mark.parametrize("style", [AS_IN_THE_GUIDE, *NIGHTLY_STYLES])
 def test_certificates_and_their_authority_are_replaced(
     tmp_path: Path, stack: ExitStack, style: Style
@@ -67,7 +114,8 @@ def test_certificates_and_their_authority_are_replaced(
 @pytest.mark.parametrize("style", [AS_IN_THE_GUIDE, *NIGHTLY_STYLES])
 def test_secrets_are_rotated(tmp_path: Path, stack: ExitStack, style: Style) -> None:
     deployment = Deployment(tmp_path, style, trustme.CA(), stack)
-    page = Section("security.md", "Rotate the cluster secret, the password or the token", tmp_path)
+    page = Section("security.md", "Rotate the cluster secret or the token", tmp_path)
+    assert "cluster.previous_secret" in page.text
     new_secret = tmp_path / "new-secret"
     new_secret.write_text("the new secret of the nodes")
     deployment.restart_nodes(
@@ -79,7 +127,7 @@ def test_secrets_are_rotated(tmp_path: Path, stack: ExitStack, style: Style) -> 
     )
     deployment.check()
     first_password = deployment.password
-    deployment.password = "old-password"  # the one that the guide replaces with ACL SETUSER
+    deployment.password = "old-password"  # rotated in the settings, as by the Helm chart
     deployment.token = "new-token"
     deployment.restart_uploader()
     deployment.check()
@@ -95,8 +143,7 @@ def test_secrets_are_rotated(tmp_path: Path, stack: ExitStack, style: Style) -> 
     with deployment.connect_to_sidecar() as client:
         with pytest.raises(ErrorReply, match="WRONGPASS"):
             client.authenticate(first_password)
-        client.call("CONFIG", "SET", "requirepass", "old-password")
-        client.call(*redis_cli(page, 0))
+        client.call(*password_change(tmp_path, 0, "default", "old-password", "new-password"))
     deployment.check()
     deployment.password = "new-password"
     for node in deployment.nodes:
@@ -104,7 +151,7 @@ def test_secrets_are_rotated(tmp_path: Path, stack: ExitStack, style: Style) -> 
     deployment.restart_uploader()
     deployment.load.wait_acknowledged(50)
     with deployment.connect_to_sidecar() as client:
-        client.call(*redis_cli(page, 1))
+        client.call(*password_change(tmp_path, 1, "default", "old-password", "new-password"))
     deployment.check()
     deployment.finish()
 
@@ -128,9 +175,9 @@ def test_users_limits_and_the_audit_log_are_set_up(tmp_path: Path, stack: ExitSt
         client.call(*redis_cli(Section("security.md", "Users", tmp_path), 0))
     deployment.check()
     log_in("a-long-random-password")
-    revocation = Section("security.md", "Users", tmp_path)
     with deployment.connect_to_sidecar() as client:
-        client.call(*shlex.split(revocation.command("ACL SETUSER shop", {"old": "a-long-random-password"})))
+        for step in (0, 1):
+            client.call(*password_change(tmp_path, step, "shop", "a-long-random-password", "new"))
     deployment.check()
     log_in("new")
     with pytest.raises(ErrorReply, match="WRONGPASS"):
@@ -138,7 +185,7 @@ def test_users_limits_and_the_audit_log_are_set_up(tmp_path: Path, stack: ExitSt
     lines = [
         line for node in deployment.nodes for line in (node.data_dir / "audit.log").read_text().splitlines()
     ]
-    assert sum("SETUSER" in json.loads(line).get("command", "") for line in lines) == 2
+    assert sum("SETUSER" in json.loads(line).get("command", "") for line in lines) == 3
     deployment.finish()
 
 

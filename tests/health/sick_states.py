@@ -22,6 +22,7 @@ from ironkv.admin.local.cluster import Sections
 from ironkv.cli.__main__ import main
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
 from tests.cluster.conftest import CALM
+from tests.guides.deployment import restart
 from tests.health.observers import Problem, console, texts_of, tool, wait_until_healthy
 from tests.modules.archive.test_absent_nodes import wait_until_uploaded
 from tests.modules.migration.source_server import PASSWORD as SOURCE_PASSWORD
@@ -217,7 +218,7 @@ def standby_without_voters(directory: Path) -> Iterator[Node]:
         assert call(standby, "GET", "a") == b"1"
 
 
-@sick("error", "elections", "the leader has changed", quick=True)
+@sick("warning", "elections", "the leader has changed", quick=True)
 def nine_transfers(directory: Path) -> Iterator[Node]:
     with healthy(directory) as cluster:
         for _ in range(9):
@@ -227,7 +228,7 @@ def nine_transfers(directory: Path) -> Iterator[Node]:
         yield cluster.nodes[0]
 
 
-@sick("error", "elections", "has lost its leader")
+@sick("warning", "elections", "has lost its leader")
 def leaders_that_crash(directory: Path) -> Iterator[Node]:
     """No process lives long enough to see all elections."""
     with healthy(directory) as cluster:
@@ -450,16 +451,12 @@ def document_that_fails_to_index(directory: Path) -> Iterator[Node]:
         yield cluster.nodes[0]
 
 
-@sick("warning", "users", "differ from those of the cluster")
-def acl_file_that_differs(directory: Path) -> Iterator[Node]:
-    aclfile = directory / "users.acl"
-    aclfile.write_text("user app on >secret ~app:* +@all -replicaof\n")
-    with healthy(directory, server={"aclfile": str(aclfile)}) as cluster:
-        cluster.write("ACL", "DELUSER", "app")
-        yield cluster.nodes[0]
-        for node in cluster.nodes:
-            call(node, "ACL", "SAVE")
-            assert b"users_differing" not in call(node, "INFO", "health")
+@sick("warning", "users", "apply only to this node")
+def users_that_only_a_follower_has(directory: Path) -> Iterator[Node]:
+    with healthy(directory) as cluster:
+        follower = cluster.followers()[0]
+        restart(follower, {"server": {"users": "app on >secret ~app:* +@all"}})
+        yield cluster.wait_for_leader()
 
 
 # -- migrations

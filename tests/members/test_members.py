@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.admin.client.connection import ErrorReply, info, maps
 from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.testing import Cluster, Node, wait_for
 from tests.write_load import WriteLoad
@@ -248,7 +248,39 @@ def test_failed_join_is_reported_with_its_reason(cluster: Cluster) -> None:
         client.call("CONFIG", "SET", "requirepass", "secret")
     newcomer = cluster.newcomer("newcomer", leader)
     newcomer.start()
-    assert newcomer.exit_status(60.0) == 70, "it will not know the password a moment later"
+    assert newcomer.exit_status(60.0) == 77, "it will not know the password a moment later"
+    assert "Set server.requirepass to the current password" in newcomer.log_tail()
+
+
+def test_node_joins_with_the_secret_whatever_the_users_are() -> None:
+    secret = "the secret of this cluster"
+    settings: Any = {"server": {"requirepass": "old"}, "cluster": {"enabled": True, "secret": secret}}
+    with Cluster(1, settings=settings) as cluster:
+        (first,) = cluster.nodes
+        with first.connect() as admin:  # this connection outlives its password
+            admin.call("ACL", "SETUSER", "default", "resetpass", "off")
+            stranger = cluster.newcomer("stranger", first, {"secret": "the secret of another cluster"})
+            stranger.start()
+            assert stranger.exit_status(60.0) == 77
+            assert "cluster.secret differs" in stranger.log_tail()
+            # The secret is being rotated, and the member has not been restarted yet.
+            rotated = {"secret": "the next secret of this cluster", "previous_secret": secret + "\n"}
+            cluster.nodes.append(cluster.newcomer("node2", first, rotated))
+            cluster.nodes[1].start()
+            wait_for(
+                lambda: [each["vote"] for each in maps(admin.call("RAFT", "MEMBERS"))] == ["voter"] * 2,
+                "the new node votes",
+            )
+
+
+def test_node_with_a_secret_logs_in_at_a_member_that_cannot_check_it() -> None:
+    """A member of version 0.7.0 also answers RAFT CHALLENGE with an error."""
+    settings: Any = {"server": {"requirepass": "pw"}, "cluster": {"enabled": True, "allow_insecure": True}}
+    with Cluster(1, settings=settings) as cluster:
+        (first,) = cluster.nodes
+        cluster.nodes.append(cluster.newcomer("node2", first, {"secret": "the first secret of all"}))
+        cluster.nodes[1].start()
+        wait_for(lambda: voters(first) == {"node1", "node2"}, "the new node votes")
 
 
 def test_join_waits_for_a_contacted_node_that_is_down(cluster: Cluster) -> None:

@@ -4370,6 +4370,49 @@ PLANTS: Final = (
         "if False:",
         ("tests/features/blocking/test_many_waiters.py",),
     ),
+    # -- joining with the cluster secret
+    Plant(
+        "join: the proof is not checked",
+        "features/cluster/joining.py",
+        "if not is_join_proof(self.group.links.secrets, proof, challenge.number, request):",
+        "if False:",
+        ("tests/features/cluster/test_joining.py",),
+    ),
+    Plant(
+        "join: a challenge can be used twice",
+        "features/cluster/joining.py",
+        "client.leave(_Challenge)",
+        "client.state(_Challenge)",
+        ("tests/features/cluster/test_joining.py",),
+    ),
+    Plant(
+        "join: a challenge never expires",
+        "features/cluster/joining.py",
+        " or self.group.scheduler.monotonic_ms() > challenge.expires_ms",
+        "",
+        ("tests/features/cluster/test_joining.py",),
+    ),
+    Plant(
+        "join: the proof does not cover the address",
+        "replication/peers/secret.py",
+        "challenge, tuple(request)))",
+        "challenge, tuple(request[:2])))",
+        ("tests/features/cluster/test_joining.py",),
+    ),
+    Plant(
+        "join: a new node displaces a member",
+        "features/cluster/joining.py",
+        "if known != address:",
+        "if False:",
+        ("tests/features/cluster/test_joining.py",),
+    ),
+    Plant(
+        "join: a stranger's attempts fill the audit log",
+        "features/audit/audit.py",
+        "if is_logged_in or results[position] in (OK, UNKNOWN):",
+        "if True:",
+        ("tests/features/cluster/test_joining.py",),
+    ),
     # -- the first published message after a start
     Plant(
         "first message: the throttle does not check the links",

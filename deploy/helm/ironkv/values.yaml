@@ -45,7 +45,8 @@ auth:
   # `helm template` and Argo CD cannot do that, so they need your own Secret.
   existingSecret: ""
   # Values for the Secret that the chart creates. Default: random values. To rotate one, upgrade with the new value. The
-  # pods then restart, and accept the old value as well.
+  # pods then restart, and accept the old value as well. A password that was set with ACL SETUSER default or
+  # CONFIG SET requirepass overrides `password`, which must then be kept equal to it (docs/guides/kubernetes.md).
   password: ""
   clusterSecret: ""
   httpToken: ""

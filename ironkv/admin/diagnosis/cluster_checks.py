@@ -247,19 +247,23 @@ def _leader_without_answer(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]
 
 
 def _elections(up: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """Count the recent leaders. Each node misses those during its own downtime, so all nodes are asked."""
+    """Count the recent leaders. Each node misses those during its own downtime, so all nodes are asked.
+
+    The findings are only warnings, because they are about the past. An error would make `ironkv status` fail,
+    and so hold up a rolling restart of healthy nodes. `_leader` reports a cluster that has no leader now.
+    """
     seen = [pair for node in up for pair in fields(node.info.get("recent_leader_terms", "")).items()]
     terms = {term for term, _ in seen}
     elections = terms - {term for term, cause in seen if cause == "transfer"}
     if len(elections) > ELECTIONS_MAX:
-        yield trouble(
+        yield warning(
             "elections",
             f"the cluster has lost its leader {len(elections)} times {RECENTLY}, and writes paused each time. The logs of the "
             "former leaders show why. Look for crashes, disk stalls and slow commands. On a slow network, raise "
             "raft.election_timeout_ms",
         )
     elif len(terms) > CHANGES_MAX:
-        yield trouble(
+        yield warning(
             "elections",
             f"the leader has changed {len(terms)} times {RECENTLY}, and writes paused each time. "
             f"{len(terms) - len(elections)} of these changes were handovers, in which a running leader "
@@ -412,7 +416,8 @@ def _doors(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     exposed = [node for node in there if node.config and not is_loopback(node.config.get("bind", ""))]
     for node in exposed:
         given = node.config
-        if not given.get("requirepass"):
+        # CONFIG GET cannot tell: it shows no password if the cluster has stored only the password's hash.
+        if node.info.get("host_password") == "none":
             if given.get("protected-mode") == "no":
                 yield warning(
                     "access",

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from itertools import combinations
 from typing import Final
 
-from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
+from ironkv.admin.diagnosis.findings import Finding, advice, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import NodeStatus
 
 SECRETS: Final = (
@@ -44,7 +44,8 @@ def judge(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     yield from _secrets(there)
     yield from _rotation(there)
     yield from _certificates(there)
-    yield from _acl_files(there)
+    yield from _outdated_settings(there)
+    yield from _unstored_users(there)
 
 
 def _secrets(there: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -71,26 +72,35 @@ def _secrets(there: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 
 def _rotation(there: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Remind the operator of the last step of a rotation. That is only advice, because clients need time."""
     for node in there:
         if names := node.info.get("host_previous_settings"):
-            yield warning(
+            yield advice(
                 "secrets",
-                f"{node.id} still accepts {names.replace(',', ', ')}. Once all nodes and clients have the "
-                "new values, remove the previous ones",
+                f"{node.id} still has {names.replace(',', ', ')} in its settings. Once all nodes and clients "
+                "have the new values, remove the previous ones",
             )
 
 
-def _acl_files(there: Sequence[NodeStatus]) -> Iterator[Finding]:
+def _outdated_settings(there: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Explain why an edit of the users in the settings has no effect.
+
+    The settings differ from the cluster after every ACL SETUSER, so that is only advice.
+    """
+    differing = {node.id: names for node in there if (names := node.info.get("users_differing_from_file"))}
+    if differing:
+        users = sorted({name for names in differing.values() for name in names.split()})
+        yield advice(
+            "users",
+            f"the settings of {', '.join(differing)} have other passwords or rules than the cluster for "
+            f"these users: {', '.join(users)}. That is normal after ACL SETUSER. The settings only provide "
+            "the initial users, and the cluster's users are in effect",
+        )
+
+
+def _unstored_users(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     for node in there:
-        if names := node.info.get("users_differing_from_file"):
-            yield warning(
-                "users",
-                f"{node.id}: these users in its settings differ from those of the cluster: "
-                f"{names.replace(' ', ', ')}. The cluster's users are in effect. Change them with ACL "
-                "SETUSER if needed. Then send ACL SAVE to this node, or remove `aclfile` and the `user` "
-                "lines from its settings and restart it",
-            )
-        elif "users_only_in_file" in node.info and not node.loading:
+        if "users_only_in_file" in node.info and not node.loading:
             yield warning(
                 "users",
                 f"{node.id}: the users in its settings apply only to this node, because the cluster has no "

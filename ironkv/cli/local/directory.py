@@ -178,7 +178,7 @@ class ClusterDirectory:
                 exit_status.UNAVAILABLE,
             )
         reserved += [*ports, *(each for pair in own for each in pair)]
-        inherited = _inherited(cluster.nodes[0].settings.config)
+        inherited = _inherited(cluster.nodes[0])
         if not self.sharded_mark.exists():
             self.formed_mark.touch()
         number = max(map(_number, files)) + 1
@@ -291,10 +291,10 @@ def _node_files(
     return files
 
 
-def _inherited(file: Path) -> Sections:
+def _inherited(node: Node) -> Sections:
     """Return the settings of a node that also suit the nodes of a further shard, such as its password."""
-    document = tomllib.loads(file.read_text(encoding="utf-8"))
-    return {
+    document = tomllib.loads(node.settings.config.read_text(encoding="utf-8"))
+    inherited = {
         section: {
             name: value
             for name, value in document.get(section, {}).items()
@@ -302,6 +302,9 @@ def _inherited(file: Path) -> Sections:
         }
         for section, names in INHERITED.items()
     }
+    if node.settings.password:  # the cluster may have stored another password since the file was written
+        inherited["server"]["requirepass"] = node.password
+    return inherited
 
 
 def _free_port(client_port: int, offset: int, reserved: Sequence[int], purpose: str) -> int:

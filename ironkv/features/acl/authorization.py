@@ -37,7 +37,7 @@ from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
-from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
+from ironkv.state.tables.users import DEFAULT_NAME, User
 from ironkv.system import clock
 
 log = logging.getLogger(__name__)
@@ -161,8 +161,7 @@ class Authorizer(Feature, Observer):
         the cluster secret, which no client knows, goes into it. Without one, the mark only says that there is
         a password.
         """
-        default = self.accounts.defined.get(DEFAULT_NAME, DEFAULT_USER)
-        if self.group.loading or not (default.enabled and default.nopass):
+        if self.group.loading or self.accounts.is_setting_overridden:
             return
         secret = self.group.links.secret
         section = self.settings.server

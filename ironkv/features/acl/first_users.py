@@ -111,20 +111,26 @@ class FirstUsers(Feature, Observer):
     def _compare(self) -> None:
         if self.group.loading:
             return
-        differing = []
-        if self._of_file and self.keyspace.tables.users:
-            logged = {DEFAULT_NAME: DEFAULT_USER, **self.keyspace.tables.users}
-            for name in sorted({*logged, *self._of_file}):
-                if logged.get(name) != self._of_file.get(name):
-                    differing.append(decode_text(name))
+        differing = sorted(map(decode_text, self._outdated_users()))
         if differing and not self._differing:
-            log.warning(
-                "the users in %s differ from those of the cluster, and the cluster's definitions are used: "
-                "%s. Change users with ACL SETUSER",
-                self.settings.server.aclfile or "the settings",
+            log.info(
+                "these users in the settings differ from those of the cluster, and the cluster's definitions "
+                "are used: %s. Change users with ACL SETUSER",
                 ", ".join(differing[:NAMES_SHOWN]),
             )
         self._differing = differing
+
+    def _outdated_users(self) -> set[bytes]:
+        """Return the names of the users that differ between this node's settings and the cluster."""
+        names = set()
+        if self._of_file and self.keyspace.tables.users:
+            logged = {DEFAULT_NAME: DEFAULT_USER, **self.keyspace.tables.users}
+            names = {
+                name for name in {*logged, *self._of_file} if logged.get(name) != self._of_file.get(name)
+            }
+        if self.settings.server.requirepass and not self._accounts.setting_counts:
+            names.add(DEFAULT_NAME)
+        return names
 
     @reports("health")
     def _health(self) -> Fields:

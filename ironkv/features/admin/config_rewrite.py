@@ -6,11 +6,12 @@ Redis can read.
 
 from __future__ import annotations
 
+import errno
 import os
 import tomllib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import tomlkit
 from tomlkit.exceptions import TOMLKitError
@@ -22,6 +23,9 @@ from ironkv.config.redis_conf import Directive
 from ironkv.config.settings import ConfigError, Settings
 from ironkv.errors import CommandError
 from ironkv.storage.directory import replacing
+
+NOT_WRITABLE: Final = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY)
+"""Errors for a file that the node may not replace. A file that is mounted into a container gives EBUSY."""
 
 
 def rewrite(name: str, settings: Settings, keys: Iterable[str]) -> None:
@@ -45,6 +49,11 @@ def rewrite(name: str, settings: Settings, keys: Iterable[str]) -> None:
     except ConfigError as error:
         raise CommandError(f"ERR Rewriting config file: {error}") from None
     except OSError as error:
+        if error.errno in NOT_WRITABLE:
+            raise CommandError(
+                f"ERR Rewriting config file: {error.strerror}. This node cannot replace {path}. To keep the "
+                "changes of CONFIG SET after a restart, edit that file yourself"
+            ) from None
         raise CommandError(f"ERR Rewriting config file: {error.strerror}") from None
     except (TOMLKitError, tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raise CommandError(f"ERR Rewriting config file: the file is not valid TOML: {error}") from None

@@ -37,6 +37,7 @@ from ironkv.state.commands.traits import OwnTrait
 Record: TypeAlias = dict[str, object]
 
 OK: Final = "OK"
+UNKNOWN: Final = "UNKNOWN"
 DENIED: Final = "NOPERM"
 WORDS_MAX: Final = 64
 WORD_BYTES: Final = 128
@@ -126,14 +127,18 @@ class Audit(Feature):
             return executor(client, command, args)
         if client.pending:
             return False
-        user = client.user
+        is_logged_in = client.authenticated
+        user = client.user if is_logged_in else b""
         count = len(requests)
 
         def answered(reply: object) -> None:
             results = [result_of(reply)] if queue is None else _results_of_exec(reply, count)
             for position, name, words in audited:
                 via = "" if queue is None else "transaction"
-                self.record(user, client.address, name, words, results[position], via)
+                if is_logged_in or results[position] in (OK, UNKNOWN):
+                    self.record(user, client.address, name, words, results[position], via)
+                else:  # anybody can send a wrong RAFT JOIN, so its record needs the rate limit of refusals
+                    self.record_refusal(user, client.address, name, results[position], via)
 
         client.observe_next_reply(answered)
         self._running = args
@@ -224,7 +229,7 @@ def _results_of_exec(reply: object, count: int) -> Sequence[str]:
         try:
             reply = [Encoded(item) for item in items_of(reply.wire)]
         except ValueError:  # the first part of a long reply
-            return ["UNKNOWN"] * count
+            return [UNKNOWN] * count
     if type(reply) is list:
         return [result_of(each) for each in reply]
     result = result_of(reply)

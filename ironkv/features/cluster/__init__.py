@@ -8,6 +8,7 @@ Read the files in this order:
 
     status     collects the state of Raft and of the members
     raft       serves RAFT, IronKV's own commands
+    joining    adds a new node that proves that it knows the cluster secret
     roles      serves ROLE, and the replication sections of INFO
     peers      presents the members as one master and its replicas, for the next three files
     topology   provides the list of all shards, even on a node that is still loading

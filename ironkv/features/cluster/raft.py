@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ironkv.errors import CommandError, CommandSyntaxError
-from ironkv.features.cluster.status import MemberStatus, is_transferring, raft_status
+from ironkv.features.cluster.status import is_transferring, raft_status
 from ironkv.replication.group import Group
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
@@ -33,13 +33,13 @@ class RaftCommands(Feature):
             b"transferring": int(is_transferring(self.group)),
             b"member": int(raft.member),
             b"feature_level": raft.feature_level,
-            b"members": [self._described(client, member) for member in raft.nodes],
+            b"members": described_members(self.group, client),
         }
 
     @serves("RAFT|MEMBERS")
     def members(self, client: Client, args: Args) -> Reply:
         """Reply with a map for each member. `status.MemberStatus` describes the fields."""
-        return [self._described(client, member) for member in raft_status(self.group).nodes]
+        return described_members(self.group, client)
 
     @serves("RAFT|TRANSFER")
     def transfer(self, client: Client, args: Args) -> Reply:
@@ -82,11 +82,14 @@ class RaftCommands(Feature):
         """Take a snapshot of this node's state, and reply OK once it is on disk."""
         return self.group.persistence.save()
 
-    def _described(self, client: Client, member: MemberStatus) -> Reply:
-        return {
+
+def described_members(group: Group, client: Client) -> Reply:
+    """Return the reply of RAFT MEMBERS. A client that uses TLS gets the members' TLS ports."""
+    return [
+        {
             b"id": member.id.encode(),
             b"host": member.host.encode(),
-            b"port": self.group.address_book.ports(member.id).of_kind(client.is_tls),
+            b"port": group.address_book.ports(member.id).of_kind(client.is_tls),
             b"cluster_port": member.cluster_port,
             b"vote": member.vote.encode(),
             b"role": member.role.encode(),
@@ -95,6 +98,8 @@ class RaftCommands(Feature):
             b"offline_since": member.offline_since,
             b"online": int(member.online),
         }
+        for member in raft_status(group).nodes
+    ]
 
 
 def change_members(group: Group, words: Args) -> Reply | ReplyFuture:

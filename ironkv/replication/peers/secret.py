@@ -98,10 +98,30 @@ def check_proof(
     """Return the first secret of `known` that the other side has proved. Raises WireError without one."""
     for secret in known:
         expected = _digest(secret, dialled, dialler, acceptor, binding)
-        if any(hmac.compare_digest(each, expected) for each in (given[:PROOF_SIZE], given[PROOF_SIZE:])):
+        if _contains(given, expected):
             return secret
     if binding:
         raise WireError(
             "its cluster.secret differs from that of this node, or a proxy in between terminates TLS"
         )
     raise WireError("its cluster.secret differs from that of this node")
+
+
+def join_proof(known: Sequence[bytes], challenge: bytes, request: Sequence[bytes]) -> bytes:
+    """Return the proof with which a new node asks to join (`features.cluster.joining`).
+
+    `request` has the arguments of RAFT JOIN before the proof. The signed message has another label than that
+    of a handshake, so neither kind of proof can be used as the other.
+    """
+    message = pack((b"ironkv join", challenge, tuple(request)))
+    return b"".join(hmac.digest(secret, message, "sha256") for secret in known)
+
+
+def is_join_proof(known: Sequence[bytes], given: bytes, challenge: bytes, request: Sequence[bytes]) -> bool:
+    """Return whether `given` was made by `join_proof` for this request, with one of the `known` secrets."""
+    return any(_contains(given, join_proof([secret], challenge, request)) for secret in known)
+
+
+def _contains(given: bytes, expected: bytes) -> bool:
+    """Return whether a proof, which has one digest for each of at most two secrets, has the expected one."""
+    return any(hmac.compare_digest(each, expected) for each in (given[:PROOF_SIZE], given[PROOF_SIZE:]))

@@ -463,6 +463,10 @@ container(
 ADD <id> <host> <port> <cluster-port> [STANDBY]
     Add a node to the cluster, or change the address of a member. A new node is a learner
     until it has caught up, and then a voter. A standby stays a learner.
+CHALLENGE
+    Return a random number for the next JOIN of this connection.
+JOIN <cluster> <id> <host> <port> <cluster-port> LEARNER|STANDBY <proof>
+    Add a node that proves that it knows cluster.secret. A new node sends this by itself.
 MEMBERS
     Return the members of the cluster as this node sees them.
 PROMOTE <id>
@@ -482,6 +486,9 @@ declare("RAFT|STATUS", 2, "admin noscript loading stale allow_busy +reports_role
 declare("RAFT|MEMBERS", 2, "admin noscript loading stale allow_busy +reports_roles +harmless")
 declare("RAFT|TRANSFER", -2, "admin noscript stale allow_busy +not_repeated +audited +audits_arguments")
 declare("RAFT|ADD", -6, "admin noscript no_multi stale +not_repeated +audited +audits_arguments")
+_OF_NEW_NODES: Final = "admin noscript no_auth no_multi stale skip_slowlog +direct_only"
+declare("RAFT|CHALLENGE", 2, _OF_NEW_NODES)
+declare("RAFT|JOIN", 9, f"{_OF_NEW_NODES} +audited +audits_arguments", secrets_from=8)
 declare("RAFT|PROMOTE", 3, "admin noscript no_multi stale +not_repeated +audited +audits_arguments")
 declare("RAFT|REMOVE", 3, "admin noscript no_multi stale +not_repeated +audited +audits_arguments")
 declare("RAFT|SNAPSHOT", 2, "admin noscript no_async_loading no_multi")

@@ -68,6 +68,7 @@ def test_a_change_of_one_user_waits_for_those_of_the_file(make_cluster: Maker, a
 
 
 def test_then_the_log_decides(make_cluster: Maker, aclfile: Path, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO")
     cluster = make_cluster(1).boot()
     assert b"users_" not in as_app(cluster.elect(), "INFO health")[0]
     cluster.crash("node1")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import tomllib
@@ -70,6 +71,20 @@ def test_rewrite_makes_the_file_private_and_follows_symlinks(tmp_path: Path, bef
     assert tomllib.loads(file.read_text()) == {"server": {"timeout": 5}}
     assert stat.S_IMODE(file.stat().st_mode) == after
     assert sorted(each.name for each in tmp_path.iterdir()) == ["link.toml", "real.toml"]
+
+
+@pytest.mark.parametrize("number", [errno.EACCES, errno.EROFS])
+def test_error_for_a_protected_file_says_to_edit_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    def refuse(path: Path) -> None:  # a mode would not stop a test that runs as root
+        raise OSError(number, os.strerror(number))
+
+    file = tmp_path / "x.toml"
+    file.write_text("")
+    monkeypatch.setattr("ironkv.features.admin.config_rewrite.replacing", refuse)
+    with pytest.raises(CommandError, match=f"file: {os.strerror(number)}. .* {file}. .* edit that file"):
+        rewrite(str(file), TIMEOUT_5, ["server.timeout"])
 
 
 def test_failed_rewrite_reports_an_error_and_changes_nothing(tmp_path: Path) -> None:

@@ -260,6 +260,11 @@ class Cluster:
         """Whether the settings have a user. During an upgrade, no client could change users then."""
         if self.has_first_users:
             self.knobs.settings["server.users"] = f"{FIRST_USER.decode()} on >secret %R~k +get"
+        self.secret = b""
+        """The cluster secret, if the nodes have one. New nodes then join with RAFT JOIN."""
+        if seed not in seeds.WITHOUT_SECRET and self.knobs.chance("secret").random() < 0.5:
+            self.secret = b"the secret of the nodes"
+            self.knobs.settings["cluster.secret"] = self.secret.decode()
         may_decay = seed not in seeds.WITHOUT_DECAY and not self.planting
         self.has_decay = may_decay and self.knobs.chance("decay").random() < 0.25
         """Whether the nodes scrub their files, and records of running nodes are damaged."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from ironkv.admin.client.connection import maps
 from ironkv.node.join import parse_members
 from ironkv.raft.configuration import Configuration
+from ironkv.replication.peers.secret import join_proof
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole.callers import FIRST_PORT, Caller, Request
@@ -125,7 +126,18 @@ class Joiner(Caller):
         self.hang_up()
         if running:
             self.connect(chance.choice(running))
-            self.send([Request([[b"RAFT", *added(self.cluster, newcomer.name)]], None)])
+            words = [b"CHALLENGE"] if self.cluster.secret else added(self.cluster, newcomer.name)
+            self.send([Request([[b"RAFT", *words]], None)])
+
+    def _prove(self, challenge: bytes) -> None:
+        if self.computer is not None:
+            _, name, *address = added(self.cluster, self._newcomer.name)
+            listed = dict(self.cluster.checks.configurations[-1][1].addresses).get(self._newcomer.name)
+            if listed is not None and self.cluster.chance.random() < 0.9:  # any other address is refused
+                address = [str(each).encode() for each in listed]
+            words = [b"c", name, *address, b"LEARNER"]
+            proof = join_proof([self.cluster.secret], challenge, words)
+            self.send([Request([[b"RAFT", b"JOIN", *words, proof]], None)])
 
     def _ask_who(self) -> None:
         if self.computer is not None:
@@ -139,6 +151,8 @@ class Joiner(Caller):
             asking = self._asking
             self.hang_up()
             self.cluster.world.after(self.cluster.chance.uniform(20, 300), lambda: self._ask(asking))
+        elif request.commands[0][1] == b"CHALLENGE":
+            self.cluster.world.after(0.1, lambda: self._prove(reply))
         elif request.commands[0][1] == b"ADD":
             self.cluster.world.after(0.1, self._ask_who)
         else:

@@ -91,12 +91,15 @@ class NodeAccess(NamedTuple):
     """Fingerprint of each user."""
     users_in_settings: list[str]
     """Names of the users in its ACL file or `user` lines."""
+    overrides_requirepass: bool = False
+    """Whether its cluster has stored a password for the default user, or has turned that user off."""
 
     @classmethod
     def of(cls, node: str, reply: Any) -> NodeAccess:
         parts = mapped(reply)
         names = [name.decode(errors="replace") for name in parts["users-in-settings"]]
-        return cls(node, mapped(parts["settings"]), mapped(parts["users"]), names)
+        overrides = bool(parts.get("requirepass-is-overridden"))  # version 0.7.0 does not report this
+        return cls(node, mapped(parts["settings"]), mapped(parts["users"]), names, overrides)
 
 
 def steps_to_equal_access(first: ClusterClient, new: ClusterClient) -> Iterator[str]:
@@ -125,8 +128,8 @@ def access_differences(first: Sequence[NodeAccess], new: Sequence[NodeAccess]) -
     for key in dict.fromkeys((*(key for node in first for key in node.settings), *TOKENS)):
         # A first shard without a console accepts no token, but each console changes the users of all shards.
         ours = {node.settings[key] for node in first if key in node.settings} or {"none"}
-        if key in PASSWORDS and ours == {"none"}:
-            continue  # the first shard has any password in its log, and `users` has that of a new node
+        if key in PASSWORDS and (ours == {"none"} or all(node.overrides_requirepass for node in first)):
+            continue  # the first shard's password is not in its settings, so only `users` can be compared
         for node in new:
             if key in node.settings and ours != {node.settings[key]}:
                 yield (

@@ -32,6 +32,7 @@ class AccessReport(Feature):
             b"settings": {key.encode(): self._shown(key).encode() for key in access_settings(self.settings)},
             b"users": {user.name: fingerprint(user.image).encode() for user in self._accounts.everyone()},
             b"users-in-settings": sorted(self._accounts.of_file),
+            b"requirepass-is-overridden": int(self._accounts.is_setting_overridden),
         }
 
     def _shown(self, key: str) -> str:

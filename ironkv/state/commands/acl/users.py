@@ -153,6 +153,12 @@ class Accounts:
         return any(hmac.compare_digest(hashed(password), _hash(each)) for each in self._configured())
 
     @property
+    def is_setting_overridden(self) -> bool:
+        """Whether `requirepass` has no effect, because the default user has stored passwords or is off."""
+        default = self.defined.get(DEFAULT_NAME, DEFAULT_USER)
+        return not (default.enabled and default.nopass)
+
+    @property
     def setting_counts(self) -> bool:
         """Whether the passwords in the settings are those of the default user."""
         user = self.user(DEFAULT_NAME)

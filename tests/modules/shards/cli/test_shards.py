@@ -76,6 +76,16 @@ def test_a_cluster_is_not_joined_if_that_would_remove_its_password(ctl: Ctl) -> 
         assert "the same server.requirepass: b/node1 has `none`" in err
 
 
+@pytest.mark.system
+def test_new_shard_needs_the_stored_password_and_not_that_of_the_settings(ctl: Ctl) -> None:
+    outdated = {**settings("a"), "server": {"on_follower_write": "redirect", "requirepass": "outdated"}}
+    with Cluster(1, settings=outdated) as a, Cluster(1, settings=settings("b")) as b:
+        a.write("CONFIG", "SET", "requirepass", PASSWORD)
+        url = a.nodes[0].url.replace("outdated", PASSWORD)
+        status, _, err = ctl("shards", "add", b.nodes[0].address, "-u", url, "--dry-run")
+        assert status == 0, err
+
+
 @pytest.mark.smoke
 def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
     with Cluster(1, settings=settings("a")) as a, Cluster(1, settings=settings("b")) as b:
