@@ -28,7 +28,7 @@ from ipaddress import ip_address
 from math import inf
 from typing import Final, NamedTuple, TypeVar
 
-from ironkv.system import clock
+from ironkv.system import clock, tls
 from ironkv.system.failures import LOOKUP, FailureLog
 
 REFRESH_S: Final = 1.0
@@ -131,9 +131,10 @@ class Resolver:
 
 
 async def _connect(protocol: P, ip: str, port: int, context: ssl.SSLContext | None, server_name: str) -> P:
-    await asyncio.get_running_loop().create_connection(
+    transport, _ = await asyncio.get_running_loop().create_connection(
         lambda: protocol, ip, port, ssl=context, server_hostname=server_name if context else None
     )
+    tls.release_read_buffer(transport)
     return protocol
 
 

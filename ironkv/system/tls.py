@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple, Self
 from weakref import WeakSet
 
 from ironkv.errors import IronKVError
+from ironkv.system import heap
 from ironkv.system.failures import HANDSHAKES, FailureLog, reason_of
 from ironkv.system.open_files import descriptor_ceiling
 
@@ -103,6 +104,18 @@ class _CountedSession(ssl.SSLObject):
 def read_buffer_bytes() -> int:
     """Return the bytes that are allocated for the read buffers of all connections with our contexts."""
     return len(_sessions) * READ_BUFFER_BYTES
+
+
+def release_read_buffer(transport: asyncio.BaseTransport) -> None:
+    """Return the pages of a new TLS connection's read buffer to the system, until the connection needs them.
+
+    On a busy node, `malloc` places the buffer in freed memory that is still resident. An idle connection
+    would keep these pages from being reused or returned: 250 MB for 5,000 connections. uvloop copies all that
+    it reads out of the buffer immediately, so the buffer holds nothing between two reads.
+    """
+    protocol = transport.get_extra_info("uvloop.sslproto")
+    if protocol is not None:
+        heap.discard(protocol.get_buffer(0))
 
 
 def server_context(files: Files) -> ssl.SSLContext:
@@ -351,9 +364,10 @@ class _Acceptor:
         self._greeting[task] = None
         self._keep_handshakes(self._limits.handshakes())
         try:
-            await self._loop.connect_accepted_socket(
+            transport, _ = await self._loop.connect_accepted_socket(
                 self._factory, sock, ssl=self._context, ssl_handshake_timeout=HANDSHAKE_S
             )
+            release_read_buffer(transport)
         except OSError as error:
             if isinstance(error, ssl.SSLError):  # a mere close is the probe of a load balancer
                 self._failures.add(HANDSHAKES, f"a TLS handshake from {ip} failed: {reason_of(error)}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import random
 import select
 import signal
 import socket
@@ -203,6 +204,39 @@ def test_rejected_clients_do_not_linger(tmp_path: Path, authority: Authority) ->
         began = time.monotonic()
         wait_for(lambda: len([*descriptors.iterdir()]) <= before + 2)
         assert time.monotonic() - began < 15, "the event loop would wait for 30 s"
+
+
+@pytest.mark.system
+def test_idle_connections_do_not_keep_the_pages_that_writes_have_freed(
+    tmp_path: Path, authority: Authority
+) -> None:
+    """Each connection has a read buffer of 256 kB, which `malloc` places where large requests have been."""
+    chance = random.Random(1)
+    with (
+        node(tmp_path, authority.files("127.0.0.1"), IRONKV_TLS_AUTH_CLIENTS="no") as (_, plain, port),
+        redis.Redis(port=plain) as writer,
+        contextlib.ExitStack() as stack,
+    ):
+
+        def write() -> None:
+            pipeline = writer.pipeline(transaction=False)
+            for number in range(15):
+                pipeline.set(f"k{number}", chance.randbytes(chance.randrange(50_000, 150_000)))
+            pipeline.execute()
+
+        for _ in range(10):
+            write()
+        before = writer.info("memory")["used_memory_rss"]
+        context = client(authority)
+        count = 400
+        for number in range(count):
+            if number % 20 == 0:
+                write()
+            sock = stack.enter_context(socket.create_connection(("127.0.0.1", port), TIMEOUT_S))
+            sock = stack.enter_context(context.wrap_socket(sock, server_hostname="127.0.0.1"))
+            sock.sendall(PING)
+            assert sock.recv(100) == b"+PONG\r\n"
+        assert (writer.info("memory")["used_memory_rss"] - before) / count < 80_000
 
 
 @pytest.mark.smoke
