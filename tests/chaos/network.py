@@ -88,6 +88,10 @@ class Network:
         """Return the prefix that runs a command on this host."""
         return (self._ip_path, "netns", "exec", self.hosts[host])
 
+    def inside_with_cgroups(self, host: int) -> tuple[str, ...]:
+        """Like `inside`, but the command still sees /sys/fs/cgroup, which `ip netns exec` hides."""
+        return ("nsenter", f"--net=/run/netns/{self.hosts[host]}")
+
     # -- faults: packets from host `sender` to `receiver` are dropped
 
     def cut(self, sender: int, receiver: int) -> None:
@@ -112,17 +116,22 @@ class Network:
         order = f"qdisc add dev eth0 root tbf rate {mbit}mbit burst 32k latency 50ms"
         _run(*self.inside(sender), needed(TC), *order.split())
 
-    def start_firewall(self, host: int, idle_s: int) -> None:
-        """Put a stateful firewall between a host and the other hosts. It forgets idle connections.
+    def start_firewall(self, host: int, idle_s: int, *, spares_clients: bool = True) -> None:
+        """Put a stateful firewall in front of a host. The firewall forgets idle connections.
 
         It silently drops the packets of connections that it does not know. That includes all connections
-        that are open now, as after the restart of a firewall.
+        that are open now, as after the restart of a firewall. With `spares_clients`, packets from the hub
+        bypass the firewall.
         """
         settings = "/proc/sys/net/netfilter/nf_conntrack_tcp"
         script = f"echo 0 > {settings}_loose && echo {idle_s} > {settings}_timeout_established"
         _run(*self.inside(host), "sh", "-c", script)
-        rule = f"-A INPUT ! -s {BRIDGE} -p tcp -m conntrack --ctstate INVALID -j DROP"
+        senders = f"! -s {BRIDGE}" if spares_clients else ""
+        rule = f"-A INPUT {senders} -p tcp -m conntrack --ctstate INVALID -j DROP"
         _run(*self.inside(host), self._iptables_path, *rule.split())
+
+    def stop_firewall(self, host: int) -> None:
+        _run(*self.inside(host), self._iptables_path, "-F", "INPUT")
 
     @contextlib.contextmanager
     def resetting(self, hosts: Iterable[int]) -> Iterator[None]:

@@ -6,7 +6,9 @@ archive. The applications use a proxy with default settings. The run then goes t
     upgrade            The nodes are upgraded one at a time under load. The proxies follow.
     the month          The applications run while an operator kills, restarts, repairs and backs up nodes. Any
                        error that Redis would not give fails the run, as does a warning in a library's log.
-    outages            A majority or a proxy is killed or frozen. From here on, errors are allowed.
+    outages            A majority, all nodes or a proxy are killed or frozen. The leader gets a wrong MTU, and
+                       firewalls forget connections. From here on, errors are allowed, but the same workers
+                       must carry out a job after each fault.
     full disks         The nodes move to containers of 512 MB with small disks, and the disks are filled.
     careless requests  Each case of `attacks`. Add each plausible mistake there that a review finds.
     the end            The applications must work without errors again. All keys are read, and a restore from
@@ -40,7 +42,7 @@ Each run leaves its events, the logs and a plot in build/long-run, and after a v
     deployment     nodes with TLS, users and an archive, their proxies, and the tools
     containers     their limits of memory and CPU time, and their disks
     clocks         their wall clocks
-    host_names     their names, and the name servers
+    host_names     their hosts and names, and the name servers
     recording      the files that a run writes as it goes, and the rule for errors
     growth         the rule for memory, open files and disk use
     plot           the picture of a recording

@@ -1,8 +1,8 @@
 """An upgrade under load, and an ordinary month in one hour, in which any error of a client fails the run.
 
 Outages, full disks and careless requests follow. They may cause errors, but must lose no write. The run needs
-Linux, the rights to mount file systems and to make control groups, and the history of the repository. SIGUSR1
-stops it early, and the final checks still follow.
+Linux, iptables, the rights to mount file systems and to make control groups and network namespaces, and the
+history of the repository. SIGUSR1 stops it early, and the final checks still follow.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ import pytest
 
 from bench.machine import ROOT
 from ironkv.system.open_files import raise_open_files_limit
+from tests.chaos.network import NotAllowed
 from tests.long_run import growth, plot
 from tests.long_run.attacks import ATTACKS
 from tests.long_run.containers import NoContainer
@@ -40,7 +41,7 @@ from tests.long_run.run import OrdinaryRun, ShardedRun
 from tests.programs import NODE
 
 NOT_RUN = 77
-FULL = {"minutes": 60.0, "backlog": 100_000, "outage_minutes": 3.0}
+FULL = {"minutes": 60.0, "backlog": 100_000, "outage_minutes": 8.0}
 DAILY = {"minutes": 10.0, "backlog": 12_000, "outage_minutes": 1.0}
 """Defaults of the shorter run for daily use."""
 DAILY_CARELESS = 2
@@ -57,7 +58,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--daily", action="store_true", help="all phases, shortened to about 15 minutes")
     parser.add_argument("--minutes", type=float, help="of the ordinary month, at least (60)")
     parser.add_argument("--backlog", type=int, help="jobs of each queue (100000)")
-    parser.add_argument("--outage-minutes", type=float, help="of kills and freezes (3; with --shards, 60)")
+    parser.add_argument("--outage-minutes", type=float, help="of faults (8; with --shards, 60)")
     parser.add_argument("--crowd", type=int, default=CROWD, help="subscribers and blocked readers (3500)")
     parser.add_argument(
         "--careless",
@@ -96,7 +97,7 @@ def _form(options: argparse.Namespace) -> str:
 
 
 def _record(directory: Path, options: argparse.Namespace) -> None:
-    """Make a run. Raises CannotRun, NoContainer, or pytest's Skipped if a program is missing."""
+    """Make a run. Raises CannotRun, NoContainer, NotAllowed, or pytest's Skipped if a program is missing."""
     if not options.shards:
         NODE.require()
     directory.mkdir(parents=True)
@@ -160,7 +161,7 @@ def main() -> int:
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the disks are unmounted
         try:
             _record(directory, options)
-        except (CannotRun, NoContainer, pytest.skip.Exception) as error:
+        except (CannotRun, NoContainer, NotAllowed, pytest.skip.Exception) as error:
             print(f"NOT RUN: {error}")
             return NOT_RUN
     return 0 if _report(directory) else 1

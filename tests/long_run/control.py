@@ -60,7 +60,7 @@ def run_control(recorder: Recorder, options: argparse.Namespace, cut_short: thre
         ):
             while (time.monotonic() < end or workload.needs_more_time) and not cut_short.is_set():
                 time.sleep(1)
-        for phase in (workload.without_queues, workload.light):
+        for phase in (workload.with_waiting_workers, workload.without_queues, workload.light):
             with phase():
                 time.sleep(1)
         client.check_at_rest()

@@ -100,10 +100,10 @@ class Deployment:
 
     One other thread may use `measure`.
 
-    The nodes have the settings of docs/guides/production.md, an archive, and `settings`. With a `network`,
-    each node runs on a host of its own, and this process must have entered the hub. With `name_servers`, the
-    nodes have host names. With `container_mb`, each node runs in a container of that size, and may have one
-    of the `clocks`. Otherwise `ulimit -d` limits its memory.
+    The nodes have the settings of docs/guides/production.md, an archive, and `settings`. Each node runs on a
+    host of its own in the `network`, whose hub this process must have entered. With `name_servers`, the nodes
+    have host names. With `container_mb`, each node runs in a container of that size, and may have one of the
+    `clocks`. Otherwise `ulimit -d` limits its memory.
     """
 
     def __init__(
@@ -111,17 +111,17 @@ class Deployment:
         stack: contextlib.ExitStack,
         recorder: Recorder,
         settings: Sections,
+        network: Network,
         *,
         is_sharded: bool = False,
         container_mb: int | None = None,
         clocks: Clocks | None = None,
-        network: Network | None = None,
         name_servers: NameServers | None = None,
     ) -> None:
         self.name_servers = name_servers
         self._container_mb = container_mb
         self._clocks = clocks
-        self._network = network
+        self.network = network
         self._recorder = recorder
         self._settings = settings
         self.is_sharded = is_sharded
@@ -216,7 +216,7 @@ class Deployment:
 
     def renew_certificate(self) -> int:
         """Replace the certificate that all nodes and proxies share, and return its expiry in Unix seconds."""
-        hosts = self._network.addresses if self._network else [*map(host_name, NODE_IDS)]
+        hosts = [*map(host_name, NODE_IDS), *self.network.addresses]
         return self._certificates.renew(self._authority, more_hosts=hosts)
 
     def log_link(self, node_id: str) -> Path:
@@ -231,14 +231,15 @@ class Deployment:
 
     # -- building
 
+    def _address_of(self, node_id: str) -> str:
+        return self.network.addresses[host_number(node_id)]
+
     def _host_of(self, node_id: str) -> str:
-        if self._network is not None:
-            return self._network.addresses[host_number(node_id)]
-        return "127.0.0.1" if self.name_servers is None else host_name(node_id)
+        return host_name(node_id) if self.name_servers else self._address_of(node_id)
 
     def _node_file(self, shard: str, node_id: str, http_ports: dict[str, int]) -> str:
         members = self._members[shard]
-        bind = self._host_of(node_id) if self._network else "127.0.0.1"
+        bind = self._address_of(node_id)
         settings = tomllib.loads(production.settings_file(self._secrets))
         del settings["cluster"]["nodes"]
         del settings["limits"]["maxmemory"]  # the default follows from the container, whose size changes
@@ -276,7 +277,7 @@ class Deployment:
         nodes = []
         for node_id in ids:
             text = self._node_file(name, node_id, http_ports)
-            prefix = self._network.inside(host_number(node_id)) if self._network else ()
+            prefix = self.network.inside_with_cgroups(host_number(node_id))
             node = Node(
                 workspace.configure(node_id, text),
                 workspace.directory,

@@ -1,4 +1,6 @@
-"""Outages, in which clients may get errors: kills, freezes, full disks, and the slot moves that they meet.
+"""Faults in which clients may get errors, and the slot moves that they meet.
+
+The faults are kills, freezes, outages of all nodes, a wrong MTU, a forgetful firewall, and full disks.
 
 A kill also ends any leak of its process. So the first node of each shard is killed only in the first quarter
 of the run, and the first proxy never. That node is still frozen, and leads in its turn.
@@ -16,11 +18,12 @@ from typing import Final
 
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.local.background import BackgroundProgram
+from ironkv.admin.local.nodes import LEADER
 from ironkv.state.slot_ranges import format_slots, slots_in
 from ironkv.state.slots import slot_of
 from ironkv.testing import Node, NodeSet, wait_for
 from tests.long_run.clients import LIMIT_S
-from tests.long_run.deployment import Deployment
+from tests.long_run.deployment import Deployment, host_number
 from tests.long_run.recording import DETAIL, FAULT, MOVE, Recorder
 from tests.long_run.values import FEED_PREFIX
 from tests.small_disk import fill_completely
@@ -28,6 +31,11 @@ from tests.small_disk import fill_completely
 KILL: Final = "kill"
 FREEZE: Final = "freeze"
 FULL_DISK: Final = "full disk"
+OUTAGE: Final = "outage"
+WRONG_MTU: Final = "wrong MTU"
+FIREWALL: Final = "forgetful firewall"
+FIREWALL_IDLE_S: Final = 30
+"""Seconds after which the firewall forgets an idle connection."""
 SLOTS_PER_MOVE: Final = 2048
 CALM_MAX_S: Final = 15.0
 """Mean seconds between two faults. A run of a few minutes has less."""
@@ -37,15 +45,21 @@ Fault = Callable[[NodeSet, Node], None]
 
 
 class Faults:
-    """The faults of one run."""
+    """The faults of one run. `wait_for_writes` returns once the clients have got further acknowledgements."""
 
-    def __init__(self, deployment: Deployment, recorder: Recorder, chance: Random) -> None:
+    def __init__(
+        self, deployment: Deployment, recorder: Recorder, chance: Random, wait_for_writes: Callable[[], None]
+    ) -> None:
         self._deployment = deployment
+        self._network = deployment.network
         self._recorder = recorder
         self._chance = chance
+        self._wait_for_writes = wait_for_writes
         self._kills_all_until = 0.0
 
-    def run(self, duration_s: float, cut_short: threading.Event) -> None:
+    def run(
+        self, duration_s: float, cut_short: threading.Event, after_each: Callable[[], None] = lambda: None
+    ) -> None:
         """Alternate between faults and calm. Raises NeverHappened if a shard does not recover."""
         deployment = self._deployment
         began = time.monotonic()
@@ -55,6 +69,7 @@ class Faults:
             if time.monotonic() > began + duration_s or cut_short.is_set():
                 return
             self._inflict(fault, name)
+            after_each()
             time.sleep(self._chance.uniform(0.5, 1.5) * calm_s)
 
     def fill_disks(self) -> None:
@@ -81,6 +96,7 @@ class Faults:
             self._kill_leader, self._kill_leader, self._kill_majority, self._kill_follower_for_long,
             self._freeze_leader, self._freeze_leader, self._freeze_follower,
             self._kill_proxy, self._freeze_proxy,
+            self._stop_all_nodes, self._drop_large_packets_of_leader, self._forget_connections,
         ]  # fmt: skip
 
     def _begin(self, family: str, victims: Sequence[BackgroundProgram], leader: Node) -> None:
@@ -171,6 +187,47 @@ class Faults:
 
     def _freeze_proxy(self, shard: NodeSet, leader: Node) -> None:
         self._freeze(self._deployment.proxies[-1], leader)
+
+    # -- outages
+
+    def _stop_all_nodes(self, shard: NodeSet, leader: Node) -> None:
+        """Stop all nodes for longer than the failover timeout. The spared node is only frozen."""
+        spared, *others = shard.nodes
+        self._begin(OUTAGE, shard.nodes, leader)
+        spared.pause()
+        for node in others:
+            self._deployment.stop(node)
+        time.sleep(self._chance.uniform(15.0, 75.0))
+        for node in others:
+            self._deployment.start(node)
+        spared.resume()
+
+    # -- networks
+
+    def _drop_large_packets_of_leader(self, shard: NodeSet, leader: Node) -> None:
+        """Let only the leader's heartbeats through. Another node must lead while the fault lasts."""
+        self._begin(WRONG_MTU, [leader], leader)
+        for follower in shard.followers(leader):
+            self._network.drop_large_packets(host_number(leader.id), host_number(follower.id))
+
+        def is_replaced() -> bool:
+            facts = (follower.facts() for follower in shard.followers(leader))
+            return any(each is not None and each.role == LEADER for each in facts)
+
+        wait_for(is_replaced, f"another node than {leader.id} leads", LIMIT_S, 0.5)
+        self._wait_for_writes()
+        self._network.heal()
+
+    def _forget_connections(self, shard: NodeSet, leader: Node) -> None:
+        """Start firewalls that know none of the open connections. Writes must succeed behind them."""
+        self._begin(FIREWALL, shard.nodes, leader)
+        hosts = [host_number(node.id) for node in shard.nodes]
+        for host in hosts:
+            self._network.start_firewall(host, FIREWALL_IDLE_S, spares_clients=False)
+        time.sleep(1.5 * FIREWALL_IDLE_S)
+        self._wait_for_writes()
+        for host in hosts:
+            self._network.stop_firewall(host)
 
     # -- disks
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from tests.long_run import programs
 from tests.long_run.clients import LIMIT_S, InDoubt, start_thread
-from tests.long_run.recording import Recorder
+from tests.long_run.recording import LONG_SCRIPT, Recorder
 from tests.programs import NODE, ROOT
 
 MODULES: Final = ROOT / "tests/clients/node/node_modules"
@@ -34,7 +34,8 @@ class LibraryProcess:
     ) -> None:
         path = Path(programs.__file__).with_name(file)
         self.name = f"the {role} of {path.stem}"
-        self.has_had_error = False
+        self.has_met_long_script = False
+        """Whether the program has got BUSY."""
         self._recorder = recorder
         self._on_done = on_done
         self._on_error = on_error
@@ -63,7 +64,7 @@ class LibraryProcess:
             if "done" in message:
                 self._on_done(message["done"])
             elif "error" in message:
-                self.has_had_error = True
+                self.has_met_long_script |= bool(LONG_SCRIPT.search(message["error"]))
                 self._recorder.error(self.name, message["error"])
                 self._on_error()
             else:

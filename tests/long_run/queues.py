@@ -131,7 +131,7 @@ class JobQueue:
 
     def run_steadily(self, over: threading.Event) -> None:
         """Send single jobs to running workers until `over` is set, and wait until they are done."""
-        with self._producer() as producer, self._running_workers(1):
+        with self._producer() as producer, self.running_workers(1):
             self._trickle(producer, over)
 
     def run_with_backlog(self, maintenance: threading.Lock, duration_s: float, over: threading.Event) -> None:
@@ -143,7 +143,7 @@ class JobQueue:
         hurry_at = time.monotonic() + 0.9 * duration_s if library.is_slow else math.inf
         with self._producer() as producer:
             self._grow(producer, self._backlog, over)
-            with self._running_workers(min(library.workers, 3 + self._backlog // 1_000)):
+            with self.running_workers(min(library.workers, 3 + self._backlog // 1_000)):
                 self._drain(hurry_at)
             if left := len(self.ledger.waiting):
                 with maintenance:
@@ -151,12 +151,18 @@ class JobQueue:
                     producer.call("finish_in_bulk", limit_s=LIMIT_S + left / 100)
                 self.ledger.close_backlog()
             self._recorder.event(NOTE, f"the backlog of {self.name} has drained")
-            with self._running_workers(1):
+            with self.running_workers(1):
                 if library.keeps_completed:
                     with maintenance:
                         self._trim(producer)
                 self.has_drained = True
                 self._trickle(producer, over)
+
+    def run_one_job(self) -> None:
+        """Send one job to the running workers, and wait until it is done."""
+        with self._producer() as producer:
+            self._submit(producer, 1)
+        self._drain()
 
     def leave_jobs(self) -> None:
         """Send some jobs, which wait until the queue runs again."""
@@ -226,7 +232,7 @@ class JobQueue:
         return LibraryProcess(self._library.file, "worker", self._url, self._recorder, *callbacks)
 
     @contextlib.contextmanager
-    def _running_workers(self, count: int) -> Iterator[None]:
+    def running_workers(self, count: int) -> Iterator[None]:
         self._workers = [self._start_worker() for _ in range(count)]
         try:
             yield
@@ -235,10 +241,10 @@ class JobQueue:
                 worker.close()
 
     def _restart_ended_workers(self) -> None:
-        """Do what a supervisor does. RQ and Celery end a worker that gets an error, also BUSY."""
+        """Replace the workers that have exited. Only BUSY excuses an exit, as RQ and Celery do on Redis."""
         for place, worker in enumerate(self._workers):
             if worker.has_ended:
-                if not worker.has_had_error:
-                    self._recorder.violation(f"{worker.name} has ended by itself")
+                if not worker.has_met_long_script:
+                    self._recorder.violation(f"{worker.name} has exited")
                 worker.close()
                 self._workers[place] = self._start_worker()

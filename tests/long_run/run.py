@@ -7,6 +7,7 @@ import contextlib
 import threading
 import time
 from collections import Counter
+from collections.abc import Callable
 from itertools import count
 from typing import Final
 
@@ -23,7 +24,7 @@ from tests.long_run.clients import LIMIT_S
 from tests.long_run.clocks import Clocks
 from tests.long_run.deployment import Deployment, settings_for_faults
 from tests.long_run.faults import Faults
-from tests.long_run.host_names import name_servers
+from tests.long_run.host_names import named_hosts
 from tests.long_run.operations import MARKERS_DB, Operations
 from tests.long_run.recording import FAULTS_BEGIN, FAULTS_END, MONTH_BEGINS, Recorder
 from tests.long_run.workload import CACHE_DB, MAIN_DB, Workload, memory_mb_for
@@ -61,15 +62,19 @@ class UpgradedRun(CheckedRun):
                 deployment.settle(name)
         self._wait_for_level(feature_level.LEVEL)
 
-    def _run_phases_with_errors(self) -> None:
-        faults = Faults(self.deployment, self._recorder, self._chance)
+    def _faults(self) -> Faults:
+        return Faults(self.deployment, self._recorder, self._chance, self._wait_for_writes)
+
+    def _run_outages(self, after_each: Callable[[], None] = lambda: None) -> None:
         self._stage(FAULTS_BEGIN)
-        faults.run(60 * self._options.outage_minutes, self._cut_short)
+        self._faults().run(60 * self._options.outage_minutes, self._cut_short, after_each)
         self._stage(FAULTS_END)
+
+    def _run_on_small_machines(self) -> None:
         self._stage("the nodes move to small machines")
         self.deployment.move_to_small_machines()
         self._stage("disks are full")
-        faults.fill_disks()
+        self._faults().fill_disks()
         self._wait_for_writes()
         self._stage("a client sends careless requests")
         self.deployment.first.write("ACL", "SETUSER", attacker.USER, *attacker.RULES)
@@ -93,9 +98,9 @@ class ShardedRun(UpgradedRun):
         cut_short: threading.Event,
     ) -> None:
         settings = settings_for_faults(60 * options.outage_minutes)
-        servers = stack.enter_context(name_servers(recorder.directory))
+        network, servers = stack.enter_context(named_hosts(recorder.directory))
         deployment = Deployment(
-            stack, recorder, settings, is_sharded=True, container_mb=MEMORY_MB, name_servers=servers
+            stack, recorder, settings, network, is_sharded=True, container_mb=MEMORY_MB, name_servers=servers
         )
         super().__init__(deployment, recorder, options, cut_short)
 
@@ -104,7 +109,8 @@ class ShardedRun(UpgradedRun):
         with self._checking_replies():
             self._upgrade_nodes()
             self.deployment.upgrade_proxies()
-            self._run_phases_with_errors()
+            self._run_outages()
+            self._run_on_small_machines()
 
 
 class OrdinaryRun(UpgradedRun):
@@ -119,11 +125,12 @@ class OrdinaryRun(UpgradedRun):
     ) -> None:
         self._clocks = Clocks()
         settings = CACHE_SETTINGS if options.cache else {}
-        servers = stack.enter_context(name_servers(recorder.directory))
+        network, servers = stack.enter_context(named_hosts(recorder.directory))
         deployment = Deployment(
             stack,
             recorder,
             settings,
+            network,
             container_mb=memory_mb_for(options),
             clocks=self._clocks,
             name_servers=servers,
@@ -148,8 +155,10 @@ class OrdinaryRun(UpgradedRun):
             self._live_through_a_month()
         self._stage("the ordinary month ends")
         self._empty_cache()
+        with self._checking_replies(), workload.with_waiting_workers():
+            self._run_outages(after_each=workload.run_one_job_each)
         with self._checking_replies(), workload.without_queues():
-            self._run_phases_with_errors()
+            self._run_on_small_machines()
         with self._recorder.strict(), workload.light():
             self._stage("the applications work without errors again, and find the jobs that have waited")
         self._remove_deadlines()

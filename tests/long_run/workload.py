@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import argparse
 import threading
-from contextlib import AbstractContextManager
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from random import Random
 from typing import Final
@@ -62,6 +63,24 @@ class Workload:
             ]
         self.maintenance = threading.Lock()
         """Held during each operation on the cluster, and while BullMQ removes a whole backlog."""
+
+    @contextmanager
+    def with_waiting_workers(self) -> Iterator[None]:
+        """Run the web application, and workers that get jobs only from `run_one_job_each`.
+
+        The workers have no job during a fault, because Redis, too, would let them drop that job.
+        """
+        with ExitStack() as stack:
+            for queue in self._queues:
+                stack.enter_context(queue.running_workers(1))
+            self.run_one_job_each()
+            with working({part.name: part.run for part in self._parts}, self._recorder):
+                yield
+
+    def run_one_job_each(self) -> None:
+        """Require that the running workers of each queue carry out a new job."""
+        for queue in self._queues:
+            queue.run_one_job()
 
     def without_queues(self) -> AbstractContextManager[None]:
         """Run only the web application, while some jobs wait. After an error, a worker might drop its job."""

@@ -11,7 +11,6 @@ from typing import Final
 
 from ironkv.admin.client.connection import Client
 from ironkv.testing import Node, NodeSet
-from tests.chaos.network import Network
 from tests.long_run.deployment import Deployment, host_number
 from tests.long_run.faults import Fault, Faults
 from tests.long_run.recording import NOTE, Recorder
@@ -28,11 +27,10 @@ class PartitionFaults(Faults):
         deployment: Deployment,
         recorder: Recorder,
         chance: Random,
-        network: Network,
+        wait_for_writes: Callable[[], None],
         connect: Callable[[], Client],
     ) -> None:
-        super().__init__(deployment, recorder, chance)
-        self._network = network
+        super().__init__(deployment, recorder, chance, wait_for_writes)
         self._connect = connect
 
     def _deck(self) -> list[Fault]:

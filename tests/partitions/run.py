@@ -33,12 +33,11 @@ class PartitionRun(CheckedRun):
         network: Network,
     ) -> None:
         settings = settings_for_faults(60 * options.minutes)
-        deployment = Deployment(stack, recorder, settings, is_sharded=options.shards, network=network)
+        deployment = Deployment(stack, recorder, settings, network, is_sharded=options.shards)
         super().__init__(deployment, recorder, options, cut_short)
         self._threads: list[threading.Thread] = []
         self._over = threading.Event()
         stack.callback(self._over.set)
-        self._network = network
         self._applications: list[Application] = [
             applications.Transfers(),
             applications.Pipelines(),
@@ -54,7 +53,7 @@ class PartitionRun(CheckedRun):
         self._start_cluster()
         deployment.first.write("ACL", "SETUSER", USER, "&app:*", "+keys")
         connect = partial(self._connect, deployment.proxy_endpoints[0])
-        faults = PartitionFaults(deployment, self._recorder, self._chance, self._network, connect)
+        faults = PartitionFaults(deployment, self._recorder, self._chance, self._wait_for_writes, connect)
         with self._checking_replies():
             self._start_applications()
             self._stage(FAULTS_BEGIN)

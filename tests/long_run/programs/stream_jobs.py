@@ -1,5 +1,6 @@
 """A stream with a consumer group. The consumer acknowledges few entries until it has caught up."""
 
+import logging
 import signal
 import sys
 import threading
@@ -43,16 +44,24 @@ def finish_batch() -> bool:
     return True
 
 
+def consume() -> None:
+    is_behind = all(len(read(">")) == BATCH for _ in range(READS_AHEAD))
+    while finish_batch():
+        if is_behind:
+            break
+
+
 def work() -> None:
     stopping = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: stopping.set())
     if not connection.exists(STREAM) or not connection.xinfo_groups(STREAM):
         connection.xgroup_create(STREAM, GROUP, 0, mkstream=True)
     while not stopping.is_set():
-        is_behind = all(len(read(">")) == BATCH for _ in range(READS_AHEAD))
-        while finish_batch():
-            if is_behind:
-                break
+        try:
+            consume()
+        except redis.ConnectionError as error:  # the libraries for job queues have such a loop built in
+            logging.warning("the consumer connects again: %r", error)
+            stopping.wait(1)
 
 
 protocol.main(work, submit)
