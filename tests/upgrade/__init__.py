@@ -2,9 +2,9 @@
 
     test_data_directories   the present code reads directories, a backup and an archive of that version
     test_refusals           it refuses older data that it would replay with another result
-    test_remedy             such data loads once the previous version has taken a snapshot of it
+    test_remedy             such data loads once version 0.6.0 has taken a snapshot of it
     test_acl_names          both versions agree about each ACL rule that a leader logs
-    test_one_log            this version and 0.7.0 apply a random log with equal replies and states
+    test_one_log            both versions apply a random log with equal replies and states
     test_rolling_upgrade    the nodes of a running cluster are upgraded one by one (nightly)
     test_full_cache         a full cache keeps its limit when the meaning of `maxmemory` changes (nightly)
     record                  writes those directories; it runs with the previous version's package
@@ -21,12 +21,14 @@ import pytest
 
 from bench import history
 
-PREVIOUS_VERSION: Final = "0.6.0"
-PREVIOUS_COMMIT: Final = "373679dc2c1c2aa57b694f669b71f578689d00d5"
+PREVIOUS_VERSION: Final = "0.7.0"
+PREVIOUS_COMMIT: Final = "9606b18a95d6f61683965177a4c3b82d9869da50"
 PREVIOUS_LEVEL: Final = 5
 """Highest feature level of the previous version."""
 RECORDING: Final = Path(__file__).with_name(f"written-by-{PREVIOUS_VERSION}.tar.xz")
 """Data directories, each with the file `NAME.digests` beside it: the digest after each entry, one a line."""
+OLDER_RECORDING: Final = Path(__file__).with_name("written-by-0.6.0.tar.xz")
+"""The same directories from the version before, which has the same feature level. They must still load."""
 TOO_OLD_RECORDING: Final = Path(__file__).with_name("written-by-0.4.0.tar.xz")
 """Directories of three nodes of version 0.4.0, whose log has `HSET hash a 1` before its first feature level.
 

@@ -19,14 +19,10 @@ from ironkv.state.commands.scripting.effects import EFFECTS, FEATURE_LEVEL, SESS
 from ironkv.state.machine import entry_codec
 from tests.profiles import scaled
 from tests.replicas.process import ReplicaProcess
-from tests.upgrade import environment_of
+from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
 
 pytestmark = pytest.mark.system
 
-COMPARED_COMMIT: Final = "9606b18a"
-"""The commit of version 0.7.0."""
-COMPARED_LEVEL: Final = 5
-"""Highest feature level of that version, at which a cluster stays until all nodes are upgraded."""
 SESSION: Final = b"0" * 32
 TEMPLATES: Final = """
     SET {string} {value} | SET {string} {value} PX {ttl} | SET {string} {number} KEEPTTL | INCR {string}
@@ -60,7 +56,7 @@ class RandomLog:
         self._groups = 0
 
     def first_entry(self) -> bytes:
-        effects = [[FEATURE_LEVEL, COMPARED_LEVEL], [SESSION_OPEN, SESSION, 1_000]]
+        effects = [[FEATURE_LEVEL, PREVIOUS_LEVEL], [SESSION_OPEN, SESSION, 1_000]]
         return entry_codec.encode(self._stamp_ms, [[EFFECTS, effects]])
 
     def next_entry(self) -> bytes:
@@ -107,7 +103,7 @@ class RandomLog:
 
 @pytest.fixture
 def replicas(tmp_path: Path) -> Iterator[list[ReplicaProcess]]:
-    earlier = environment_of(COMPARED_COMMIT, tmp_path)["PYTHONPATH"]
+    earlier = environment_of(PREVIOUS_COMMIT, tmp_path)["PYTHONPATH"]
     with (
         contextlib.closing(ReplicaProcess({})) as present,
         contextlib.closing(ReplicaProcess({}, package=Path(earlier))) as previous,

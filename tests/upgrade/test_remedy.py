@@ -1,4 +1,4 @@
-"""Directories of version 0.4.0 are refused, and load once the previous version has taken a snapshot."""
+"""Directories of version 0.4.0 are refused, and load once version 0.6.0 has taken a snapshot."""
 
 from __future__ import annotations
 
@@ -15,11 +15,13 @@ import pytest
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.testing import TIMEOUT, Cluster, Node, surroundings
 from tests.cluster.conftest import CALM
-from tests.upgrade import PREVIOUS_COMMIT, TOO_OLD_RECORDING, environment_of, unpack_recording
+from tests.upgrade import TOO_OLD_RECORDING, environment_of, unpack_recording
 
 pytestmark = pytest.mark.system
 
 REMEDY = "Run version 0.6.0 on all nodes"
+REMEDY_COMMIT = "373679dc2c1c2aa57b694f669b71f578689d00d5"
+"""The commit of version 0.6.0."""
 SETTINGS = {**CALM, "cluster": {"name": "c"}}
 
 
@@ -42,9 +44,9 @@ def verified_digest(node: Node, environment: Mapping[str, str]) -> str:
 
 
 def test_data_of_an_older_version_loads_after_the_remedy(tmp_path: Path) -> None:
-    """Node 3 is down during the remedy, so the previous version keeps writing at feature level 4."""
+    """Node 3 is down during the remedy, so version 0.6.0 keeps writing at feature level 4."""
     recorded = unpack_recording(TOO_OLD_RECORDING, tmp_path / "recorded")
-    previous = {**surroundings(), **environment_of(PREVIOUS_COMMIT, tmp_path)}
+    previous = {**surroundings(), **environment_of(REMEDY_COMMIT, tmp_path)}
     cluster = Cluster(parent=tmp_path, settings=SETTINGS)
     first, second, third = cluster.nodes
     try:
