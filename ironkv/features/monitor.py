@@ -20,6 +20,8 @@ _ESCAPES: Final = {
     ord("\\"): "\\\\", ord('"'): '\\"', 10: "\\n", 13: "\\r", 9: "\\t", 7: "\\a", 8: "\\b",
 }  # fmt: skip
 """Escape sequences of Redis's `sdscatrepr`."""
+_DATABASE_INDEXES: Final = {b"%d" % index: index for index in range(DATABASES)}
+"""Index of the database for each valid argument of SELECT."""
 
 
 class Monitoring(State):
@@ -67,8 +69,8 @@ class Monitors(Feature):
             name = args[0].upper()
             if name == b"RESET" and heard is None:
                 heard = len(lines)
-            if name == b"SELECT" and len(args) == 2 and args[1].isdigit():  # the line shows the new database
-                database = int(args[1]) if int(args[1]) < DATABASES else database
+            if name == b"SELECT" and len(args) == 2:  # the line shows the new database
+                database = _DATABASE_INDEXES.get(args[1], database)
             if _is_shown(args):
                 lines.append(_line(now, database, sender.address, args))
         for listener in [*self.clients]:

@@ -280,6 +280,13 @@ def test_monitor_shows_commands_of_other_clients_without_secrets(client: Client,
         assert listener.call("PING") == "PONG"
 
 
+def test_an_invalid_select_hides_nothing_from_monitor(client: Client, connect: Connect) -> None:
+    with connect() as listener:
+        assert listener.call("MONITOR") == "OK"
+        client.pipeline([["SET", "shown", "1"], ["SELECT", "1" * 5_000], ["SET", "later", "1"]])
+        assert str(listener.read()).endswith('"SET" "shown" "1"')
+
+
 def test_a_monitor_that_does_not_read_is_closed(client: Client, connect: Connect) -> None:
     """Otherwise its output buffer would use up all memory."""
     client.call("CONFIG", "SET", "client-output-buffer-limit", "pubsub 1mb 0 0")
