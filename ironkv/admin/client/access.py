@@ -78,4 +78,5 @@ class Access:
         assert isinstance(client.socket, ssl.SSLSocket)
         wanted = [each for each in (self.sni or host, name) if each]
         if not tls.is_for(client.socket.getpeercert(), *wanted):
-            raise ssl.SSLCertVerificationError(f"the certificate is not for {' or '.join(wanted)}")
+            reason = f"the certificate is not for {' or '.join(wanted)}"
+            raise ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, reason)

@@ -1,7 +1,8 @@
-"""A failure of one TLS connection must not fail another connection of the same thread."""
+"""Failures of TLS connections: their messages, and their effect on other connections of the same thread."""
 
 from __future__ import annotations
 
+import contextlib
 import socket
 import ssl
 import time
@@ -10,7 +11,24 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import trustme
 
+from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import Client
+
+
+@pytest.mark.system
+def test_a_certificate_for_another_name_is_reported_in_plain_words() -> None:
+    authority = trustme.CA()
+    of_server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("elsewhere").configure_cert(of_server)
+    of_client = ssl.create_default_context()
+    of_client.check_hostname = False
+    authority.configure_trust(of_client)
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
+        accepted = pool.submit(lambda: of_server.wrap_socket(listener.accept()[0], server_side=True))
+        with pytest.raises(Unreachable, match=r"\d: the certificate is not for 127\.0\.0\.1$"):
+            Access(*listener.getsockname(), context=of_client, checks_name=True).connect()
+        with contextlib.suppress(OSError):
+            accepted.result().close()
 
 
 @pytest.mark.system
