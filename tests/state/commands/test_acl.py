@@ -7,10 +7,13 @@ import random
 import pytest
 
 from ironkv.errors import CommandError
+from ironkv.state.commands.acl.acl import check_setuser
 from ironkv.state.commands.acl.permissions import permissions_of
+from ironkv.state.commands.acl.rules import changed, merged
 from ironkv.state.commands.table import find
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import decode_globals, encode_globals
+from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.tables.users import DEFAULT_USER, User
 from tests.state.commands.local import Local
 
@@ -24,6 +27,14 @@ def test_passwords_are_not_logged() -> None:
     again = list(args)
     row.check(again)
     assert again == args
+
+
+def test_a_selector_that_begins_within_another_one_is_rejected() -> None:
+    args = [b"ACL", b"SETUSER", b"bob", b"(+get", b"(>s3cret", b"~a)"]
+    check_setuser(args)
+    assert not any(b"s3cret" in word for word in args)
+    with pytest.raises(CommandError, match="Syntax error"):
+        changed(User(b"bob"), merged([b"(+get", b"(+set", b"~a)"]), LEVEL)
 
 
 def test_snapshots_keep_users() -> None:

@@ -89,7 +89,7 @@ def merged(words: list[bytes]) -> list[bytes]:
     opened: bytes | None = None
     first = b""
     for word in words:
-        if word.startswith(b"(") and not word.endswith(b")"):
+        if opened is None and word.startswith(b"(") and not word.endswith(b")"):
             opened = first = word
         elif opened is None:
             found.append(word)
