@@ -1,14 +1,17 @@
 """Settings of a node, and where they come from.
 
-Every value is checked before a node uses it, and an error names the setting and its source. Read in this
-order:
+Every value is checked before a node uses it, and an error names the setting and its source.
 
-settings      types, limits and defaults
-validation    one message for each invalid setting
-parameters    the settings under the names of Redis
-redis_conf    the syntax of redis.conf
-directives    what each directive of Redis means here
-command_line  the arguments of `ironkv serve`
-sources       command line, environment and file, in their precedence
-local_cluster what `ironkv cluster start` adds to them
+Read the files in this order:
+
+    settings       declares the types, limits and defaults
+    validation     checks values against these types, and writes a message for each invalid one
+    parameters     maps the names of Redis, such as `maxmemory`, to the settings
+    redis_conf     parses the syntax of redis.conf
+    directives     decides what each directive of redis.conf means for IronKV
+    command_line   parses the arguments of `ironkv serve`
+    sources        combines the command line, the environment and the file
+    local_cluster  names the files that `ironkv cluster start` shares between its nodes
+    access         lists the settings that all shards must agree on
+    archive_url    checks the URL for continuous backups
 """

@@ -1,10 +1,11 @@
 """Access settings: the settings that decide which clients may use a node, and what they may do.
 
-An administrator of any shard can change the users of all shards, and slots move between them. So a cluster is
-only as closed as its most open shard, and `ironkv shards add` demands equal access settings.
+An administrator of any shard can change the users of all shards, and keys move between shards. So one shard
+with weak settings exposes the whole cluster. `ironkv shards add` therefore demands that a new shard has the
+same access settings as the first shard.
 
 Every setting counts as an access setting unless this module lists it as an exception. So a setting that is
-added later cannot be forgotten: at worst, it is compared without need.
+added later cannot be forgotten. At worst, it is compared unnecessarily.
 """
 
 from __future__ import annotations
@@ -58,7 +59,10 @@ OF_ONE_NODE: Final = frozenset(
 
 
 def access_settings(settings: Settings) -> list[str]:
-    """Return the access settings as `section.key`, without those of a port that this node does not open."""
+    """Return the names of the access settings, as `section.key`.
+
+    Settings without an effect on this node are left out, such as `http.token` if the HTTP port is disabled.
+    """
     related = [key for key in keys(Settings) if key.partition(".")[0] not in UNRELATED_SECTIONS]
     return [key for key in related if key not in UNRELATED | OF_ONE_NODE and _has_effect(settings, key)]
 

@@ -1,4 +1,7 @@
-"""The URL of an archive, in the one form in which nodes and uploaders name it to each other."""
+"""Checks and normalizes the URL of an archive, which is the place that continuous backups are uploaded to.
+
+Nodes and uploaders identify an archive by its URL, so all of them must spell the URL in the same way.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,10 @@ def is_url(text: str) -> bool:
 
 
 def normalized(url: str) -> str:
-    """Return the URL as the nodes know it. Raises ValueError, without the URL: it may hold a password."""
+    """Return the canonical form of a URL: percent-encoded, and without a slash at its end.
+
+    Raises ValueError for an invalid URL. The message does not repeat the URL, which may contain a password.
+    """
     forms = "must be s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///PATH"
     try:
         parts = urlsplit(url)
@@ -35,5 +41,5 @@ def normalized(url: str) -> str:
 
 
 def folder_of(url: str, shard: str, cluster_id: str) -> str:
-    """Return the URL of a further shard's archive."""
+    """Return the URL of the archive of a shard other than the first, which lies below the cluster's `url`."""
     return f"{url}/{SHARDS}{shard}/{cluster_id}"

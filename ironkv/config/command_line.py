@@ -1,6 +1,7 @@
-"""Arguments of `ironkv serve`, in the form of redis-server: `[FILE] [--DIRECTIVE VALUE…]…`.
+"""Parses the arguments of `ironkv serve`, as redis-server does: `[FILE] [--DIRECTIVE VALUE…]…`.
 
-argparse cannot parse them, because values may be several and may begin with a dash: `--bind 127.0.0.1 -::1`.
+argparse cannot parse them, because a flag may have several values, and a value may begin with a dash, as in
+`--bind 127.0.0.1 -::1`.
 """
 
 from __future__ import annotations
@@ -40,7 +41,10 @@ _COMMON_FLAGS: Final = (
 _SECRET_FLAGS: Final = ("requirepass", "masterauth", "primaryauth", "secret", "token", "-pass")
 """Endings of the flags whose value is a secret."""
 _MAY_HOLD_FLAGS: Final = ("requirepass", "server.requirepass", "node.start_command")
-"""Flags whose value may look like further flags. Such a password leaves the node closed in any case."""
+"""Flags whose value may contain text such as ` --port`, which is not taken for another flag.
+
+For a password that is safe: even if the user meant a second flag, the node still requires a password.
+"""
 _has_values = re.compile(r"\s*--[^\s=]+\s").match
 _has_further_flag = re.compile(r"\s--[A-Za-z]").search
 
@@ -72,21 +76,25 @@ def describe(parser: argparse.ArgumentParser) -> None:
 
 
 def _wants_secret(word: str) -> bool:
-    """Return whether a word is a flag whose value is a secret, and comes without that value."""
+    """Return whether `word` is a flag such as `--requirepass`, after which the next argument is a secret."""
     return word.startswith("--") and "=" not in word and word.lower().endswith(_SECRET_FLAGS)
 
 
 def _has_several_flags(argument: str) -> bool:
-    """Return whether an argument has the form `--appendonly=yes --requirepass x`. No secret is divided."""
+    """Return whether a single argument contains several flags, such as `"--appendonly=yes --requirepass x"`.
+
+    The result is False if the first flag takes a secret, because the rest may be part of that secret.
+    """
     flag = argument.lstrip().partition("=")[0]
     is_whole = _wants_secret(flag) or flag[2:] in _MAY_HOLD_FLAGS
     return flag.startswith("--") and not is_whole and bool(_has_further_flag(argument))
 
 
 def _split(argv: Sequence[str]) -> list[str]:
-    """Split each argument that holds a flag with its values, such as `"--maxmemory 128mb"`.
+    """Split each argument that contains both a flag and its values, such as `"--maxmemory 128mb"`.
 
-    Compose files often have these, and redis-server reads them like a line of redis.conf. Raises ConfigError.
+    Docker Compose files often have such arguments, and redis-server reads them like a line of redis.conf.
+    Raises ConfigError for unbalanced quotes.
     """
     found: list[str] = []
     for argument in argv:
@@ -102,9 +110,9 @@ def _split(argv: Sequence[str]) -> list[str]:
 
 
 def parse_arguments(argv: Sequence[str]) -> tuple[str, list[Directive]]:
-    """Return the settings file, or an empty string, and the flags. Raises ConfigError.
+    """Return the name of the settings file ("" if there is none) and the flags.
 
-    No message repeats a value, which may be a password.
+    Raises ConfigError. The message never repeats a flag's value, which may be a password.
     """
     files: list[str] = []
     flags: list[Directive] = []

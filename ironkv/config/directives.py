@@ -1,7 +1,8 @@
-"""Directives of Redis 8 and Valkey 9: each one is a setting, has no effect here, or is refused.
+"""Translates the directives of Redis 8 and Valkey 9, from a redis.conf or the command line, into settings.
 
-A directive is refused if ignoring it would change safety or behaviour. An unknown directive is refused, too.
-Every setting of IronKV is also a directive under its own name: `raft.reads stale`, `--http.port 0`.
+Each directive either becomes a setting, is ignored, or is refused. A directive is refused if it is unknown,
+or if ignoring it would change the node's safety or behaviour. Every setting of IronKV can also be given as a
+directive under its own name, as in `raft.reads stale` or `--http.port 0`.
 """
 
 from __future__ import annotations
@@ -106,7 +107,7 @@ NO_EFFECT: Final = {
     "IronKV always takes the safest choice": """
         enable-module-command enable-protected-configs sanitize-dump-payload""",
 }
-"""Reason -> directives that are accepted with any value and ignored."""
+"""Directives that are accepted with any value and ignored, grouped by the reason why they have no effect."""
 
 _CIPHERS: Final = "the node offers the default ciphers of Python's ssl module"
 _RESERVE: Final = "create the filter with BF.RESERVE or BF.INSERT"
@@ -144,7 +145,10 @@ UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "bf-expansion-factor": (("2",), f"for another expansion than 2, {_RESERVE}"),
     "bf-initial-size": (("100",), f"for another capacity than 100, {_RESERVE}"),
 }
-"""Directive -> the values with which Redis behaves as IronKV does, and the advice for any other value."""
+"""Directives that are refused unless their value makes Redis behave as IronKV does.
+
+Each name maps to the accepted values, and to the advice that is printed for any other value.
+"""
 
 MODULE_OPTIONS: Final = {
     "ERROR_RATE": "bf-error-rate",
@@ -165,7 +169,7 @@ MODULE_OPTIONS: Final = {
     "SEARCH_THREADS": "search-threads",
     "WORKER_THREADS": "search-workers",
 }
-"""Option of `loadmodule` or FT.CONFIG -> its directive, unless the names follow `directive_of_option`."""
+"""The directive for each option of `loadmodule` or FT.CONFIG whose name does not follow the usual pattern."""
 
 FLAGS: Final = {
     "node-id": "node.id",
@@ -214,7 +218,10 @@ def directive_of_option(option: str) -> str | None:
 
 
 def settings_of_option(directive: str, text: str) -> dict[str, object]:
-    """Return the settings for a result of `directive_of_option`, perhaps none. Raises InvalidParameter."""
+    """Return the settings for a directive that `directive_of_option` has returned, with the value `text`.
+
+    The result is empty if the directive has no effect. Raises InvalidParameter if the value is refused.
+    """
     if directive in PARAMETERS:
         return PARAMETERS[directive].changes(text, Settings())
     if directive in UNSUPPORTED:
@@ -223,7 +230,7 @@ def settings_of_option(directive: str, text: str) -> dict[str, object]:
 
 
 class Translation:
-    """The settings that directives stand for. A later directive replaces an earlier one."""
+    """Translates a list of directives into settings. If a directive is repeated, the last one counts."""
 
     def __init__(self, directives: list[Directive]) -> None:
         self.problems: list[str] = []
@@ -258,7 +265,10 @@ class Translation:
         return Layer(nest(values), sources)
 
     def data_files(self) -> tuple[str, ...]:
-        """Return the names under which Redis would keep its data in `dir`, the one that it loads first."""
+        """Return the names of the RDB and AOF files that Redis would keep in `dir` with these directives.
+
+        They are in the order in which Redis would try to load them.
+        """
         given = self._last.get
         rdb = given("dbfilename", "dump.rdb")
         aof = given("appenddirname", "appendonlydir"), given("appendfilename", "appendonly.aof")
@@ -322,7 +332,10 @@ class Translation:
         return {"server.users": "\n".join(self._user_lines)}
 
     def _is_default_user(self, words: tuple[str, ...]) -> bool:
-        """Return whether a `user` line only repeats the default user, as Redis's CONFIG REWRITE does."""
+        """Return whether a `user` line only restates the default user with `requirepass` and all permissions.
+
+        Redis's CONFIG REWRITE adds such a line, which IronKV can ignore.
+        """
         password = self._last.get("requirepass", "").encode("utf-8", "surrogateescape")
         login = f"#{hashlib.sha256(password).hexdigest()}" if password else "nopass"
         rules = set(words[1:]) - {"sanitize-payload", "alldbs"}
@@ -330,7 +343,7 @@ class Translation:
 
 
 def _check_harmless(name: str, words: Sequence[str]) -> None:
-    """Raise InvalidParameter unless Redis behaves as IronKV does with this value of an `UNSUPPORTED` name."""
+    """Raise InvalidParameter unless `words` is a value that `UNSUPPORTED` accepts for this directive."""
     harmless, advice = UNSUPPORTED[name]
     if not words or " ".join(words).lower() not in harmless:
         raise InvalidParameter(f"not supported; {advice}")
@@ -356,7 +369,11 @@ def _settings_of_module(options: Sequence[str]) -> dict[str, object]:
 
 
 def _place(directive: Directive, earlier: Sequence[Directive]) -> str:
-    """Name a wrong directive for a message. Its name may be a password that has slipped to the next line."""
+    """Return the name and the location of an invalid directive, for an error message.
+
+    After a `requirepass` without a value, only the location is given: the supposed directive may be the
+    password, which has slipped to the next line.
+    """
     if not directive.file:
         return without_secrets(directive.source)
     if earlier and earlier[-1].name in ("requirepass", "masterauth") and not earlier[-1].words:
@@ -365,9 +382,10 @@ def _place(directive: Directive, earlier: Sequence[Directive]) -> str:
 
 
 def _check_nothing_swallowed(ignored: Directive) -> None:
-    """Raise InvalidParameter if the values of a directive without effect hold another one, or a file.
+    """Raise InvalidParameter if the values of an ignored directive contain another directive or a file name.
 
-    Nothing else looks at these values, so a password among them would be dropped in silence.
+    An example is `--save "" requirepass secret`, where two dashes are missing. Without this check, the
+    password would be ignored together with `save`, and the node would start without one.
     """
     for word in ignored.words[1:]:
         name = word.lstrip("-").lower().partition("=")[0].partition(" ")[0]

@@ -1,7 +1,8 @@
-"""Files in the directory of a local cluster, which `ironkv cluster start` creates.
+"""Files that the nodes of a local cluster share, such as the cluster secret.
 
-That command passes their contents to its nodes in the environment. A node that is started by hand in the same
-directory reads them itself, or the others would reject it. This module needs only the standard library.
+`ironkv cluster start` creates the files, and passes their contents to its nodes in environment variables. A
+node that is started by hand in the same directory reads the files itself, because the other nodes would
+reject it without the secret. This module must import only the standard library.
 """
 
 from __future__ import annotations
@@ -18,9 +19,10 @@ SHARDED: Final = Path("config/sharded")
 
 
 def node_file(directory: Path, node_id: str) -> Path | None:
-    """Return the settings file of a node, if this user has started a cluster with that node in the directory.
+    """Return the settings file of a node in the local cluster in `directory`, or None if there is none.
 
-    In a directory such as /tmp, another user could otherwise choose the node's settings and secrets.
+    The result is also None unless the current user has started that cluster. Otherwise, in a shared directory
+    such as /tmp, another user could choose this node's settings and secrets.
     """
     file = directory / "config" / f"{node_id}.toml"
     try:

@@ -1,10 +1,12 @@
-"""Settings under the names of Redis, as CONFIG, redis.conf and the command line read and write them.
+"""Parameters: the settings under the names that Redis uses in CONFIG GET, CONFIG SET, redis.conf and flags.
 
-    Changeable   a setting that CONFIG SET changes, within the setting's own bounds
-    Setting      a setting that is read at start: CONFIG SET accepts only the present value
-    Immutable    a parameter that Redis reads at start, too: CONFIG SET accepts no value
+For example, the parameter `maxmemory` is the setting `limits.maxmemory`. A setting without a counterpart in
+Redis keeps its own name, such as `raft.heartbeat_ms`. A parameter's class says how its value is parsed and
+shown, and what CONFIG SET accepts:
 
-A setting without a counterpart in Redis has its own name, such as `raft.heartbeat_ms`.
+    Changeable   any value within the bounds of the setting
+    Setting      only the current value, because the node reads the setting only at its start
+    Immutable    no value at all, as in Redis
 """
 
 from __future__ import annotations
@@ -51,7 +53,7 @@ class Immutable(Parameter):
 
 
 class Setting(Parameter):
-    """The setting `key`, whose text is checked against its type."""
+    """A parameter that stands for the setting `key`, such as `server.port`."""
 
     def __init__(self, key: str, *, immutable: bool = False) -> None:
         super().__init__(lambda settings: self.shown(settings.value(key)))
@@ -73,7 +75,7 @@ class Setting(Parameter):
 
 
 class Changeable(Setting):
-    """A setting that can change at run time: an integer, unless a subclass reads and writes it otherwise."""
+    """A setting that CONFIG SET can change. Its value is an integer, unless a subclass overrides `parse`."""
 
     def parse(self, text: str, settings: Settings) -> object:
         return bounded(parse_integer(text), *settings.bounds(self.key))
@@ -154,11 +156,11 @@ class LogLevel(Changeable):
 
 
 class OutputBufferLimits(Changeable):
-    """Output buffer limits, as `class hard-limit soft-limit soft-seconds`.
+    """The parameter client-output-buffer-limit: for each class, `class hard soft soft-seconds`.
 
-    The class `normal` has no soft limit; `pubsub` has both. No node is a client of another, so the class
-    `replica` limits nothing. It is accepted, because many scripts set all three classes, and shows Redis's
-    default.
+    The class `normal` supports only the hard limit, and `pubsub` supports both limits. The class `replica`
+    has no effect, because IronKV's nodes do not replicate over client connections. It is accepted because
+    many scripts set all three classes, and CONFIG GET always shows Redis's default for it.
     """
 
     PUBSUB: Final = ("limits.pubsub_output_hard", "limits.pubsub_output_soft", "limits.pubsub_output_soft_s")

@@ -37,7 +37,10 @@ class Directive(NamedTuple):
 
 
 def is_redis_conf(name: str, data: bytes) -> bool:
-    """Return whether a settings file is a redis.conf and not TOML: by its first line."""
+    """Return whether a settings file is a redis.conf rather than TOML.
+
+    Unless the name ends in `.toml`, the first line that is neither blank nor a comment decides.
+    """
     if name.endswith(".toml"):
         return False
     lines = (line.strip() for line in data.split(b"\n"))
@@ -48,7 +51,10 @@ def is_redis_conf(name: str, data: bytes) -> bool:
 
 
 def read(name: str, data: bytes) -> list[Directive]:
-    """Return the directives of a file, with those of included files in their place. Raises ConfigError."""
+    """Parse a redis.conf, and return its directives. Each `include` is replaced by the included directives.
+
+    `name` is the file's path, and `data` is its content. Raises ConfigError.
+    """
     found: list[Directive] = []
     _read(name, data, found, ())
     return found
@@ -88,7 +94,10 @@ def include(directive: Directive, found: list[Directive], including: tuple[str, 
 
 
 def working_directory(directives: list[Directive]) -> str:
-    """Return the last `dir`, or an empty string. Redis changes to it, so relative paths begin there."""
+    """Return the value of the last `dir` directive, or "" if there is none.
+
+    Redis makes that directory its working directory, so relative paths in a redis.conf start there.
+    """
     given = [each.words[0] for each in directives if each.name == "dir" and each.words]
     return given[-1].replace("\0", "") if given else ""
 

@@ -86,9 +86,9 @@ _DATABASE_POLICY: Final = r"([0-9]|1[0-5]) +((allkeys|volatile)-(lru|lrm|lfu|ran
 
 
 def _accepted(current: str, previous: str) -> tuple[str, ...]:
-    """Return the values of a secret that are valid.
+    """Return the valid values of a password or a token: the current one, then the previous one.
 
-    The previous one is ignored if there is no current one.
+    Empty values are left out. If the current value is empty, the previous one is ignored, too.
     """
     return tuple(dict.fromkeys(filter(None, (current, previous)))) if current else ()
 
@@ -395,7 +395,7 @@ LIVE: Final = frozenset(
         "snapshot.rdb_format",
     }
 )
-"""Settings that CONFIG SET may change. `LiveSettings.on_change` registers what applies a change."""
+"""Settings that may change while the node runs. Components react with `LiveSettings.on_change`."""
 
 
 class Settings(Struct, dict=True):
@@ -427,7 +427,7 @@ class Settings(Struct, dict=True):
     ignored = tuple[str, ...]()
     """Directives of Redis and removed settings that were given, and have no effect."""
     redis_files = tuple[str, ...]()
-    """Names under which Redis would keep its data in node.data_dir. It would load the first that exists."""
+    """Names of the data files that Redis would keep in node.data_dir, in the order of their precedence."""
 
     @property
     def redirects(self) -> bool:
@@ -515,9 +515,9 @@ def _conflicts(settings: Settings) -> Iterator[tuple[Path, str]]:
 
 
 def _misfits(settings: Settings) -> Iterator[tuple[Path, str]]:
-    """Yield the contradictions between this node's settings and cluster.nodes, as `_conflicts` does.
+    """Yield the settings that do not fit this node's entry in cluster.nodes, each with its allowed values.
 
-    A cluster port that is reachable from other machines without any protection counts as one.
+    This also demands a secret or TLS if other machines can reach the cluster port.
     """
     cluster = settings.cluster
     if not cluster.nodes:
@@ -559,7 +559,11 @@ def _problems_of(settings: Settings) -> list[Problem]:
 
 
 def _problems_of_archive(archive: ArchiveSection) -> Iterator[Problem]:
-    """Yield the problems without their values: a wrong URL may hold a password, and a key may be private."""
+    """Yield the problems of the `archive` section.
+
+    The problems omit the values, because an invalid URL may contain a password, and an invalid recipient may
+    be a private key.
+    """
     try:
         if archive.url:
             archive_url.normalized(archive.url)
@@ -572,9 +576,10 @@ def _problems_of_archive(archive: ArchiveSection) -> Iterator[Problem]:
 
 
 def _conflicts_among_valid(tree: Tree, invalid: Sequence[Problem]) -> list[Problem]:
-    """Return the contradictions between the other settings, so that one start reports everything.
+    """Return the conflicts among the valid settings, although other settings are invalid.
 
-    Defaults take the place of the invalid settings. A rule that names one of these is left out.
+    That way, one failed start reports all mistakes. For the check, the invalid settings are replaced by their
+    defaults. Conflicts that mention an invalid setting are left out, because they may be due to that default.
     """
     names = {dotted(each.path[:2]) for each in invalid}
     valid = {
@@ -593,7 +598,10 @@ def _conflicts_among_valid(tree: Tree, invalid: Sequence[Problem]) -> list[Probl
 
 
 def validate(tree: Tree, layers: Sequence[Layer] = ()) -> Settings:
-    """Return the settings in a tree, whose values came from these layers. Raises ConfigError."""
+    """Check the values in `tree`, and return them as settings.
+
+    Raises ConfigError with one line for each problem. `layers` only serves to name each value's source there.
+    """
     validator = Validator(Settings)
     settings: Settings = validator.convert(tree, Settings)
     # A default that was derived from an invalid value is no second mistake.

@@ -1,7 +1,11 @@
-"""Sources of settings, and their precedence.
+"""Loads a node's settings from all sources.
 
-The strongest first: the command line; the environment (`IRONKV_SECTION_KEY`, and `IRONKV_LOG` for log.level);
-the file, which is TOML or a redis.conf; the defaults.
+Each source overrides the ones below it in this list:
+
+- the command line;
+- environment variables of the form `IRONKV_SECTION_KEY`, and `IRONKV_LOG` for log.level;
+- the settings file, which is TOML or a redis.conf;
+- the defaults.
 """
 
 from __future__ import annotations
@@ -44,20 +48,27 @@ from ironkv.system.cgroups import default_maxmemory
 from ironkv.system.redaction import without_secrets
 
 REDIS_DEFAULTS: Final = {"server.bind": "* -::*", "node.data_dir": "."}
-"""What a redis.conf means if it has no `bind` or no `dir`. The other defaults of Redis are IronKV's, too."""
+"""Redis's defaults for `bind` and `dir`, which apply if the settings file is a redis.conf.
+
+All other defaults are the same as with a TOML file.
+"""
 FILE_MAX: Final = 1 << 20
 """Maximum bytes of a settings file. The stock redis.conf has a tenth of that."""
 _SERVICE_LINK: Final = re.compile(
     r"\w+_(SERVICE_(HOST|PORT)\w*=|PORT_\d+_(TCP|UDP|SCTP)\w*=|PORT=(tcp|udp|sctp)://)"
 )
-"""Start of a `NAME=value` that Kubernetes sets for each Service, such as `ironkv` or `ironkv-http`."""
+"""Matches the environment variables that Kubernetes sets for each Service, given as `NAME=value`.
+
+For a Service named `ironkv-http`, one of these is IRONKV_HTTP_PORT, which must not be taken for a setting.
+"""
 
 
 def load_here(argv: Sequence[str], environ: Mapping[str, str], directory: Path = Path()) -> Settings:
-    """Return the settings of a node that starts in `directory`. Raises ConfigError.
+    """Return the settings for `ironkv serve` with the working directory `directory`. Raises ConfigError.
 
-    They are those of `load`, unless the node belongs to a local cluster there. It then also gets its file,
-    the secret and the token, as if `ironkv cluster start` had started it.
+    Usually the result is the same as that of `load`. But if the node belongs to a local cluster in that
+    directory, it also gets its settings file, the cluster secret and the console's token from there, as if
+    `ironkv cluster start` had started it.
     """
     settings = load(argv, environ)
     node = settings.node
@@ -105,10 +116,10 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
 
 
 def _file(name: str) -> tuple[list[Directive], Layer]:
-    """Read a settings file, or standard input for `-`.
+    """Read the settings file `name`, or standard input if the name is `-`. Raises ConfigError.
 
-    Returns no directives and the settings for TOML. For a redis.conf, it returns the directives and the
-    defaults that such a file implies.
+    For a TOML file, return an empty list and the file's settings. For a redis.conf, return the file's
+    directives and `REDIS_DEFAULTS`.
     """
     if not name:
         return [], Layer({}, {})

@@ -49,17 +49,17 @@ SECRETS: Final = frozenset(
 
 
 class Layer(NamedTuple):
-    """Values from one source."""
+    """The settings from one source, such as the command line, the environment or a file."""
 
     tree: Tree
     sources: Mapping[str, str]
-    """Names of the source, by setting: a flag or an environment variable."""
+    """The flag or environment variable that set each setting, by `section.key`."""
     otherwise: str = ""
-    """Name of the source for all other settings: a file."""
+    """Name of the source of the settings that are not in `sources`, such as the file's path."""
 
 
 def source_of(path: Path, layers: Sequence[Layer]) -> str:
-    """Return the name of the source that set a value. The strongest layer comes first."""
+    """Return the flag, variable or file that set a value. `layers` is ordered by falling precedence."""
     for layer in layers:
         if value_at(layer.tree, path[:2]) is not None:
             return layer.sources.get(dotted(path[:2])) or layer.otherwise

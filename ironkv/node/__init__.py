@@ -3,7 +3,16 @@
 A node takes part in elections only after it has recovered its state from disk. At shutdown, it first
 transfers leadership and answers the requests that are in flight.
 
-Read `node` first, then `features` (the list of the core's features and gates), `module_part`, `ports`,
-`graceful_stop`, `join` and `address_check`. `busy_signal` and `stall_watch` act while the event loop is
-blocked.
+Read the files in this order:
+
+    node           builds, starts and stops all components
+    features       lists the features of the core, and the order of their checks on each request
+    module_part    is the base class through which a module adds its own features
+    ports          opens the ports, and reloads TLS certificates
+    graceful_stop  shuts the node down without failing requests
+    join           asks a running cluster to add this node
+    address_check  keeps a copy of a node's disk from disturbing the original cluster
+    busy_signal    sends heartbeats and aborts slow requests while the event loop is blocked
+    stall_watch    reports a log entry that blocks the node for a minute
+    http           serves metrics, health probes and the web console
 """

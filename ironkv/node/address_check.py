@@ -1,15 +1,15 @@
-"""Address check: a node that starts at another address than before waits until its cluster calls it there.
+"""Address check: keeps a node that runs on a copied disk from disturbing the original cluster.
 
-DIR/address   text: host and cluster port of this node at its last start
+The file `address` in the data directory holds the host and the cluster port of the node's last start. If a
+node starts at a different address, it was either moved, or it runs on a copy of the disk, as in a staging
+system. A copy has the same node id and cluster id as the original, so other nodes cannot tell the two apart.
+If the copy connected to the addresses in its data, the original cluster would accept it as a member, and the
+copy would redirect its staging clients to production.
 
-Such a node was either moved, or runs on a copy of the disk, as in a staging system. A copy has the id, the
-incarnation and the cluster id of the original, so no other node can tell the two apart. If it dialled the
-addresses in its log or in its map of shards, the original's nodes would take it for their peer, and it would
-redirect its own clients to them.
-
-Only the operator knows which of the two it is, and says so with `ironkv members add`. The members then call
-a node that was moved, but nobody calls a copy (docs/decisions/0071-copies.md). If no member can call because
-all have moved, the operator says so with `ironkv relocate` (`replication.members.relocation`).
+Only the operator knows whether the node was moved. So the node waits, and connects to nobody. The operator
+confirms a move with `ironkv members add`. The members then connect to the new address, which ends the wait.
+Nobody ever connects to a copy (docs/decisions/0071-copies.md). If all members have moved, the operator
+confirms that with `ironkv relocate` instead (`replication.members.relocation`).
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ POLL_S: Final = 0.05
 
 
 class AddressCheck:
-    """Comparison of this node's address with that of its last start. The state must be recovered."""
+    """Compares this node's address with the address of its last start. Use it only after recovery."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -45,7 +45,11 @@ class AddressCheck:
 
     @property
     def may_be_copy(self) -> bool:
-        """Whether the address has changed without the cluster's knowledge, and the data has addresses."""
+        """Whether this node must wait, because it may be running on a copy of another node's disk.
+
+        That requires a new address that the cluster has not stored. It also requires that the data directory
+        holds addresses of other nodes, to which a copy would connect.
+        """
         if self._previous in ("", self._address) or self._group.relocation.is_active:
             return False
         group = self._group
@@ -65,7 +69,10 @@ class AddressCheck:
 
     @property
     def is_called(self) -> bool:
-        """Whether a member has called with which this node can continue."""
+        """Whether a member has connected to the new address, which shows that this node was moved.
+
+        If the settings give most voters a new address, only a connection from a leader counts.
+        """
         group = self._group
         _, members = group.persistence.members[-1]
         configured = group.address_book.configured
@@ -77,7 +84,7 @@ class AddressCheck:
         return group.peer_events.cluster_exists
 
     async def wait(self, is_stopping: Callable[[], bool]) -> bool:
-        """Wait until the node may dial and serve. Return False if it is shut down first."""
+        """Wait until the node may connect to its peers and serve clients. Return False if it stops first."""
         if self.may_be_copy:
             self._warn()
             while not self.is_called:
@@ -91,7 +98,11 @@ class AddressCheck:
         return True
 
     def _check_client_port(self) -> None:
-        """Warn if only the client port has changed. The members reach such a node, so nothing else fails."""
+        """Log a warning if only the client port has changed.
+
+        Replication still works in that case, so the operator would not notice that clients are sent to the
+        old port.
+        """
         node = self._group.settings.node.id
         own = self._group.address_book.own
         logged = self._logged().get(node, own)
@@ -118,7 +129,10 @@ class AddressCheck:
         log.warning("%s", self._group.waits_for_operator)
 
     def record(self) -> None:
-        """Write the address for the next start. A failure is only logged, so a full disk stops no start."""
+        """Store this node's address for the next start.
+
+        A failure is only logged, so that a node can still start on a full disk.
+        """
         if self._previous == self._address:
             return
         try:

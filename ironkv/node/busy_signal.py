@@ -1,9 +1,13 @@
-"""Busy signal: what a node does while its event loop is blocked.
+"""Busy signal: keeps a node in its cluster, and aborts runaway requests, while the event loop is blocked.
 
-`replication.peers.probes.CpuTimer` interrupts the loop's thread about ten times per second of CPU time. The
-node then sends its peers a busy heartbeat. The node also aborts any read that has blocked it for too long, or
-that is taking the last of its free memory. If other requests block the event loop, further requests wait for
-the Raft timer. A leader also aborts a write on a draft that exceeds its limits (`server.dry_runs`).
+A slow request blocks the event loop, so a leader's timers cannot send heartbeats, and the followers would
+elect another leader. But Python runs signal handlers even in the middle of other code. So a timer
+(`replication.peers.probes.CpuTimer`) sends a signal about ten times per second of CPU time, and the handler:
+
+- sends the peers a *busy heartbeat*, which says that this node is still alive;
+- aborts a read that has run for too long, or that is using up the free memory;
+- makes further requests wait until the Raft timer has run;
+- aborts a write that exceeds its limits while the leader tests it before logging it (`server.dry_runs`).
 """
 
 from __future__ import annotations
@@ -23,15 +27,19 @@ from ironkv.state.commands.costs.write_meter import WriteMeter, meter_of
 from ironkv.system import clock
 
 OTHER_WORK_S: Final = 2.0
-"""Seconds after which a leader that is blocked by neither a read nor a write lets itself be replaced."""
+"""Seconds after which a blocked leader stops sending busy heartbeats, so that the followers replace it.
+
+This does not apply to reads, or to work that any other leader would have to do as well, such as a write.
+"""
 GROWTH_BYTES: Final = 256 << 10
-"""Growth of the process between two signals from which a read is blamed when memory runs out."""
+"""Bytes by which the process must grow between two signals before a read is aborted for lack of memory."""
 
 
 class BusySignal:
-    """Handler of the signal.
+    """Handler of the timer signal.
 
-    It may run between any two instructions of other code, and so changes very little.
+    The handler may interrupt any other code in the middle of an update, so it changes as little state as
+    possible.
     """
 
     def __init__(self, server: Server, runner: Runner, exchange: MessageExchange) -> None:
@@ -45,12 +53,13 @@ class BusySignal:
         self._size = process_memory.resident_bytes()
         """Bytes of the process at the last signal."""
         self._has_grown = False
-        """Whether the process has grown by `GROWTH_BYTES` since the signal before that one."""
+        """Whether the process grew by at least `GROWTH_BYTES` between the last two signals."""
 
     def handle(self, frame: FrameType | None, used_s: float) -> None:
-        """Handle a signal that has interrupted `frame`. Raises the exception that aborts a request, if any.
+        """Handle a timer signal that has interrupted the stack frame `frame`.
 
-        `used_s` is the CPU time of this thread since the last signal.
+        `used_s` is the CPU time in seconds that this thread has used since the last signal. To abort the
+        running request, this method raises an exception, which propagates into the interrupted code.
         """
         blocked_s = clock.boot_s() - self._group.cron.now_s
         size = process_memory.resident_bytes()
@@ -62,13 +71,19 @@ class BusySignal:
             self._on_write(meter)
 
     def _on_write(self, meter: WriteMeter) -> None:
-        """Abort a write on a draft that exceeds a limit, or whose script must leave the event loop."""
+        """Abort the write that the leader is running before logging it, if the write exceeds a limit.
+
+        A script that has blocked the event loop for too long is also aborted, and then restarted in a thread.
+        """
         meter.check_running()
         if self._runner.context is not None and self._runner.running is None and self._runner.is_overdue:
             raise TakesLong
 
     def on_blocked(self, frame: FrameType, blocked_s: float, used_s: float) -> None:
-        """Handle an event loop that has been blocked for `blocked_s`, of which `frame` has used `used_s`."""
+        """Send a busy heartbeat or abort the running request, because the event loop is blocked in `frame`.
+
+        The loop has been blocked for `blocked_s` seconds. `used_s` is the CPU time since the last signal.
+        """
         self._blocked(frame)
         timer = self._reads.timer
         script = self._runner.context
@@ -91,10 +106,10 @@ class BusySignal:
             interrupt(frame, TakesLong)  # the script begins again in its thread
 
     def _on_read(self, frame: FrameType, reader: FrameType, used_s: float) -> None:
-        """Count the time of a read outside of a script.
+        """Charge CPU time to a running read outside of a script, and abort the read if it exceeds a limit.
 
-        `reader` is the frame that runs the read. Every such function has the arguments `client` and
-        `command`.
+        `reader` is the stack frame of the function that runs the read. Every such function has arguments
+        named `client` and `command`, from which this method learns whose read it is.
         """
         timer = self._reads.timer
         command = reader.f_locals["command"]

@@ -1,4 +1,9 @@
-"""The features of a node, and the order of their gates and wrappers."""
+"""Features of a node: builds them, and fixes the order in which they see a request.
+
+A feature, such as transactions or ACL, can intercept requests in two ways. A *gate* checks a request before
+it runs, and may reject or delay it. A *wrapper* surrounds the *executor*, which is the function that runs a
+command.
+"""
 
 from __future__ import annotations
 
@@ -104,9 +109,9 @@ GATES: Final = (
     TrackedClient,  # records the keys of reads
     NoTouch,  # hides reads from eviction
 )
-"""Every check between a valid request and its executor, in the order of Redis's `processCommand`.
+"""All checks that a valid request may have to pass before it runs, in the order of Redis's `processCommand`.
 
-Modules place their own gates among these (`ModulePart.gates`).
+A client has only the gates that concern it. Modules insert their own gates (`ModulePart.gates`).
 """
 
 WRAPPERS: Final = (
@@ -120,7 +125,10 @@ WRAPPERS: Final = (
 
 
 class Features:
-    """All features of the core. Each comes after those that it uses. Fields of INFO appear in this order."""
+    """All features of the core.
+
+    Each feature is built after the features that it uses. INFO shows the features' fields in the same order.
+    """
 
     def __init__(self, server: Server, stop: Callable[[], None]) -> None:
         """Build the features. `stop` makes the node stop in good order."""

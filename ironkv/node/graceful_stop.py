@@ -1,9 +1,12 @@
-"""Graceful stop: a stopping node transfers leadership, and then closes each client between two pipelines.
+"""Graceful stop: shuts a node down without failing the requests of its clients.
 
-The shutdown never aborts a single request. If a running script got an error, the requests after it would run
-without the script's changes. Instead, all requests that are not logged yet are rejected together. That
-happens either when the node steps down, after which they continue at the next leader, or in `_cancel_rest`,
-when their clients are gone.
+The node first transfers leadership. It then closes each client's connection at a moment when the client has
+received the replies to all its requests.
+
+The shutdown never aborts one request alone. If a running script got an error, the requests that are pipelined
+behind it would run without the script's changes. Instead, all requests that are not in the log yet are
+rejected together. That happens when the node steps down, after which the requests continue at the next
+leader. Otherwise it happens in `_cancel_rest`, after their clients have been disconnected.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ DRAIN_S: Final = 2.0
 FINISH_S: Final = 5.0
 """Maximum seconds in which the last pipelines of clients arrive and run."""
 FAREWELL_S: Final = 0.5
-"""Maximum seconds for clients to take their last replies and to close their side."""
+"""Maximum seconds for clients to read their last replies and to close their side of the connection."""
 REDIRECT_S: Final = 0.1
 """Seconds in which a node redirects its clients before it closes their connections."""
 RESIGN_EVERY_S: Final = 0.01
@@ -55,11 +58,12 @@ async def hand_over(server: Server, features: Features) -> None:
 
 
 class _Resignation:
-    """Transfers of a stopping node, whenever it leads. They begin with its creation.
+    """Transfers leadership whenever this stopping node is the leader, from the creation of the object on.
 
-    Its client ports are closed, so proxies cannot reach it as a leader. But a transfer may fail, and a
-    follower may be elected while it stops. Each follower is asked only once: nodes that stop together would
-    otherwise pass the leadership back and forth, and none of them would serve the last requests.
+    The client ports are already closed, so proxies could not reach this node as a leader. One transfer is not
+    always enough, because a transfer may fail, and a stopping follower may win an election. Each follower is
+    asked only once. Otherwise nodes that stop together would pass the leadership back and forth, and none of
+    them would serve the last requests.
     """
 
     def __init__(self, group: Group) -> None:
@@ -113,7 +117,10 @@ async def _close_clients(server: Server, features: Features) -> None:
 
 
 def _cancel_rest(server: Server) -> None:
-    """Close the remaining clients, and then discard all that is not logged, including a running script."""
+    """Disconnect the remaining clients, and discard the requests that are not in the log yet.
+
+    A script that is still running is discarded, too.
+    """
     group = server.group
     for client in [*server.clients.by_id.values()]:
         client.close_instead()
@@ -123,7 +130,7 @@ def _cancel_rest(server: Server) -> None:
 
 
 async def wait_until(group: Group, reached: Callable[[], bool], limit_s: float = DRAIN_S) -> None:
-    """Wait until `reached` returns True, but at most for `limit_s`."""
+    """Wait until `reached` returns True, but at most `limit_s` seconds. A timeout raises no error."""
     worked = asyncio.Event()
     group.events.flush.subscribe(worked.set)
     with contextlib.suppress(TimeoutError):

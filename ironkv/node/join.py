@@ -35,12 +35,16 @@ log = logging.getLogger(__name__)
 ANSWER_S: Final = 40.0
 """Timeout of a reply in seconds. It must be longer than a membership change may take."""
 TIMEOUT_S: Final = 10.0
-"""Maximum seconds of retries while the member is down or has no leader, as after a common start."""
+"""Seconds for which the join is retried. When all machines boot together, the member may still be down."""
 AGAIN_S: Final = 0.5
 
 
 def first_configuration(settings: Settings) -> Configuration:
-    """Return the members with which a new data directory begins. Raises FatalError or OSError."""
+    """Return the members with which a new data directory begins.
+
+    These are the nodes in the settings, unless `cluster.join` is set and the directory is new. In that case,
+    this node first joins the cluster, and the members come from the reply. Raises FatalError or OSError.
+    """
     cluster = settings.cluster
     if not cluster.enabled:
         return Configuration()
@@ -147,9 +151,11 @@ def _add(client: Client, settings: Settings, me: MemberSettings) -> list[dict[st
 
 
 def check_duplicate_id(me: str, mine: set[tuple[str, int]], members: list[dict[str, Any]]) -> None:
-    """Raise FatalError if a member with this id is online at an address that is not in `mine`.
+    """Raise FatalError if another running member has this node's id, as after copying a settings file.
 
-    This node would take that member's place, and the other nodes would no longer connect to it.
+    `mine` has the (host, client port) pairs under which this node may be listed, and `members` is the reply
+    to RAFT MEMBERS. Without this check, RAFT ADD would give the running member's id a new address, and the
+    other nodes would no longer connect to that member.
     """
     for each in members:
         host = each["host"]

@@ -1,4 +1,8 @@
-"""Module part: what one module runs in a node. The node knows its modules only through this class."""
+"""Module parts: how an optional module, such as search or shards, runs inside a node.
+
+A module's *part* is the object that holds the module's features in one node. The node builds, starts and
+stops the parts through the base class `ModulePart`, and knows nothing else about the modules.
+"""
 
 from __future__ import annotations
 
@@ -27,15 +31,20 @@ class ModulePart:
     """
 
     gates: ClassVar[Mapping[type[Gate], type[Gate]]] = {}
-    """Each gate of the module, with the one in `node.features.GATES` that it follows.
+    """The module's gates (checks on requests), each mapped to its predecessor in `node.features.GATES`.
 
-    Gates that follow the same one keep the order of the modules, and within a module that of this mapping.
+    If several gates follow the same gate of the core, they run in the order of the modules, and within one
+    module in the order of this mapping.
     """
     wrappers: ClassVar[Mapping[type, type]] = {}
-    """Each feature that wraps executors, with the one in `node.features.WRAPPERS` that it follows."""
+    """The module's wrappers of commands, each mapped to its predecessor in `node.features.WRAPPERS`."""
 
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
-        """Build the part after all `features` of the core. `earlier` has those of the needed modules."""
+        """Build the module's features.
+
+        `features` has the features of the core, and `earlier` has the parts of the modules that this one
+        needs.
+        """
 
     # -- for the HTTP port. Both methods run on the event loop at each request, so they must be quick.
 
@@ -44,19 +53,19 @@ class ModulePart:
         return {}
 
     def console_data(self) -> dict[str, Any]:
-        """Return entries that only the console gets, because they show data, such as prefixes of keys."""
+        """Return entries for the console only. Unlike `stats`, they may reveal data, such as key prefixes."""
         return {}
 
     # -- the life of a real process. The node stops its parts in the reverse order of their start.
 
     def start(self) -> None:
-        """Begin, before the node opens its ports. Raises FatalError to keep the node from starting."""
+        """Start the module, before the node opens its ports. Raise FatalError to abort the start."""
 
     def begin_stop(self) -> None:
-        """Learn that the node is about to hand over leadership, in order to stop."""
+        """Prepare for a graceful stop. The node calls this before it transfers leadership."""
 
     async def finish(self) -> None:
-        """Complete the last work of an orderly stop. No client can write any more."""
+        """Complete the last work of a graceful stop. All clients are disconnected, so no writes arrive."""
 
     async def close(self) -> None:
         """Free threads, processes and connections. This also runs after a fatal error or a failed start."""
@@ -82,7 +91,11 @@ T = TypeVar("T")
 
 
 def merged(order: Sequence[T], places: Sequence[Mapping[T, T]]) -> tuple[T, ...]:
-    """Return an order of the core with the gates or the wrappers of the modules in their places."""
+    """Insert the modules' gates or wrappers into the core's `order`, and return the result.
+
+    `places` has one mapping for each module, such as `ModulePart.gates`. For example, the order (A, B) and
+    the mapping {X: A} give (A, X, B).
+    """
     followers: dict[T, list[T]] = {each: [] for each in order}
     for of_module in places:
         for own, leading in of_module.items():

@@ -1,7 +1,8 @@
 """Node: builds the components of one server process, starts them, and stops them in reverse order.
 
-Start: lock the data directory, open the client port (it answers LOADING), replay the journal, connect to the
-peers. The node takes part in elections only after the replay, so what it reports about its state is true.
+At its start, a node locks the data directory and opens its ports. It answers clients with LOADING while it
+loads the snapshot and replays the journal, which is the Raft log on disk. Only then does the node connect to
+its peers and take part in elections, so it never reports an incomplete state to them.
 """
 
 from __future__ import annotations
@@ -51,7 +52,11 @@ class Node:
         settings: Settings,
         open_http: Callable[[Node, ssl.SSLContext | None], HttpPort | None] = lambda node, context: None,
     ) -> None:
-        """Build the components. Raises FatalError or OSError."""
+        """Open the data directory and build the components. A new node with `--join` also joins its cluster.
+
+        `open_http` is called during `run` to start the HTTP server, with the TLS context for that port or
+        None. Raises FatalError or OSError.
+        """
         self.settings = settings
         self._open_http = open_http
         self._stopping = asyncio.Event()
@@ -79,9 +84,10 @@ class Node:
     def run_for_console(
         self, args: list[bytes], database: int, address: str, done: Callable[[bytes, int], None]
     ) -> Callable[[], None]:
-        """Run a command of the console, and return a function that cancels the command.
+        """Run a command for the web console, and return a function that cancels the command.
 
-        `done` gets the encoded reply and the database that is selected then.
+        `address` is shown as the client's address. `done` is called with the reply in RESP2, and with the
+        number of the database that is selected after the command.
         """
         client = ConsoleClient(self.server, address, database, done)
         client.run(args)

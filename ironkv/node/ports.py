@@ -1,4 +1,4 @@
-"""Ports: opens this node's ports with the cluster's secret and TLS, and reloads certificates."""
+"""Ports: opens a node's client ports and its cluster port, and reloads their TLS certificates."""
 
 from __future__ import annotations
 
@@ -61,7 +61,10 @@ class HttpPort(Protocol):
 
 
 class NodePorts:
-    """Ports of a node. Changed files, SIGHUP and CONFIG SET reload their certificates."""
+    """The listening ports of a node.
+
+    The ports reload their TLS certificates when the files change, on SIGHUP, and after CONFIG SET.
+    """
 
     def __init__(self, server: Server) -> None:
         self._settings = server.settings
@@ -148,9 +151,10 @@ class NodePorts:
         return _checked(tls.server_context, files)
 
     def of_http(self, files: tls.Files) -> ssl.SSLContext | None:
-        """Return the TLS context of the HTTP port, or None. Raises FatalError.
+        """Return the TLS context of the HTTP port, or None if that port has no TLS. Raises FatalError.
 
-        It asks for no client certificate: probes and Prometheus have none, and may use a token instead.
+        The context asks for no client certificate, because health probes and Prometheus have none. A token
+        protects the port instead.
         """
         http = self._settings.http
         if not (http.enabled and http.tls):
@@ -158,7 +162,11 @@ class NodePorts:
         return _checked(tls.server_context, files._replace(clients="no"))
 
     def _of_nodes(self, files: tls.Files) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None]:
-        """Return the contexts for accepting and for dialling. Both sides must always have a certificate."""
+        """Return the TLS contexts for incoming and for outgoing connections between nodes.
+
+        Both sides of such a connection must present a certificate. Without `tls.cluster`, both contexts are
+        None.
+        """
         if not self._settings.tls.cluster:
             return None, None
         accepting = _checked(tls.server_context, files._replace(clients="yes"))
@@ -189,7 +197,11 @@ class NodePorts:
                 yield "host_tls_rejection_is_certain", int(rejection.is_certain)
 
     def _prepare(self, files: tls.Files) -> Callable[[], None]:
-        """Build all contexts, and return a function that uses them for new connections. Raises TlsError."""
+        """Build the TLS contexts of all ports from `files`, and return a function that installs them.
+
+        Nothing changes until that function is called, so a wrong file leaves the old certificates in use.
+        Open connections are not affected. Raises TlsError.
+        """
         try:
             client = self._of_clients(files)
             accepting, dialling = self._of_nodes(files)

@@ -1,11 +1,13 @@
-"""Stall watch: reports a node that is stuck in one entry, and lets SIGTERM terminate that node.
+"""Stall watch: reports a node that is stuck applying one log entry, and lets SIGTERM terminate that node.
 
-The leader's dry runs should keep every such entry out of the log. If one gets through, it blocks the event
-loop of every node, and again after each start. The event loop can then neither log nor handle SIGTERM. But
-Python runs the handler of a signal between two instructions of the blocked code, so a timer signal does both.
+The leader tests expensive writes before it logs them, so no entry should take a minute to apply. If such an
+entry does get into the log, it blocks the event loop of every node, and does so again after each restart. A
+blocked event loop can neither log a message nor handle SIGTERM. But Python runs signal handlers in the middle
+of other code, so the handler of a timer signal does both.
 
-The watch counts those signals, one a second, and not the time on the clock. A process that was paused gets
-only one signal for the whole pause, and so its entry is not blamed.
+The timer fires once a second, and each signal is called a *tick*. The watch counts ticks and CPU time instead
+of elapsed time. A process that was paused, for example with its virtual machine, gets only one tick for the
+whole pause, so the entry is not blamed for it.
 """
 
 from __future__ import annotations
@@ -27,13 +29,16 @@ from ironkv.system import clock
 log = logging.getLogger(__name__)
 
 STALL_S: Final = 60
-"""Seconds in one entry after which a node counts as stalled. Clearing a backlog may take half of that."""
+"""Seconds that applying one entry must take before the node counts as stalled.
+
+Legitimate work on a large backlog may take half of that.
+"""
 TICK_S: Final = 1.0
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
 class StallWatch:
-    """Watch over the entry that a state machine is applying."""
+    """Watches how long the state machine has been applying its current log entry."""
 
     def __init__(self, machine: StateMachine, directory: Path) -> None:
         self._machine = machine
@@ -43,7 +48,10 @@ class StallWatch:
         self._ticks = 0
         """Number of ticks in that entry, without the first."""
         self._first_cpu_s = 0.0
-        """CPU time at the first tick. A long call into C also gets only one signal."""
+        """CPU time in seconds at the first tick in that entry.
+
+        The ticks alone would miss a long call into C code, during which Python runs no signal handler.
+        """
         self._has_reported = False
         self._must_stop = False
         self._handlers_of_loop: dict[int, Any] = {}
@@ -104,9 +112,11 @@ class StallWatch:
 
 
 def _running(items: Sequence[Any], replies: Sequence[object] | None) -> tuple[str, int]:
-    """Return a name for the first item without a reply, and its number in the entry (0 if it is not logged).
+    """Return a description of the command that is stuck, and its position in the log entry.
 
-    The arguments of the item may be secret, and stay out of the log.
+    `items` are the requests that are being applied, and `replies` are the replies so far, so the first item
+    without a reply is the stuck one. Positions start at 1, and 0 means that the work is not part of the
+    entry. The description omits the command's arguments, which may be secret.
     """
     answered = [item for item in items if type(item) is not int]
     if replies is None or len(replies) >= len(answered):

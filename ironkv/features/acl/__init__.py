@@ -1,8 +1,15 @@
 """Access control: users, their permissions, and protected mode.
 
-Every request of a restricted client passes its `Guard`, whether it runs alone, in a transaction or in a
-script. Users are part of the replicated state.
+Users are part of the replicated state. Every request of a client with restricted permissions is checked,
+whether it runs alone, in a transaction or in a script.
 
-Read `authorization`, then `commands`. `acl_file` and `first_users` take users from the settings.
-`stale_logins` and `stale_denials` handle a node whose users are out of date.
+Read the files in this order:
+
+    authorization   logs clients in, and checks their requests
+    commands        serves the ACL commands that only read, such as ACL LIST
+    protected_mode  rejects remote clients while there is no password
+    acl_file        parses the users in a node's settings
+    first_users     replicates those users when a new cluster starts
+    stale_logins    closes connections that a lagging node has accepted with a revoked password
+    stale_denials   keeps a lagging node from rejecting a new password or permission
 """

@@ -21,9 +21,10 @@ from ironkv.system.redaction import without_secrets
 
 
 def read_users(settings: Settings) -> dict[bytes, User]:
-    """Return the users in the settings by name. If there are any, the default user is among them.
+    """Return the users that the settings define, by name.
 
-    Raises ConfigError, whose message holds no password.
+    The result is either empty, or includes the default user. Raises ConfigError, whose message never contains
+    a password.
     """
     users: dict[bytes, User] = {}
     for place, words in _definitions(settings):
@@ -39,7 +40,7 @@ def read_users(settings: Settings) -> dict[bytes, User]:
 
 
 def _definitions(settings: Settings) -> Iterator[tuple[str, list[bytes]]]:
-    """Yield the name and the rules of each user, with their place for messages."""
+    """Yield each user's location for error messages, such as `users.acl:3`, and its name and rules."""
     for number, line in enumerate(settings.server.users.encode().splitlines(), 1):
         place = f"user line {number} (server.users)"
         words = split_words(line.strip())

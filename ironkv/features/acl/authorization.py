@@ -1,8 +1,12 @@
-"""Authorization: checks the requests of clients that are unauthenticated or have a restricted user.
+"""Authorization: logs clients in, and checks their requests against the ACL rules of their users.
 
-Only these clients have a `Guard`. A request is checked when its turn comes, against the users that this node
-has applied by then. A transaction is checked again at EXEC, a blocked command when it wakes, and a script's
-commands when it calls them (`rights_of`). The keys of a search index are checked when the command runs.
+A *guard* is the check that runs before each request of a client. Only a client that has not logged in, or
+whose user is restricted, has a guard, so other clients pay nothing for ACLs. The guard uses the users that
+this node has applied when the request is about to run.
+
+Permissions can change after that check. So a transaction is checked again at EXEC, a blocked command when it
+wakes up, and a script's commands when the script calls them (`rights_of`). Access to the keys of a search
+index is checked when the command runs.
 """
 
 from __future__ import annotations
@@ -65,7 +69,7 @@ class PermissionDenied(CommandError):
 
 
 class Guard(Gate):
-    """Gate of a restricted user. Without permissions, the client has not authenticated."""
+    """Checks each request of one client against `permissions`, which are None before a login."""
 
     __slots__ = ("permissions",)
 
@@ -95,9 +99,10 @@ class Guard(Gate):
 def refusal_from_node(
     permissions: Permissions, command: Command, args: Args
 ) -> tuple[CommandError, Denial | None] | None:
-    """Return `Permissions.refusal` for a request that another node has checked and passed on.
+    """Check a request that another node has forwarded. Return the error and its details, or None.
 
-    For a CONFIG SET, that node sends what the command logs. So the right to CONFIG SET is enough for that.
+    A follower forwards some CONFIG SET commands in a rewritten form: CONFIG SET requirepass, for example,
+    arrives as ACL SETUSER. For such a request, the permission to run CONFIG SET is enough.
     """
     refusal = permissions.refusal(command, args)
     if refusal is not None and is_logged_item(args):
@@ -110,11 +115,14 @@ class _GavePassword(State):
 
 
 class _FailureLogged(State):
-    """State of a client whose login has failed, and is retried once the users are known to be current."""
+    """Marks a client whose failed login is already in ACL LOG, and will be checked again with current users.
+
+    The mark keeps the second check from logging the same failure twice.
+    """
 
 
 class Authorizer(Feature, Observer):
-    """Sets the user of each client, and its guard."""
+    """Logs clients in, and keeps each client's guard up to date when users change."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
@@ -130,7 +138,7 @@ class Authorizer(Feature, Observer):
         self.login_failed: Event[[Client, bytes]] = Event()
         """A client has given a wrong password for the user of this name."""
         self.user_replaced: Event[[Client]] = Event()
-        """The user of a forwarded client did not exist, and one of that name has been created."""
+        """The user of a forwarded client had been deleted, and a new user of that name now exists."""
         self.denied: Event[[Client, Command]] = Event()
         """An ACL rule has denied a request: when it arrived, at EXEC, or while it was blocked."""
         server.clients.connected.subscribe(self._reset_user)
@@ -155,11 +163,13 @@ class Authorizer(Feature, Observer):
 
     @reports("host")
     def _password_marks(self) -> Fields:
-        """Yield marks of the passwords in the settings while these apply, so that nodes can be compared.
+        """Yield INFO fields with fingerprints of the passwords in the settings, for comparing nodes.
 
-        People choose passwords, and a plain fingerprint would let any user with INFO test guesses offline. So
-        the cluster secret, which no client knows, goes into it. Without one, the mark only says that there is
-        a password.
+        There are no such fields while the node is loading, or once the cluster has overridden these settings.
+
+        A plain hash would let any user with INFO guess a weak password offline. So the fingerprint is an HMAC
+        with the cluster secret, which no client knows. Without a secret, the value is just `set`. An empty
+        setting gives `none`.
         """
         if self.group.loading or self.accounts.is_setting_overridden:
             return
@@ -181,10 +191,11 @@ class Authorizer(Feature, Observer):
         self._become(client, DEFAULT_NAME, self.accounts.open)
 
     def holds_login(self, client: Client, name: bytes, password: bytes) -> bool:
-        """Return whether a login must wait, because the users that reject it may be out of date.
+        """Return whether a failed login must wait until this node knows that its users are current.
 
-        The failure is logged at once. A correct password does not wait, so a client could otherwise guess
-        without a trace: it would close each connection on which the reply is late.
+        The failure is logged before the wait. A correct password gets its reply immediately, so an attacker
+        could otherwise guess passwords without a trace, by closing each connection on which the reply is
+        late.
         """
         if self.accounts.accepts(name, password) or not self.stale_denials.holds(client):
             return False
@@ -234,9 +245,10 @@ class Authorizer(Feature, Observer):
             client.enter(Guard(permissions))
 
     def table_changed(self, table: Table[Any]) -> None:
-        """Apply changed users to the clients that they may concern, after a log entry or a snapshot.
+        """Update or disconnect the affected clients after a log entry or a snapshot has changed the users.
 
-        These include all clients that get messages, because they may have asked for these as another user.
+        Besides the clients of the changed users, this checks all clients that receive pushed messages, such
+        as subscribers. They may have subscribed while they were logged in as another user.
         """
         changed = self.stale_logins.on_change()
         self._check_clients(
@@ -266,10 +278,10 @@ class Authorizer(Feature, Observer):
                 self.refresh_guard(client)
 
     def _on_serving_changed(self) -> None:
-        """Check all clients once the state is recovered.
+        """Check the logins of all clients again when the node has finished loading.
 
-        Only now is it known whether the default user needs a password, and whether that is the configured
-        one.
+        Only now does the node know whether the default user needs a password, and whether the password in the
+        settings still applies.
         """
         was_loading = self._is_loading
         self._is_loading = self.group.loading
@@ -280,7 +292,10 @@ class Authorizer(Feature, Observer):
             self._check_all_clients()
 
     def _disconnect(self, client: Client) -> None:
-        """Close a connection after the reply that it is owed: the client may have deleted its own user."""
+        """Log a client out and close its connection, but first send the replies that are still due.
+
+        The client may be waiting for the reply to the ACL DELUSER with which it has deleted its own user.
+        """
         log.info(
             "closing client %s: user %s was deleted, or no longer has access to a subscribed channel",
             client.address,
@@ -294,7 +309,11 @@ class Authorizer(Feature, Observer):
             client.kill()
 
     def _refuse(self, error: ReplyError, client: Client, command: Command, args: Args) -> bool:
-        """Give a request the error of a gate, unless that is a denial which must be confirmed first."""
+        """Reply to a rejected request with its error. Return False if the request must wait instead.
+
+        The request waits, and is checked again, if this node's users may be out of date, and later requests
+        depend on it (`stale_denials`).
+        """
         if type(error) is PermissionDenied and depends_on_reason(command):
             if self.stale_denials.holds(client):
                 return False
@@ -305,7 +324,10 @@ class Authorizer(Feature, Observer):
     # -- requests that have passed the guard before
 
     def refusal(self, client: Client, command: Command, args: Args) -> CommandError | None:
-        """Return why a command that has waited is no longer allowed, or None. A denial is logged."""
+        """Check a command again that has waited, such as BLPOP. Return the error, or None if allowed.
+
+        A denial is added to ACL LOG.
+        """
         guard = client.state(Guard)
         verdict = command if guard is None else guard.admit(client, command, args)
         if isinstance(verdict, Command):
@@ -321,11 +343,13 @@ class Authorizer(Feature, Observer):
         return error
 
     def check_index_access(self, client: Client, command: Command, db: Database, args: Args) -> None:
-        """Raise CommandError unless a client may use the index of a command that is about to run on `db`.
+        """Raise CommandError unless the client may access the keys of the search index that a command uses.
 
-        The guard cannot decide this. Between its check and the command, the name of the index may get another
-        meaning: a user who may only read some keys could send FT.CREATE for them and FT.DROPINDEX DD in one
-        pipeline, and the guard would find no index to protect. A denial is logged. Any thread may call this.
+        The guard cannot check this, because the index may not exist yet when the guard runs. For example, a
+        user who may only read some keys could send FT.CREATE for them and FT.DROPINDEX DD in one pipeline.
+        The guard would find no index to protect, and the keys would be deleted.
+
+        A denial is added to ACL LOG. Any thread may call this method.
         """
         permissions = self.rights_of(client)
         if permissions is None:
@@ -359,7 +383,10 @@ class Authorizer(Feature, Observer):
 
 
 def _is_unrestricted(client: Client, user: User | None) -> bool:
-    """Return whether a client needs no guard. The console has a token, and an own connection a gate."""
+    """Return whether a client needs no guard, because its user may do everything or it is an internal client.
+
+    The web console is protected by its token instead, and an `OwnConnection` has a check of its own.
+    """
     return isinstance(client, ConsoleClient | OwnConnection) or (user is not None and user.unrestricted)
 
 

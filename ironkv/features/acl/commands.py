@@ -1,4 +1,4 @@
-"""ACL commands that show users and denied requests. `state.commands.acl.acl` has those that change users."""
+"""ACL commands that show users and denied requests. `state.commands.acl.acl` has ACL SETUSER."""
 
 from __future__ import annotations
 

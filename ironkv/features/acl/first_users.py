@@ -1,9 +1,12 @@
-"""First users: the leader logs the users of its ACL file if the cluster has no users yet.
+"""First users: when a cluster has no users yet, its leader replicates the users from its own settings.
 
-Until that entry is applied, each node with a file checks its clients against the file (`Accounts.defined`).
-So no client is ever served with weaker rules. From then on the log decides, and a file that differs is only
-reported. A table that has had users is never empty again, because ACL DELUSER leaves the default user in it.
-So a deleted user cannot come back from a file. See docs/decisions/0016-users.md.
+"The file" here means either an ACL file or the `user` lines in the settings. Until the leader's log entry is
+applied, each node checks its clients against its own file (`Accounts.defined`), so the file's restrictions
+hold from the first request on. Afterwards only the replicated users count, and a file that differs is merely
+reported.
+
+The table of users never becomes empty again, because ACL DELUSER leaves the default user in it. So a deleted
+user cannot come back from a file. See docs/decisions/0016-users.md.
 """
 
 from __future__ import annotations
@@ -48,10 +51,10 @@ NOT_LOADED: Final = (
 
 
 class AwaitingUsers(Gate):
-    """Gate of all clients while this node leads, and has yet to log the users of its file.
+    """Makes the writes of all clients wait until this leader has replicated the users of its file.
 
-    A change of one user must not get into the log first. The cluster would then have users, those of the file
-    would be dropped, and the default user would lose its restrictions.
+    Otherwise an ACL SETUSER could reach the log first. The cluster would then already have users, so the
+    users of the file would never be stored, and the default user would lose its restrictions.
     """
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
@@ -62,7 +65,7 @@ class AwaitingUsers(Gate):
 
 
 class FirstUsers(Feature, Observer):
-    """Users in this node's settings: logs them, compares them with the cluster's, and serves ACL SAVE."""
+    """Replicates the users in this node's settings, reports later differences, and serves ACL SAVE."""
 
     def __init__(self, server: Server, accounts: Accounts) -> None:
         super().__init__(server)
@@ -82,7 +85,7 @@ class FirstUsers(Feature, Observer):
     # -- logging the users
 
     def _decides(self) -> bool:
-        """Return whether this node logs changes of users. Further shards take those of the first one."""
+        """Return whether this node may change users: it must lead the cluster, or the first shard."""
         sharding = self.keyspace.slot_ownership
         return self.group.leading and (sharding is None or sharding.is_first)
 

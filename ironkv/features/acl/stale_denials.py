@@ -1,11 +1,12 @@
-"""Stale denials: keeps a node that lags from denying what the cluster has allowed.
+"""Stale denials: keeps a lagging node from rejecting a password or a permission that the cluster has granted.
 
-A client sends `AUTH app secret` and `SET k v` in one pipeline to a node that has not applied the new user
-yet. WRONGPASS is an error of Redis, so the connection would stay open (`refusals`), and the SET would
-run as the default user. A SELECT that a stale rule denies would likewise leave the SET in the wrong database.
+Suppose that a client pipelines `AUTH app secret` and `SET k v` to a node that has not applied the new user
+yet. As in Redis, the connection stays open after WRONGPASS, so the SET would run as the default user.
+Likewise, if an outdated rule denied a SELECT, the SET would go to the wrong database.
 
-So such a denial waits for a ReadIndex round, and the request is then checked again. A node that knows of no
-leader cannot have a round. It answers at once with an error of its own, behind which no request runs.
+So before such a denial, the node catches up with the leader (a ReadIndex round), and checks the request
+again. A node that knows no leader cannot catch up. It immediately replies with CLUSTERDOWN or LOADING, and
+after these errors the rest of the pipeline does not run.
 """
 
 from __future__ import annotations
@@ -32,9 +33,9 @@ class StaleDenials:
         self._freshness_checks = server.freshness_checks
 
     def holds(self, client: Client) -> bool:
-        """Return whether a request that would be denied must wait, and run again.
+        """Return whether a denied request must wait until this node has caught up, and then be checked again.
 
-        Call this from an `Executor`.
+        This also begins the wait, so call it only from an `Executor`, which must then return False.
         """
         if self._are_users_current(client) or self._group.loading or self._group.leader_to_ask() is None:
             return False
@@ -43,7 +44,7 @@ class StaleDenials:
         return True
 
     def error_for(self, client: Client, denial: ReplyError) -> ReplyError:
-        """Return `denial` if it is certain, and otherwise an error that Redis does not give."""
+        """Return `denial` if this node's users are known to be current, else LOADING or CLUSTERDOWN."""
         if self._are_users_current(client):
             return denial
         if client.in_exec:  # the error is only an element of the reply, so it has no consequence by itself

@@ -1,21 +1,18 @@
-"""Stale logins: closes the connections that a node may have accepted while its users were out of date.
+"""Stale logins: closes the connections that a lagging node may have accepted with a revoked password.
 
-As in Redis, a connection outlives a change of its user's password. That is only safe if the login came first.
-But a node that lags accepts a password whose revocation the cluster has already acknowledged, and the
-connection would keep the rights of its user for good. So a login is provisional until the node has applied
-all that was acknowledged before the login (`reads.freshness_checks`). Until then, the login is checked
-again at each change of users. Only a leader with a lease knows at once that its users are current.
+As in Redis, a connection stays logged in when its user's password changes. That is only safe if the login
+came before the change. But a lagging node accepts a password that the cluster has already revoked, and that
+connection would keep its rights forever. Four rules prevent this:
 
-A node forwards no request of a provisional login. But an older login may belong to a user that was deleted
-and created again, and a forwarded request names only the user. So the leader believes that name only from a
-node that has applied the user's last revocation (`believes`).
-
-A node that gets the current users all together, from a snapshot or from the first shard, never sees that a
-user was deleted and created again. Such a node closes all connections of each user that has lost a password.
-
-New rules apply to every further request, but do not stop a MONITOR or CLIENT TRACKING, which the client may
-have begun under rules that were already out of date. So a change of users also closes each connection that
-watches others without the right to do so.
+- A login is *provisional* until the node has applied everything that was acknowledged before the login. Until
+  then, the password is checked again at each change of users, and the node forwards none of the client's
+  requests. Only a leader with a lease knows immediately that its users are current.
+- A forwarded request names only its user. That user may have been deleted and created again since the login.
+  So the leader trusts the name only if the sender has applied that user's last revocation (`believes`).
+- A node that gets all users at once, from a snapshot or from the first shard, cannot see that a user was
+  deleted and created again. It therefore closes all connections of each user that has lost a password.
+- MONITOR and CLIENT TRACKING keep sending data without further requests, and may have been started under
+  outdated rules. So each change of users closes the connections that lack the permission for them.
 """
 
 from __future__ import annotations
@@ -45,14 +42,14 @@ _WATCHING: Final[dict[type[State], Args]] = {
     Monitoring: [b"MONITOR"],
     TrackedClient: [b"CLIENT", b"TRACKING", b"ON"],
 }
-"""States in which a client learns what others do, each with the request that begins it.
+"""Client states in which a client receives data about other clients, each with the command that starts it.
 
-`Authorizer.table_changed` must select the clients in these states, whichever user has changed.
+`Authorizer.table_changed` must check every client in one of these states, whichever user has changed.
 """
 
 
 class ProvisionalLogin(State):
-    """State of a client that has logged in while this node could not know that its users were current."""
+    """Marks a client that logged in while this node could not be sure that its users were up to date."""
 
     __slots__ = ("confirmation", "password_hash")
 
@@ -64,13 +61,13 @@ class ProvisionalLogin(State):
 
 
 def provisional_login(client: Client, freshness_checks: FreshnessChecks) -> ProvisionalLogin | None:
-    """Return a client's login if this node may still learn that it was made with a revoked password."""
+    """Return the client's `ProvisionalLogin` if the login is still provisional, and otherwise None."""
     login = client.state(ProvisionalLogin)
     return None if login is None or freshness_checks.has(login.confirmation) else login
 
 
 class StaleLogins(Observer):
-    """Users of this node before and after their newest change."""
+    """Compares the users before and after each change, and closes the connections that it has revoked."""
 
     def __init__(self, server: Server, accounts: Accounts) -> None:
         self._clients = server.clients
@@ -82,15 +79,21 @@ class StaleLogins(Observer):
         self._before: dict[bytes, User] = {}
         self._after: dict[bytes, User] = {}
         self._valid_from: dict[bytes, int] = {}
-        """For each user, the index of an entry from which on every login that was accepted is still valid."""
+        """For each user, the log index of its creation or last revocation, such as the removal of a password.
+
+        If that index is unknown, as after loading a snapshot, this is a later one.
+        """
         self._group.keyspace.observers.add(self)
 
     def add_doubt(self, is_late: Callable[[], bool]) -> None:
-        """Register a function that tells, at each change of users, whether this node may have missed some."""
+        """Register a function that returns True if this node may have skipped earlier changes of users.
+
+        The function is called at each change of users.
+        """
         self._doubts.append(is_late)
 
     def on_login(self, client: Client, password: bytes | None) -> None:
-        """Handle a client that has got a user, with or without a password."""
+        """Mark a client's new login as provisional, unless this node knows that its users are current."""
         confirmation = self._freshness_checks.request()
         if self._freshness_checks.has(confirmation):
             client.leave(ProvisionalLogin)
@@ -98,9 +101,11 @@ class StaleLogins(Observer):
             client.enter(ProvisionalLogin(confirmation, None if password is None else hashed(password)))
 
     def believes(self, peer: str, name: bytes) -> bool:
-        """Return whether this leader may run requests as the user that a node has named for its client.
+        """Return whether this leader may run a request that `peer` has forwarded for the user `name`.
 
-        If not, the node should ask again soon. It has closed the connection by then if the login was stale.
+        The result is False while the peer or this leader may not have applied the user's last revocation. The
+        peer should then retry soon. If the login was revoked, the peer will have closed the client's
+        connection by then.
         """
         driver = self._group.driver
         if driver.applied_term != driver.core.term:  # an entry of a former leader may revoke the login
@@ -125,7 +130,7 @@ class StaleLogins(Observer):
         return changed | deleted
 
     def close_stale(self, clients: Iterable[Client]) -> None:
-        """Close those of these clients that may owe their rights to the users before the last change."""
+        """Close those of `clients` whose login or MONITOR may have been allowed only by outdated users."""
         if not self._group.loading:
             self._close(clients, has_skipped=any(is_late() for is_late in self._doubts))
 
@@ -137,9 +142,11 @@ class StaleLogins(Observer):
             self._close([*self._clients.by_id.values()], has_skipped=True)
 
     def _close(self, clients: Iterable[Client], *, has_skipped: bool) -> None:
-        """Close the connections that may owe their rights to old users.
+        """Close those of `clients` that were accepted with a password or a permission that is now revoked.
 
-        `has_skipped` says that there may have been further changes between `_before` and `_after`.
+        `has_skipped` says that this node may have missed changes between `_before` and `_after`. Even
+        confirmed logins are then closed if their user has lost a password, was disabled, or is no longer
+        unrestricted.
         """
         for client in clients:
             if not client.authenticated or isinstance(client, ConsoleClient):
@@ -175,7 +182,7 @@ def _accepts(user: User, login: ProvisionalLogin) -> bool:
 
 
 def _accepts_less(before: User, after: User) -> bool:
-    """Return whether a login that a user has accepted before a change may fail after it."""
+    """Return whether a change revokes a login: the user is disabled, or a valid password stops working."""
     if before.enabled and not after.enabled:
         return True
     return not after.nopass and (before.nopass or not set(before.passwords).issubset(after.passwords))

@@ -1,7 +1,9 @@
-"""HTTP port: metrics for Prometheus, health probes and the console.
+"""HTTP port: serves metrics for Prometheus, health probes and the web console.
 
-The server runs in its own thread with its own event loop, so that a long page cannot stall the node. It asks
-the node's loop for plain data.
+The HTTP server runs in its own thread with its own event loop, so that rendering a large response cannot
+delay the node's clients. To get data from the node, the HTTP thread schedules a function on the node's event
+loop, which returns plain dicts and lists.
 
-Read `server`, then `node_api` with `node_adapter`, then `metrics`, `health`, `findings` and `console`.
+Read `server` first. Then read `node_api`, the interface to the node, and `node_adapter`, which implements it.
+`metrics`, `health`, `findings` and `console` produce the responses.
 """

@@ -28,10 +28,12 @@ NEEDS_TOKEN: Final = (
 
 
 def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
-    """Return a middleware that checks the token, if one is set.
+    """Return a middleware that decides who may use the HTTP port.
 
-    Without a token, remote callers see metrics and status only. Local callers do so too, once Redis clients
-    need a password or lack a permission. So HTTP never shows data that the Redis port would refuse.
+    The probes and the console's static files are always open. If `http.token` is set, every other request
+    needs that token. Without a token, metrics and status are open to anybody. The console's data is then
+    served only if the port listens on a loopback address, and only while Redis clients may do everything
+    without a password. So HTTP never shows keys that the Redis port would refuse.
     """
     headers = [b"Bearer " + token.encode() for token in settings.tokens]
     exposed = not is_loopback(settings.bind)
@@ -73,7 +75,10 @@ def _reject_unless_open(source: NodeApi) -> None:
 
 
 def _reject_unauthenticated(request: web.Request, exposed: bool) -> None:
-    """Reject a request for data from another machine, or from another site's page in a local browser."""
+    """Raise an HTTP error if a request without a token may come from another machine or web site.
+
+    `exposed` says whether the HTTP port listens on an address other than loopback.
+    """
     if exposed:
         raise web.HTTPForbidden(
             text="the console shows data only if http.token is set or http.bind is a loopback address\n"

@@ -1,4 +1,7 @@
-"""Command line of the console: which commands need a token, and replies as redis-cli prints them."""
+"""The console's shell: parses a typed line, checks whether the command is allowed, and formats the reply.
+
+Replies look as in redis-cli. Without `http.token`, the shell runs only commands that change nothing.
+"""
 
 from __future__ import annotations
 
@@ -18,15 +21,15 @@ LINE_MAX: Final = 32 << 10
 """Maximum bytes of a line."""
 
 HARMLESS: Final = OwnTrait("harmless")
-"""Whether it has no keys and changes nothing, so that it needs no token."""
+"""Marks a command that has no keys and changes nothing, such as INFO. The console runs it without a token."""
 TEXT_REPLY: Final = OwnTrait("text_reply")
-"""Whether its reply is a text for people, which redis-cli prints without quotes."""
+"""Marks a command whose reply is text for people, such as INFO, which redis-cli prints without quotes."""
 NEEDS_CONNECTION: Final = OwnTrait("needs_connection")
-"""Whether it is useless without a connection that lasts."""
+"""Marks a command that needs a persistent connection, such as AUTH. The console refuses such a command."""
 
 
 class Unsuitable(Exception):
-    """A line that is not run. The message is for the user."""
+    """The console refuses to run a line. The message is shown to the user in place of a reply."""
 
 
 def parse(line: str, *, may_write: bool) -> Args:

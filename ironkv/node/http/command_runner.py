@@ -1,7 +1,9 @@
-"""Runner of the console's commands: the shell, the key browser and the editor all use it.
+"""Runs Redis commands for the web console: for its shell, its key browser and its editor.
 
-A command runs on this node as that of a client, so a read is linearizable. What only the leader can do is
-sent to the leader's HTTP port. A follower would forward it with the permissions of the default user.
+A command runs on this node like the command of any client, so a read is linearizable. If the node answers
+that only the leader can run the command, the runner sends the command to the leader's HTTP port. It does not
+use the follower's ordinary forwarding, because the leader would then apply the permissions of the default
+user, whereas the console's token allows every command.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ class Call(Struct):
 
 
 class CommandRunner:
-    """Runner of commands without restrictions. Its callers check whether the console may write."""
+    """Runs commands without checking ACL rules. Callers must check `may_write` before they run a write."""
 
     def __init__(self, source: NodeApi, ask: AskNode, peers: PeerClient, *, may_write: bool) -> None:
         self._source = source

@@ -1,7 +1,8 @@
-"""Console: a page and the data that it fetches. Nothing can be changed without a token.
+"""Web console: serves the page and the data that the page fetches. Any change needs the token `http.token`.
 
-A browser asks one node. That node asks the others with its own token, at the HTTP ports from the cluster's
-settings. So the page needs no other origin, and shows the cluster as this node sees it.
+The browser talks to only one node. That node fetches the data of the other nodes from their HTTP ports, with
+its own token. So the browser makes no cross-origin requests, and the page shows the cluster as this node sees
+it.
 """
 
 from __future__ import annotations
@@ -112,7 +113,10 @@ class Console:
         return json_response(await self._own_data())
 
     async def _own_data(self) -> dict[str, Any]:
-        """Return this node's data, with the bytes of its disk. The node's loop must not wait for a disk."""
+        """Return this node's data for the page, plus the total, used and free bytes of its disk.
+
+        The disk is queried in a separate thread, because a slow disk must not block the node's event loop.
+        """
         data = await self._ask(self._source.console_data)
         disk = None
         with contextlib.suppress(OSError):
@@ -172,7 +176,7 @@ class Console:
     async def _change(self, request: web.Request) -> web.Response:
         """Change the members or the leader of the cluster.
 
-        This needs a token, because any page could make a browser send this request.
+        This always needs a token. Otherwise any web site could make the operator's browser send the request.
         """
         if not self._token:
             raise web.HTTPForbidden(text="changes from the console need the setting http.token\n")

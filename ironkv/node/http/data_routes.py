@@ -1,7 +1,7 @@
-"""Routes of the console that run commands: the shell, reading and editing keys, and those of modules.
+"""HTTP routes of the console that run Redis commands, as for its shell, key browser and editor.
 
-All of them take POST with JSON. So the names of keys stay out of URLs and logs, and no page of another site
-can make a browser send such a request.
+All routes that run commands take a POST request with a JSON body. That keeps key names out of URLs and logs.
+It also prevents cross-site request forgery, because a browser does not let another site send JSON here.
 """
 
 from __future__ import annotations
@@ -39,9 +39,12 @@ class DataRoute(NamedTuple):
 
     path: str
     body: type
-    """Struct for the body of a request. Its attribute `db` is the database in which the commands run."""
+    """The msgspec Struct of the JSON body. Its field `db` selects the database for the commands."""
     work: Callable[[key_browser.RunCommand, Any], Awaitable[object]]
-    """Runs the commands for a body, and returns the response. It may raise ErrorReply."""
+    """The handler. It gets a function that runs a command, and the decoded body.
+
+    It returns the data for the JSON response, or raises ErrorReply.
+    """
 
 
 class DataRoutes:

@@ -1,6 +1,8 @@
-"""Findings for the console, /health and the alerts: those of `ironkv doctor`, for the whole cluster.
+"""Runs the health checks of `ironkv doctor` inside a node, for the console, /health and the alerts.
 
-The node's loop only gathers the facts (`features.health.exchange`). The HTTP thread decodes and judges them.
+A *finding* is the result of one check, such as a warning about disk space. A *verdict* is the list of
+findings for the whole cluster. The node's event loop only collects INFO and the settings from all nodes
+(`features.health.exchange`). The HTTP thread then runs the checks, so they do not delay clients.
 """
 
 from __future__ import annotations
@@ -26,11 +28,11 @@ if TYPE_CHECKING:
     from ironkv.node.http.node_api import AskNode, NodeApi
 
 FRESH_S: Final = 1.0
-"""Seconds for which a verdict is reused. So HTTP clients cannot make a node ask the others more often."""
+"""Seconds for which a verdict is cached, so that frequent HTTP requests do not flood the other nodes."""
 
 
 class HealthVerdict(NamedTuple):
-    """Result of one judgment of the cluster, in the forms that the HTTP port serves."""
+    """Result of one run of the health checks on the whole cluster."""
 
     findings: list[Finding]
     """Findings above the level FINE, the worst first."""
@@ -44,7 +46,11 @@ class HealthVerdict(NamedTuple):
         }
 
     def for_metrics(self) -> dict[str, Any]:
-        """Return the findings without their texts, whose changing figures would restart an alert's timer."""
+        """Return the number of findings for each combination of level, subject, shard and node.
+
+        The texts are left out, because their figures change. In a label, that would restart the timer of a
+        Prometheus alert at each scrape.
+        """
         counts = Counter((each.level.label, each.subject, each.shard, each.node) for each in self.findings)
         return {
             "health": worst(self.findings).rank,
@@ -56,9 +62,10 @@ class HealthVerdict(NamedTuple):
         }
 
     def errors(self) -> dict[str, str]:
-        """Return the first sentence of each error, by heading.
+        """Return the first sentence of each error, grouped by shard and subject.
 
-        This may be read without a token, and the advice behind that sentence names commands and directories.
+        The remedy after the first sentence is left out, because it names commands and directories, and
+        /health may be readable without a token.
         """
         sentences: dict[str, list[str]] = {}
         for each in self.findings:

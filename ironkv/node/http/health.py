@@ -1,8 +1,11 @@
-"""Probes of one node, derived from the node's stats.
+"""Health probes of one node, as Kubernetes and load balancers use them.
 
-Live: the process works. If not, restart it. A full disk or a missing majority does not count, because a
-restart repairs neither. Ready: the node can serve clients. Leading: the node is ready and is the leader.
-Whether the cluster needs an operator is another question, which `node.http.findings` answers.
+- `/livez`: the process works, and should be restarted if it does not. A full disk or a lost majority does not
+  fail this probe, because a restart would repair neither.
+- `/readyz`: the node can serve clients.
+- `/leader`: the node is ready, and is the leader.
+
+Whether the cluster as a whole needs an operator is a different question, which `node.http.findings` answers.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from typing import Any, Final
 from ironkv.system.progress import progress
 
 SILENT_S: Final = 30.0
-"""Seconds without a turn after which the node's loop counts as stuck."""
+"""Seconds for which the node's event loop must be blocked before the liveness probe fails."""
 
 _NO_LEADER: Final = "no leader is known: an election is under way or too few nodes are up"
 _RECOVERING: Final = "recovering: the node started with an empty data directory, and has not caught up yet"
@@ -23,7 +26,7 @@ Checks = dict[str, str]
 
 
 def liveness(silent_s: float) -> Checks:
-    """Check that the node's loop runs. `silent_s` is the time since its last turn, in seconds."""
+    """Check that the node's event loop runs. `silent_s` is the seconds since it last ran its timer."""
     stuck = f"the node's event loop has not responded for {silent_s:.0f} s" if silent_s > SILENT_S else ""
     return {"loop": stuck}
 
@@ -44,7 +47,7 @@ def readiness(stats: Mapping[str, Any]) -> Checks:
 
 
 def _leader(stats: Mapping[str, Any]) -> str:
-    """Check that a leader is known. The only voter needs none for reads."""
+    """Return why the node has no leader, or "" if it has one. A cluster's only voter needs none for reads."""
     if stats["raft"]["leader"] or stats["raft"]["reads_alone"]:
         return ""
     if stats["snapshot"]["journal_waits"]:

@@ -1,8 +1,8 @@
-"""History of all nodes for the charts of the console: one sample every 30 s, for a day.
+"""History for the console's charts: one sample of each node every 30 s, kept for a day.
 
-Each node takes samples of itself and fetches those of the others. So the line of a dead node stays visible,
-and a node that was down learns what it missed. A file in the data directory keeps the samples across
-restarts.
+Each node takes samples of itself, and fetches the samples of the other nodes. So the charts still show the
+past of a dead node, and a node that was down fills its gaps from the others. A file in the data directory
+keeps the samples across restarts.
 """
 
 from __future__ import annotations
@@ -24,8 +24,19 @@ HIT_RATE: Final = 6
 """Column of the hit rate in a row."""
 
 Row = list[Any]
-"""Unix time; commands/s; median and 99th percentile of commits in µs; bytes of memory; bytes on disk; hit
-rate in percent or None; evictions/s; errors/s; leader or None."""
+"""One sample of one node. Its columns are:
+
+    0  Unix time in seconds
+    1  commands per second
+    2  median commit latency in µs
+    3  99th percentile of the commit latency in µs
+    4  bytes of memory
+    5  bytes on disk
+    6  hit rate in percent, or None without lookups
+    7  evictions per second
+    8  errors per second
+    9  id of the leader, or None
+"""
 
 
 class History:
@@ -62,7 +73,7 @@ class History:
         ]  # fmt: skip
 
     def add(self, node: str, rows: Iterable[Row]) -> str:
-        """Add samples of a node, and return what `write` must add to the file."""
+        """Store those samples of a node that are new, and return their lines for the file (see `write`)."""
         kept = self._rows.setdefault(node, deque(maxlen=KEPT))
         new = [row for row in rows if not kept or row[0] > kept[-1][0]]
         kept += new
@@ -73,9 +84,9 @@ class History:
         return "".join(_line(node, row) for node, rows in self._rows.items() for row in rows)
 
     def write(self, text: str, *, anew: bool) -> None:
-        """Add text to the file, or replace the file. Any thread may call this.
+        """Append `text` to the file, or with `anew` replace the file by it. Any thread may call this.
 
-        The file is not flushed, and errors are ignored: only charts would lose a part.
+        There is no fsync, and errors are ignored, because a loss only leaves a gap in the charts.
         """
         new = self._path.with_suffix(".new")
         with contextlib.suppress(OSError):
@@ -94,9 +105,10 @@ class History:
         return [row for row in self._rows.get(self._me, ()) if row[0] > after_s]
 
     def lines(self, now_s: float, span_s: int) -> dict[str, Any]:
-        """Return the samples of the last `span_s` seconds by node, with at most POINTS_MAX for each.
+        """Return the samples of the last `span_s` seconds as {"step": seconds, "nodes": {id: rows}}.
 
-        A point that stands for several samples has their highest values, and the lowest hit rate.
+        To keep a node's line within `POINTS_MAX` points, consecutive samples are merged. A merged point has
+        the highest value of each column, but the lowest hit rate, so that a bad moment stays visible.
         """
         size = -(-span_s // (INTERVAL_S * POINTS_MAX))
         recent = {node: [row for row in rows if row[0] > now_s - span_s] for node, rows in self._rows.items()}

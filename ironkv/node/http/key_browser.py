@@ -1,7 +1,7 @@
-"""Key browser of the console: keys and values in pages, read with ordinary commands.
+"""The console's key browser: lists keys and shows their values page by page, using ordinary Redis commands.
 
-Each page costs a bounded number of commands, and each reply has at most a megabyte. A page of large elements
-therefore has fewer of them, and only the beginning of a larger element is shown.
+One page needs a bounded number of commands, and the node cuts off each reply after a megabyte. So a page has
+fewer elements if they are large, and shows only the beginning of an element that exceeds that limit.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ NAME_MAX: Final = 64 << 10
 """Maximum bytes of a key's name. Longer ones are counted, but not listed."""
 PAGE_ROWS: Final = 100
 PAGE_BYTES: Final = 256 << 10
-"""Bytes on a page of a string, and the aim for a page of elements."""
+"""Bytes of a string on one page. A page of a collection aims at the same size."""
 ROWS_MAX: Final = 1_000
 """Maximum rows of a page. A scan ignores COUNT if the collection has a compact encoding."""
 SCANS_MAX: Final = 50
 """Maximum number of scans for one page of matching elements."""
 AT_ONCE: Final = 8
-"""Keys whose commands run together. Each command counts as a client while it runs."""
+"""Number of keys that are queried concurrently. Each running command counts as a client of the node."""
 
 RunCommand = Callable[[list[bytes]], Awaitable[Decoded]]
 """Function that runs a command in the database of the request."""
@@ -56,7 +56,10 @@ class ValueRequest(Struct):
     key: bytes
     db: DatabaseIndex = 0
     at: Annotated[str, Meta(pattern=r"^([0-9]{1,20}(-[0-9]{1,20})?)?\Z")] = ""
-    """Start of the page: `next` of the page before, an offset in a string, a list or a sorted set, or ""."""
+    """Where the page starts: `Page.next` of the previous page, or "" for the first page.
+
+    For a string, a list or a sorted set, it may be any offset.
+    """
     match: Annotated[bytes, Meta(max_length=NAME_MAX)] = b""
     """Pattern for the fields of a hash, or the members of a set or a sorted set."""
     reverse: bool | None = None
@@ -64,7 +67,11 @@ class ValueRequest(Struct):
 
 
 class Page(Struct):
-    """Part of a value. In JSON a cell is a string in base64, or [beginning, bytes of the whole]."""
+    """One page of a value, as rows of cells.
+
+    In JSON, a cell is a string in base64. A cell that was cut off is a pair of its beginning and its full
+    size in bytes.
+    """
 
     rows: list[Row]
     """[text], [element], [field, value], [member], [member, score] or [id, field, value, …]."""
@@ -104,7 +111,10 @@ def _cells(value: Value) -> Row:
 
 
 async def _fitting(run: RunCommand, count: int, *words: bytes) -> tuple[Decoded, int]:
-    """Run a command with COUNT, and lower the count until the reply fits. Return the reply and the count."""
+    """Run a command with the option COUNT, and repeat it with a lower count while the reply is too long.
+
+    Return the last reply and its count. The reply can still be incomplete if the count is 1.
+    """
     while True:
         reply = await run([*words, b"COUNT", b"%d" % count])
         if reply.complete or count == 1:
@@ -136,7 +146,10 @@ async def types(run: RunCommand, asked: TypesRequest) -> list[tuple[str, int]]:
 
 
 async def _listed(run: RunCommand, key: bytes) -> tuple[str, int]:
-    """Return TYPE and PTTL of a key that a scan has found. One that has left this shard since is missing."""
+    """Return TYPE and PTTL of a key that a scan has found.
+
+    If the key has moved to another shard since the scan, the result is the same as for a missing key.
+    """
     try:
         return await _type_and_ttl(run, key)
     except ErrorReply as error:
@@ -179,7 +192,10 @@ async def describe(run: RunCommand, asked: ValueRequest) -> dict[str, object]:
 async def _page(
     run: RunCommand, asked: ValueRequest, form: ConsoleForm, memory: int
 ) -> tuple[Page, int, int]:
-    """Return one page of a value, the rows or bytes that a full page has, and the length of the value."""
+    """Return one page of a value, the size of a full page, and the length of the whole value.
+
+    The size and the length count bytes for a string, and elements for a collection.
+    """
     if form.paging is Paging.NONE:
         return await _only_page(run, asked, form)
     assert form.length is not None
@@ -221,7 +237,10 @@ def _read_command(asked: ValueRequest, form: ConsoleForm) -> bytes:
 
 
 def _offset(asked: ValueRequest, length: int, count: int) -> int:
-    """Return the offset of the page. Beyond the end, as after deletions, it is that of the last page."""
+    """Return the offset at which the requested page starts.
+
+    If the value has shrunk, so that this offset is beyond its end, return the offset of the last page.
+    """
     offset = int(asked.at.partition("-")[0] or 0)
     return offset if offset < length else max(length - 1, 0) // count * count
 

@@ -1,8 +1,9 @@
-"""Key editor of the console: each edit is one atomic command.
+"""The console's key editor: turns each edit into one atomic command.
 
-An edit of a value names what the page showed, and is refused if that has changed. So it never overwrites the
-write of another client, hits another element of a list that has moved, or brings an expired key back without
-its time to live. Keys and hash fields keep their time to live.
+Another client may change a key while the page shows it. So a request to replace an element includes the old
+value, and is refused if the key no longer has that value. An edit therefore never overwrites another client's
+write, never hits the wrong element of a list that has shifted, and never recreates an expired key without its
+TTL. Edited keys and hash fields keep their TTL.
 """
 
 from __future__ import annotations
@@ -31,10 +32,14 @@ while at <= #ARGV do
 end
 return reply
 """
-"""Script for an edit with a condition. Each command is its number of words, and the words without the key."""
+"""Lua script that runs commands on KEYS[1], but only if the first command returns ARGV[1].
+
+The other arguments encode the commands, each as its number of words and then its words without the key. For
+example, `1 EXISTS 2 RPUSH a` stands for `EXISTS key` and `RPUSH key a`.
+"""
 
 _TEXT_FORMS: Final = {name.decode(): each.console for name, each in VALUE_TYPES.items() if each.console.write}
-"""Forms of the modules' types that are edited as one text, by the type's name."""
+"""The commands that read and write each value type that is edited as one text, such as JSON."""
 
 
 def _text_type_or(*names: str) -> Meta:
@@ -101,7 +106,11 @@ class EditRequest(Struct):
 
 
 class Plan(NamedTuple):
-    """Command of an edit, and the reasons for a null reply and for the reply 0. "" means success."""
+    """The command that performs an edit, and how to interpret its reply.
+
+    `if_null` and `if_zero` are the error messages for a null reply and for the reply 0. An empty message
+    means that this reply is a success.
+    """
 
     words: Words
     if_null: str = ""

@@ -56,7 +56,11 @@ def _histogram(
 
 
 def _buckets(seen: Sequence[Sequence[int]], unit: float, doublings: range) -> list[tuple[str, float]]:
-    """Return cumulative counts at fixed bounds, because Prometheus compares each bucket with its own past."""
+    """Return the cumulative counts of a histogram for a fixed list of upper bounds.
+
+    The bounds must be the same at every scrape, because Prometheus treats each bucket as a separate time
+    series.
+    """
     buckets = []
     at = 0
     so_far = 0

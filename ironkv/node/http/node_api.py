@@ -38,28 +38,29 @@ class NodeApi(Protocol):
         """Data directory of the node. Any thread may read it."""
 
     def gather_facts(self) -> Future[GatheredFacts]:
-        """Ask all nodes for their facts. Call this on the node's loop, as well as `run_command`."""
+        """Ask all nodes for their INFO fields, settings and members. Call this on the node's event loop."""
 
     def run_command(self, words: list[bytes], database: int, client: str) -> Future[tuple[bytes, int]]:
-        """Run a command without restrictions, with `client` as the client's address.
+        """Run a command without checking ACL rules. Call this on the node's event loop.
 
-        The result is the reply in RESP2, and the database that is selected afterwards. The command is aborted
-        if the future is cancelled.
+        `client` is shown as the client's address. The future's result is the reply in RESP2, and the number
+        of the database that is selected afterwards. Cancelling the future aborts the command.
         """
 
     def stats(self) -> dict[str, Any]:
         """Return the stats of `node.http.node_stats`. Call this on the node's loop."""
 
     def console_data(self) -> dict[str, Any]:
-        """Return stats, slow commands, biggest and hottest keys, and the history of the last minutes.
+        """Return the stats, the slow commands, the biggest and hottest keys, and the recent load.
 
-        Call this and `change_members` on the node's loop.
+        Call this on the node's event loop.
         """
 
     def change_members(self, words: list[str], client: str) -> Future[str]:
-        """Run RAFT ADD, PROMOTE, REMOVE or TRANSFER. The result is "" on success, otherwise the error.
+        """Run RAFT ADD, PROMOTE, REMOVE or TRANSFER. Call this on the node's event loop.
 
-        The change may need the agreement of other nodes, so it can take long.
+        `words` begins with the subcommand. The future's result is "" on success, and otherwise the error
+        message. It may take many seconds, because the change needs the agreement of other nodes.
         """
 
     def note_wrong_token(self, client: str) -> None:

@@ -131,10 +131,10 @@ def _nodes(node: Node) -> list[dict[str, Any]]:
 
 
 def _calls() -> dict[str, dict[str, Any]]:
-    """Return the calls of each command: counts by outcome, and cumulative buckets in microseconds.
+    """Return statistics for each used command: counts, total seconds, and a latency histogram in µs.
 
     The subcommands of IRONKV are left out, because only proxies and tools send them. Behind a proxy, IRONKV
-    SESSION-RUN would be the most frequent command. INFO commandstats still has them.
+    SESSION-RUN would otherwise be the most frequent command. INFO commandstats still shows them.
     """
     return {
         command.lower_name: {
@@ -220,7 +220,10 @@ def _snapshot(node: Node) -> dict[str, Any]:
 
 
 def _tls(node: Node) -> dict[str, Any] | None:
-    """Return the validity of the certificates in use, and why newer files are not; None without TLS."""
+    """Return the validity periods of the certificates in use, and the error of a failed reload.
+
+    Return None if the node uses no TLS.
+    """
     if not node.settings.uses_tls:
         return None
     validity = {name: each._asdict() for name, each in node.certificates.validity.items()}

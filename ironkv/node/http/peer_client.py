@@ -71,9 +71,10 @@ class PeerClient:
             return {"error": str(error) or "no answer"}
 
     async def _get_certified(self, question: _Question, node: str, host: str, port: int) -> Mapping[str, Any]:
-        """Request the data with a checked certificate, because only cluster nodes may receive the token.
+        """Send a request over TLS, and accept a certificate for either the node's host or its id.
 
-        A node's certificate names its host or its id.
+        The certificate must be checked, because the request contains the token, which only the cluster's
+        nodes may see.
         """
         refused: aiohttp.ClientConnectorCertificateError | None = None
         for name in dict.fromkeys([self._certified.get(node, host), host, node]):

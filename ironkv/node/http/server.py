@@ -41,14 +41,14 @@ FIRST_S: Final = 10.0
 CONNECTIONS_MAX: Final = 100
 BODY_MAX: Final = 64 << 10
 STATS_PAUSE_S: Final = 0.05
-"""Minimum pause between two collections of the stats, in seconds. So HTTP clients cannot occupy the node."""
+"""Minimum seconds between two collections of the stats, so that HTTP requests cannot keep the node busy."""
 
 
 class _Arrival(asyncio.Protocol):
-    """Protocol of a connection until it is established, which with TLS means after the handshake.
+    """Placeholder protocol that passes a connection on once it is established, including its TLS handshake.
 
-    A protocol is never told of a failed handshake. So nothing may be counted or allocated for a connection
-    before this point. `Port` has its own limit on handshakes.
+    asyncio never tells a protocol about a failed handshake. Anything that was counted or allocated for the
+    connection before the handshake would therefore leak. `Port` limits the number of unfinished handshakes.
     """
 
     def __init__(self, admit: Callable[[asyncio.BaseTransport], None]) -> None:
@@ -172,10 +172,10 @@ class HttpServer:
         self._loop.call_later(FIRST_S, self._end_if_silent, handler)
 
     def _made_room(self, connections: Iterable[web.RequestHandler]) -> bool:
-        """Return whether one more connection fits. For that, close the oldest ones without a request.
+        """Return whether one more connection fits, after closing the oldest idle ones if necessary.
 
-        Otherwise idle connections could use up the limit of connections. Then probes would fail, and a
-        supervisor would restart the node.
+        Without that, idle connections could use up the limit on connections. The liveness probe would then
+        fail, and a supervisor would restart a healthy node.
         """
         room = strangers_allowed(CONNECTIONS_MAX)
         idle: list[asyncio.Transport] = []
@@ -216,9 +216,9 @@ class HttpServer:
             raise Busy from None
 
     async def _current(self) -> dict[str, Any]:
-        """Return stats that are collected after this call. Concurrent requests share one collection.
+        """Return the node's stats, collected after this call began. Concurrent requests share one collection.
 
-        Older stats could lack a write that the client has just made, or show a leader that has stepped down.
+        Cached stats could miss a write that the caller has just made, or show a leader that has stepped down.
         """
         if self._next_stats is None:
             self._next_stats = self._loop.create_task(self._collect())
