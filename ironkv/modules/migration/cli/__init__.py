@@ -1,11 +1,11 @@
-"""The subcommands that move data from Redis and back.
+"""The subcommands that move data from Redis to IronKV, and back.
 
-migrate      take over a running Redis (`migration_steps`, `scan_source`, `source_fence`,
-             `source_replicas`, `migration_lock`, `redis_cluster`, `sentinel_source`, `comparison`,
-             `transfer_estimate`)
-import_rdb   send the keys of a Redis file or a backup to the cluster (`import_target`, `index_copy`,
-             `append_only`, `backup_import`)
-export_rdb   write a file for Redis
+- `migrate` is `ironkv migrate`, which takes over from a running Redis server. It uses `migration_steps`,
+  `scan_source`, `source_fence`, `source_replicas`, `migration_lock`, `redis_cluster`, `sentinel_source`,
+  `comparison` and `transfer_estimate`.
+- `import_rdb` is `ironkv import`, which loads a Redis file or a backup into a cluster. It uses
+  `import_target`, `index_copy`, `append_only` and `backup_import`.
+- `export_rdb` is `ironkv export`, which writes an RDB file for Redis.
 """
 
 from ironkv.cli.subcommand import Heading, Subcommand

@@ -1,7 +1,8 @@
-"""Append-only files of Redis: their commands are applied to a keyspace in memory, as Redis does at its start.
+"""Reads Redis's append-only files (AOF) for `ironkv import`, by replaying them in memory.
 
-The commands depend on each other, so only their result can be imported. No key expires meanwhile: the file
-contains a DEL for every key that had expired before a later command.
+The commands in the file depend on each other, so only their final result can be imported. No key is expired
+during the replay. That is not needed, because Redis has written a DEL for each key that had expired before a
+later command used it.
 """
 
 from __future__ import annotations
@@ -136,9 +137,10 @@ class AppendOnlyReading:
         return reading.source
 
     def _changes_saved_index(self, row: Command, command: Args) -> bool:
-        """Return whether a command changes an index of the RDB file at the beginning.
+        """Return whether a command refers to a search index from the RDB preamble, and must be skipped.
 
-        The import leaves such an index out, and says so. The command would fail without the index.
+        IronKV cannot read index definitions from RDB data, so the import leaves those indexes out and warns
+        about them. A later FT.ALTER or FT.DROPINDEX on such an index would fail.
         """
         if not self.indexes.number or row.name == "FT.CREATE":
             return False

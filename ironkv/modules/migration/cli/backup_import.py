@@ -1,9 +1,9 @@
-"""The parts of `ironkv import` that are specific to a backup, and the option `--flush`.
+"""Lets `ironkv import` read an IronKV backup, and restore it into a running cluster with `--flush`.
 
-`--flush` restores a backup into a running cluster. It deletes the cluster's keys, functions, search indexes
-and change feeds, and then imports those of the backup like any other file. The cluster's name, members, users
-and settings are not touched. Everything that can be checked is checked before the first deletion. So the file
-is read twice: once to verify and measure it, and once to send the keys.
+`--flush` deletes the cluster's keys, functions, search indexes and change feeds, and then imports those of
+the backup. The cluster's name, members, users and settings are left alone. All possible checks are made
+before anything is deleted. So the file is read twice: first to verify it and measure its size, and then to
+send the keys.
 """
 
 from __future__ import annotations
@@ -190,9 +190,10 @@ def flush(cluster: ClusterClient) -> None:
 
 
 def create_feeds(cluster: ClusterClient, rules: list[FeedRule]) -> list[str]:
-    """Create change feeds, and return a message for each one that the cluster rejects. Raises Refused.
+    """Create a backup's change feeds, and return a message for each one that the cluster rejects.
 
-    Call this after the keys are imported, or each key would get a record.
+    Call this only after the keys are imported. Otherwise the feeds would record every imported key as a
+    change. Raises Refused if the cluster cannot be reached.
     """
     rejected = []
     for rule in rules:

@@ -1,7 +1,9 @@
-"""Comparison of what clients meet at the source and at the cluster: the login, the users, and two settings.
+"""Compares the logins, ACL users and two settings of Redis with those of the cluster that will replace it.
 
-Replication carries none of these. After the switch, the same port of a relaying proxy could otherwise serve
-the data without a password, or refuse the application's own.
+Replication copies none of these from the Redis server (the *source*). If they differ, the cluster could serve
+the data without a password after the cutover, or reject the application's password. This matters most if a
+proxy moves the clients over without any change on their side. The two settings are `maxmemory-policy` and
+`notify-keyspace-events`.
 """
 
 from __future__ import annotations

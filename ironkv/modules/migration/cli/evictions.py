@@ -1,7 +1,8 @@
-"""Evictions during an import or a scan: a full cluster answers each RESTORE with OK, and deletes other keys.
+"""Detects whether the cluster has evicted keys during `ironkv import` or `ironkv migrate --mode scan`.
 
-Every node counts the evictions that it applies, but only since its start. So all nodes are asked, and one
-that has run for the whole time is enough for its shard.
+A cluster that is at `maxmemory` answers each RESTORE with OK, but evicts other keys, so the copy would be
+incomplete without any error. Every node counts evictions in INFO, but restarts that count at 0 when it
+restarts. So all nodes are asked: it is enough if one node of each shard has run for the whole time.
 """
 
 from __future__ import annotations
@@ -26,9 +27,10 @@ class EvictionWatch:
         self._reached = [node for node in members if (node.host, node.port) in self._before]
 
     def has_evicted(self, *, asks_all: bool = True) -> bool:
-        """Return whether the cluster has evicted keys since the beginning.
+        """Return whether the cluster has evicted keys since this object was created.
 
-        Without `asks_all`, only the node in use is asked, so that no silent node prolongs a pause.
+        If `asks_all` is False, only the currently connected node is asked. That avoids waiting for an
+        unreachable node while the application's writes are paused.
         """
         counts = _counts([*(self._reached if asks_all else ()), self._cluster.access])
         # A node that has restarted counts from 0 again, so a lower count also stands for evictions.

@@ -1,8 +1,8 @@
-"""`ironkv export DIR dump.rdb`: write the state in a stopped node's directory or a backup as an RDB file.
+"""`ironkv export DIR dump.rdb`: writes the data of a stopped node, or of a backup, as an RDB file.
 
-A node records its commit index only now and then. So by default the tool exports all entries of the
-directory. These include every write that the node has acknowledged. The last ones may be writes with unknown
-outcome.
+A node saves its commit index only occasionally, so its last log entries may be committed without being marked
+as such. By default, the export therefore includes all entries in the log. That covers every write that the
+node has acknowledged, but may also include a few final writes that were never acknowledged.
 """
 
 from __future__ import annotations

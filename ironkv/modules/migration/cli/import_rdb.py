@@ -1,13 +1,13 @@
-"""`ironkv import dump.rdb`: imports a file of Redis or Valkey, or a backup, into a running cluster.
+"""`ironkv import dump.rdb`: loads a Redis or Valkey file, or an IronKV backup, into a cluster.
 
-The file may also be an append-only file or directory. The import sends one RESTORE per key, in pipelines, and
-splits large values into parts. It holds one batch in memory at a time, but append-only files completely. It
-understands the replies of all modes of `server.on_follower_write`, and continues after a change of leader
-(`import_target`). After an interruption, the same command continues. `backup_import` has what is specific to
-backups.
+The file can be an RDB file, or an append-only file or directory. The tool sends one RESTORE per key, in
+pipelined batches, and splits large values over several commands. It keeps only one batch in memory, except
+that an append-only file must be loaded completely. It finds the leader by itself, and continues after a
+failover (`import_target`). If it is interrupted, running the same command again resumes the import.
+`backup_import` has the code that is specific to backups.
 
-The import cannot read the definitions of search indexes from an RDB file. It names these indexes, or takes
-them from the running server that `--indexes-from` names.
+The definitions of search indexes cannot be read from an RDB file. The tool lists the indexes that it has left
+out, or copies their definitions from the running Redis server given by `--indexes-from`.
 """
 
 from __future__ import annotations
@@ -145,9 +145,10 @@ class Skipped:
 
 @contextlib.contextmanager
 def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> Iterator[Contents]:
-    """Check the checksum of a file, then open it. A pipe is checked as it is read.
+    """Open the input file, and provide a reader for its format: RDB, append-only or IronKV backup.
 
-    Raises Corrupt, and FatalError for a damaged backup.
+    The checksum of a regular file is verified first. For a pipe, it is verified while reading. Raises
+    Corrupt, or FatalError for a damaged backup.
     """
     on_unsupported = skipped.add if options.skip_unknown else None
     path: Path | None = options.file
@@ -225,9 +226,11 @@ def _catalog(options: argparse.Namespace, contents: Contents) -> IndexCatalog:
 
 
 def _with_saved_aliases(catalog: IndexCatalog, contents: Contents) -> IndexCatalog:
-    """Add the aliases of the file to the indexes of `--indexes-from`, because FT.INFO does not show any.
+    """Return the indexes in `catalog` with the aliases that the RDB file has for them.
 
-    Commands behind the RDB file of an append-only file may have changed them, so those are not taken.
+    `--indexes-from` reads the definitions with FT.INFO, which does not show aliases, so those must come from
+    the file. For an append-only file, `catalog` is returned unchanged, because later commands may have
+    changed the aliases in its RDB preamble.
     """
     if not isinstance(contents, file.RdbReader):
         return catalog
@@ -282,7 +285,11 @@ def _into_cluster(options: argparse.Namespace) -> int:
 
 
 def _confirm_later_entries(cluster: ClusterClient, index: int, options: argparse.Namespace) -> None:
-    """Ask the user if the cluster's log continues after the entry of an undo's file. Raises Refused."""
+    """Ask for confirmation before importing an undo file that is older than the cluster's log.
+
+    An undo file comes from `ironkv export --without`, and has the data as of log entry `index`. Importing it
+    would overwrite any later writes. Raises Refused if the user declines.
+    """
     last = max(node.number("ironkv_journal_last_index") for node in read_status(cluster.access))
     if last > index:
         output.warn(
@@ -294,9 +301,10 @@ def _confirm_later_entries(cluster: ClusterClient, index: int, options: argparse
 
 
 def _without_feed_streams(cluster: ClusterClient, items: Iterable[file.RdbKey]) -> Iterator[file.RdbKey]:
-    """Leave out the streams of the cluster's change feeds. Raises ErrorReply, OSError.
+    """Yield the keys to import, except for streams to which a change feed of the cluster is writing.
 
-    Replacing such a stream would delete unread records, including those of the keys that were just imported.
+    Overwriting such a stream would delete change records that nobody has read yet, including the records of
+    the keys that were just imported. Raises ErrorReply or OSError.
     """
 
     def streams(near: bytes | None) -> set[tuple[int, bytes]]:

@@ -1,9 +1,9 @@
-"""The writing side of an import: sends keys to a cluster in batches, and counts the results.
+"""Sends the keys of `ironkv import` to a cluster in batches, and counts the results.
 
-A key is in the cluster if it has the value and the deadline that the file has, no matter which attempt wrote
-it. So every batch can be repeated, and so can the whole import. As long as most keys are there already, the
-import compares a batch with the cluster before it writes. With shards, a batch follows MOVED from one shard
-to the next until each key has reached its owner.
+A key counts as imported if the cluster has it with the same value and expiry time as the file, no matter
+which attempt wrote it. So any batch, or the whole import, can safely be repeated. To resume quickly after an
+interruption, the import compares each batch with the cluster before writing it, for as long as most keys turn
+out to be there already. With shards, a batch follows MOVED redirects until each key has reached its shard.
 """
 
 from __future__ import annotations
@@ -211,9 +211,11 @@ class Import:
         return others
 
     def _add_in_parts(self, item: file.RdbKey) -> None:
-        """Build a large key under a temporary name, then rename it, so that no part of it is seen alone.
+        """Import a value that is too large for one RESTORE, using several commands such as RPUSH.
 
-        A part must not be added twice. So if the outcome of one is unknown, the key begins again.
+        The value is built under a temporary key and then renamed, so that clients never see it incomplete.
+        These commands are not safe to repeat. So if the outcome of one is unknown, for example after a
+        failover, the value is built again from the start.
         """
         attempts = CommandAttempts()
         while True:
@@ -270,7 +272,10 @@ class Import:
 
 
 def temporary_name(key: bytes) -> bytes:
-    """Return the name of a large key while it is built. It has the key's slot, so that RENAME accepts it."""
+    """Return the temporary key under which a large value is built, before it is renamed to `key`.
+
+    The name has a hash tag that puts it in the same slot as `key`, because RENAME cannot cross slots.
+    """
     slot = slot_of(key)
     tag = next(tag for tag in (b"%d" % number for number in count()) if slot_of(tag) == slot)
     return b"%b{%b}%b" % (TEMPORARY, tag, key)

@@ -1,7 +1,7 @@
-"""Index copy: creates search indexes in a cluster, for `ironkv import` and `ironkv migrate --mode scan`.
+"""Creates the search indexes of a Redis server in IronKV, for `ironkv import` and `ironkv migrate`.
 
-Every operation is safe to repeat. An index is in the cluster if FT.INFO there shows the same definition, no
-matter which attempt created it.
+Every operation is safe to repeat. An index counts as copied if the cluster's FT.INFO shows the same
+definition, no matter which attempt created it.
 """
 
 from __future__ import annotations
@@ -73,10 +73,10 @@ def no_indexes_on_shards(names: Iterable[bytes]) -> Refused:
 
 
 def create(cluster: ClusterClient, catalog: IndexCatalog, *, replace: bool) -> list[bytes]:
-    """Create the indexes and aliases that the cluster lacks. Raises Refused.
+    """Create the indexes and aliases of `catalog` that the cluster does not have yet.
 
-    An index that exists with another definition is replaced if `replace` is set. Otherwise it stays, and
-    the result has its name.
+    If the cluster has an index or alias with the same name but another definition, it is overwritten if
+    `replace` is set. Returns the names of those that differ and were left unchanged. Raises Refused.
     """
     different = []
     for name, wanted in catalog.definitions.items():
@@ -119,10 +119,12 @@ def mirror(source: Client, cluster: ClusterClient) -> list[bytes]:
 
 
 def wait_until_indexed(cluster: ClusterClient, meanwhile: Callable[[], None] = lambda: None) -> None:
-    """Wait until the indexes are built and nearly up to date, and call `meanwhile` often. Raises Refused.
+    """Wait until the cluster's search indexes are built and nearly up to date, before a migration's cutover.
 
-    After an earlier switch, the application's queries and its writes of indexed keys would have to wait. The
-    source serves them during this wait, so it has no time limit. Waiting would not repair a broken index.
+    If the application moved to the cluster earlier, its queries and its writes to indexed keys would be
+    delayed. There is no timeout, because Redis keeps serving the application during the wait. `meanwhile` is
+    called about ten times a second. Raises Refused if an index is broken by an indexing error, which waiting
+    would not fix.
     """
     next_line = 0.0
     while True:

@@ -1,8 +1,8 @@
-"""`ironkv migrate`: takes over the data of a running Redis server.
+"""The command line of `ironkv migrate`, which moves the data of a running Redis server to IronKV.
 
-The cluster does the work (`ironkv.modules.migration.node`). This module has the command line.
-`migration_steps` begins, finishes and aborts a migration, and `scan_source` copies from a server that refuses
-replicas.
+The Redis server is called the *source*. Normally the cluster replicates from it by itself
+(`ironkv.modules.migration.node`), and the tool only starts, finishes or aborts that (`migration_steps`). If
+the source does not allow replicas, the tool copies the keys itself (`scan_source`).
 """
 
 from __future__ import annotations
@@ -259,10 +259,11 @@ def _servers_of(source: MigrationSource) -> list[Access]:
 
 
 def _release(target: ClusterClient, source: MigrationSource, *, force: bool) -> None:
-    """Let all servers of the source accept writes again.
+    """Implement `--release-source`: let the source's primaries and replicas accept writes again.
 
-    With `force`, the record of the switch is deleted even if the source is gone. The cluster of a rehearsal
-    could otherwise never follow another source.
+    This also deletes the cluster's record that it has taken over from the source. With `force`, the record is
+    deleted even if the source is unreachable. Otherwise a cluster that was used for a trial migration could
+    never migrate from another source.
     """
     failures: list[OSError] = []
     try:

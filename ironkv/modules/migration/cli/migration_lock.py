@@ -1,11 +1,13 @@
-"""Lock that keeps two runs of `ironkv migrate` from disturbing each other.
+"""A lock that keeps two `ironkv migrate` processes from working on the same servers at once.
 
-The lock is the name of a connection, so it is released when the process exits. A run names its connection,
-and then looks for other locks in CLIENT LIST. Of two runs that start together, at least one sees the other.
+The lock is a connection with a special CLIENT SETNAME, so it is released automatically when the process
+exits. A process names its connection, and then looks for other such names in CLIENT LIST. If two processes
+start together, at least one sees the other.
 
-The source is locked because a failed switch lifts the pause, on which another switch would still rely. The
-nodes are locked because `--abort` deletes the keys of the cluster, and must work without the source. A
-managed source may have no CLIENT LIST, so only the lock of the nodes is required.
+The Redis server (the *source*) is locked because a failed cutover lifts the CLIENT PAUSE there, on which a
+concurrent cutover would still rely. The IronKV nodes are locked because `--abort` deletes the cluster's keys,
+and must work even if the source is gone. A managed Redis service may not allow CLIENT LIST, so only the lock
+on the nodes is mandatory.
 """
 
 from __future__ import annotations
@@ -30,10 +32,10 @@ class MigrationLocked(OSError):
 
 
 def lock(source: Client, owner: str) -> None:
-    """Keep other runs of the tool from a source while this connection is open. Raises MigrationLocked.
+    """Lock the Redis server against other `ironkv migrate` processes, for as long as `source` is open.
 
-    `owner` is a random word by which a run knows its own connections. A source that refuses the commands is
-    not locked.
+    `owner` is a random word by which a process recognizes its own connections. Raises MigrationLocked if
+    another process has the lock. If the server rejects the CLIENT commands, it is simply not locked.
     """
     with contextlib.suppress(ErrorReply):
         _lock(source, owner, "the source")
@@ -55,9 +57,10 @@ def _lock(server: Client, owner: str, subject: str) -> None:
 
 @contextlib.contextmanager
 def locked_nodes(cluster: ClusterClient, owner: str) -> Iterator[None]:
-    """Lock all nodes that answer during the block. Raises MigrationLocked, and as `ClusterClient.call` does.
+    """Hold the lock on all reachable IronKV nodes for the duration of a `with` block.
 
-    The leader alone would not do, because the next run may find another leader.
+    Locking only the leader would not be enough, because another process may find a different leader after a
+    failover. Raises MigrationLocked, and the errors of `ClusterClient.call`.
     """
     members = maps(cluster.call("RAFT", "MEMBERS"))
     nodes = {

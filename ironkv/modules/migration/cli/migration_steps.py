@@ -1,20 +1,25 @@
-"""The steps of `ironkv migrate`: each shard follows the primary of the source that has the same slots.
+"""Starts, finishes and aborts a live migration from Redis, for `ironkv migrate`.
 
-A cluster without shards is one shard, and follows the one server that the operator has named. The switch
-takes these steps, each for all shards together:
+Each IronKV shard replicates, or *follows*, the Redis primary that has the same hash slots. A cluster without
+shards counts as one shard, and follows the server that the operator has named. The Redis side is called the
+*source*.
 
-1. The replicas are set to refuse all writes once they are promoted (`source_replicas`).
-2. Relaying proxies hold their requests, and the primaries delay all writes (CLIENT PAUSE).
+`--finish` performs the *switch*, which moves the writes from Redis to IronKV. Each step is done for all
+shards before the next:
+
+1. Redis's replicas are configured to reject writes if they are ever promoted (`source_replicas`).
+2. Proxies that relay to Redis hold their requests, and the primaries pause all writes (CLIENT PAUSE).
 3. The shards receive the rest of the replication streams.
-4. The primaries refuse all writes (`min-replicas-to-write`), so two servers never accept writes for a key.
-5. The shards stop following, and accept writes. This is an entry in their logs (`switch_log`).
+4. The primaries are *fenced*: they reject all writes (`min-replicas-to-write`). So two servers never accept
+   writes for the same key.
+5. The shards stop following and accept writes, by an entry in their logs (`switch_log`).
 
-A step that fails before the last one is undone. The switch first waits until the search indexes are built. If
-the source has Sentinels, it also waits until they confirm the primary that the cluster follows.
+If a step before the last one fails, the earlier steps are undone. Before it starts, the switch waits until
+the search indexes are built, and until any Sentinels confirm the primary that the cluster follows.
 
-The slots must stay where they are. The tool compares them while it runs, and again during the pause. A slot
-that moves away and back in between does no harm unless it has keys, and at its first key the shard of the
-primary that receives it stops (`modules.migration.commands.follow`).
+A Redis Cluster must not move slots during the migration. The tool checks this while it runs, and again during
+the pause. A slot that moves away and back between two checks is harmless if it is empty. If it has keys, the
+shard that receives the first of them stops its migration (`modules.migration.commands.follow`).
 """
 
 from __future__ import annotations
@@ -214,9 +219,9 @@ def _check_source(cluster: ClusterClient, source: MigrationSource) -> str:
 
 
 def _check_indexes(cluster: ClusterClient, source: Access) -> None:
-    """Raise Refused if the source has a search index that the cluster cannot have.
+    """Raise Refused if the source has a search index that cannot be created in this cluster.
 
-    The leader would find that out, too, but only after the source has begun a transfer.
+    The cluster's leader would detect that too, but only after making the source start a full sync.
     """
     with source.connect() as client:
         indexes = read_indexes(client.call)
@@ -323,10 +328,12 @@ def _follow(target: TargetShard, source: MigrationSource, product: str) -> None:
 
 
 def _check_same_source(status: Fields, new: Access) -> None:
-    """Raise Refused if a new address is evidently that of another source, whose keys would replace the copy.
+    """Raise Refused if the operator names a new source address that clearly belongs to other data.
 
-    A server remembers only its last two streams, so an unknown one proves nothing by itself. But then the old
-    primary would not be sending the cluster's stream any more.
+    Following that server would replace all keys copied so far. The address is accepted if the server has the
+    replication id that the cluster follows. An unknown id alone proves nothing, because Redis remembers only
+    its last two ids, and there may have been several failovers. So the address is rejected only if the old
+    server is also still a primary, and is still replicating to the cluster.
     """
     replid = status["migration_replid"]
     with new.connect() as client:
@@ -425,9 +432,11 @@ def finish(
     force: bool,
     accepts_access: bool,
 ) -> None:
-    """Make the switch. `source_of` returns the source that a shard follows.
+    """Perform the switch: make Redis reject writes, and make the cluster accept them.
 
-    `accepts_access` allows the switch although the cluster has other users or passwords than the source.
+    `source_of` turns a shard's INFO migration into the address and login of its source. `force` is the option
+    --force. `accepts_access` allows the switch even if the cluster's users or passwords differ from the
+    source's. Raises Refused, OSError or ErrorReply.
     """
     with _targets(cluster) as found, contextlib.ExitStack() as stack:
         is_sharded = len(found) > 1
@@ -507,9 +516,10 @@ def _has_switched(found: Sequence[TargetShard]) -> bool:
 
 
 def _was_switched(target: TargetShard, primary: Client) -> bool:
-    """Return whether an earlier switch was interrupted after a shard that does not follow its primary.
+    """Return whether a shard that is not following its primary was switched by an interrupted `--finish`.
 
-    The fence alone does not show that, because an abort may have emptied the shard since.
+    That requires the primary to be fenced. But the fence alone is no proof, because `--abort` may have
+    emptied the shard since. So the shard must also have keys, unless the primary has none either.
     """
     return is_fenced(primary) and bool(target.leader.call("DBSIZE") or not primary.call("DBSIZE"))
 
@@ -561,9 +571,10 @@ class _FollowingShard:
         return offset_of(self._source)[1]
 
     def received_offset(self) -> int:
-        """Return how much of the stream the shard has. Raises Refused unless it is this primary's stream.
+        """Return the replication offset that the shard has reached in this primary's stream.
 
-        The offsets of two streams cannot be compared, so the switch could otherwise lose writes.
+        Raises Refused if the shard has not copied all keys yet, or has a different replication id than the
+        primary. Offsets under different ids cannot be compared, so the switch could otherwise lose writes.
         """
         replication = info(self._source.call("INFO", "replication"))
         status = _running(self.target)
@@ -595,9 +606,10 @@ def _switch(
     *,
     force: bool,
 ) -> tuple[float, list[str]]:
-    """Move the writes to the shards.
+    """Pause and fence the source, let the shards catch up, and then make the shards accept writes.
 
-    Return the seconds in which no server accepted any, and a line for each replica that is not fenced.
+    Returns the number of seconds for which neither side accepted writes, and a warning for each Redis replica
+    that could not be fenced.
     """
     _wait_until_near(followers)
     with source_replicas.fenced(replicas, tag, force=force) as warnings:
@@ -644,9 +656,11 @@ def _wait_until_equal(followers: Sequence[_FollowingShard]) -> None:
 def without_switch(
     cluster: ClusterClient, owner: str, sources: Sequence[Client], *, force: bool
 ) -> Iterator[None]:
-    """Rule out a switch during the block, in which the servers `sources` may be released. Raises Refused.
+    """Context manager for `--release-source`: ensure that the cluster has not taken over, and cannot.
 
-    With `force`, a switch that has happened is revoked, and a cluster that does not answer is passed over.
+    Inside the block, it is safe to let the Redis servers in `sources` accept writes again. Raises Refused if
+    the switch has already happened, if the cluster does not answer, or if another cluster may have fenced the
+    servers. With `force`, none of these stops the block, and a completed switch is revoked.
     """
     with contextlib.ExitStack() as stack:
         try:
@@ -724,9 +738,10 @@ def _lock_reachable(
     owner: str,
     stack: contextlib.ExitStack,
 ) -> list[tuple[MigrationSource, bool]]:
-    """Lock the sources that answer, and return each with whether it is fenced. Raises MigrationLocked.
+    """Lock the reachable sources against other `ironkv migrate` processes, for `--abort`.
 
-    An abort must also work when the source is gone, or its password is not at hand.
+    Returns each of them, with whether it is fenced. Other sources are skipped, because an abort must also
+    work if Redis is gone or its password is unknown. Raises MigrationLocked.
     """
     sources = []
     for status in statuses:

@@ -81,9 +81,11 @@ def _nodes(client: Client, seed: Access) -> list[SourceNode]:
 
 
 def primaries(seeds: Iterable[Access]) -> list[SourceNode]:
-    """Return the primaries that have slots, in the order of these. Raises SlotMoves, Refused, OSError.
+    """Return the primaries of a Redis Cluster that own slots, sorted by their slots.
 
-    Each primary is asked itself, because the others learn of a change later, and never of an open move.
+    Each primary is asked for its own slots, because other nodes learn of changes late, and never see a slot
+    migration in progress. Raises SlotMoves if a slot is migrating or has two owners, Refused if a slot has no
+    owner, and OSError.
     """
     found = []
     for node in nodes(seeds):

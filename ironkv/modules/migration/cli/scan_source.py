@@ -1,17 +1,21 @@
 """`ironkv migrate --mode scan`: copies from a Redis server that refuses PSYNC, as managed services do.
 
-The tool itself copies every key by DUMP and RESTORE. Keyspace events name the keys that change meanwhile, and
-it copies those again. Copying is safe to repeat, so a lost event connection, another leader or an
-interruption costs only time. After each scan, it deletes the keys that the source does not have.
+The tool scans the Redis server (the *source*), and copies every key with DUMP and RESTORE. It also subscribes
+to keyspace events, and copies changed keys again. After each scan, it deletes the keys that the source does
+not have. Copying is safe to repeat, so a lost connection, a failover or an interruption only costs time. The
+migration ends with the *switch*, when the source's writes are paused and the last changes are copied.
 
-This is weaker than replication: until the switch, the keys in the cluster come from different moments, and
-nothing keeps other clients from writing to it. FLUSHALL, FLUSHDB and SWAPDB cause no event. The tool sees
-from INFO how often the source has run them, and begins again after each, and after a CONFIG RESETSTAT, which
-may hide one. If the source hides these statistics, CLIENT TRACKING still tells of a flush. Reading and
-acknowledging in a consumer group cause no event either, so the switch copies all streams with consumer groups
-once more. For the same reason it compares the search indexes and the function libraries once more, and scans
-again for the types whose writes cause no event (`ValueType.silent_in_redis`). An application may switch the
-events off with a CONFIG SET of its own, so the tool keeps checking that setting.
+This is weaker than replication: until the switch, the copied keys are from different moments, and nothing
+keeps clients from writing to the cluster. Some changes also cause no keyspace event, and need special
+handling:
+
+- FLUSHALL, FLUSHDB and SWAPDB are detected by their call counts in INFO, and make the copy start over. So
+  does CONFIG RESETSTAT, which could hide one of them. If the source hides these statistics, CLIENT TRACKING
+  still reveals a flush.
+- XREADGROUP and XACK are covered by copying all streams with consumer groups again at the switch.
+- Search indexes and function libraries are compared again at the switch.
+- Types such as Bloom filters are scanned again at the switch (`ValueType.silent_in_redis`).
+- An application may turn the events off with CONFIG SET, so the tool keeps checking that setting.
 """
 
 from __future__ import annotations
@@ -92,9 +96,11 @@ class Changes:
         return len(self._keys)
 
     def receive(self) -> None:
-        """Receive the events of all earlier changes. The source sends them before its reply to PING.
+        """Read the pending keyspace events, so that all changes made before this call are recorded.
 
-        Call this often, because the source drops a subscriber that does not read. Raises MissedChanges.
+        This sends PING and reads up to its reply, which comes after all earlier events. Call it often,
+        because Redis disconnects a subscriber that does not read. Raises MissedChanges if keys may have
+        changed without an event.
         """
         self._client.send(["PING"])
         while True:
@@ -114,10 +120,11 @@ class Changes:
         self._check_calls()
 
     def _check_calls(self) -> None:
-        """Raise MissedChanges if the source may have run a command that changes keys without an event.
+        """Raise MissedChanges if INFO commandstats shows a FLUSHALL, FLUSHDB or SWAPDB since the last check.
 
-        After a reset of the statistics, the counters of these commands may be what they were before. But the
-        other counters go back, among them those of the tool's own commands.
+        CONFIG RESETSTAT could hide such a command, because its counter may end up at the same value as
+        before. So a reset raises MissedChanges too. A reset shows as a decrease in other counters, such as
+        those of the tool's own commands.
         """
         before = self._calls
         self._calls = _command_calls(self._source)
@@ -210,9 +217,10 @@ class ScanCopy:
                 return
 
     def catch_up(self, *, to_the_end: bool = False) -> None:
-        """Copy changed keys until few are left, or none.
+        """Copy the changed keys again until at most `NEAR_KEYS` are left, or with `to_the_end` until none is.
 
-        Raises OSError if the source changes too fast, or if any document so far was too large.
+        Raises OSError if keys change faster than they can be copied, or if any JSON document so far has
+        exceeded the cluster's size limit.
         """
         give_up = time.monotonic() + CATCH_UP_S
         self._changes.receive()
@@ -235,9 +243,10 @@ class ScanCopy:
             raise OSError(str(self._too_large))
 
     def _find_silent_changes(self) -> None:
-        """Count all keys of a type as changed, if the source may have written one without an event.
+        """Mark all keys of a type as changed, if the source has run writes on that type that cause no event.
 
-        Such a write may also have created a key behind the first scan, so a list of copied keys would not do.
+        An example is BF.ADD on a Bloom filter. The source is scanned again for keys of that type, because
+        such a write may also have created a key that the first scan did not see.
         """
         for value_type in VALUE_TYPES.values():
             if not any(map(self._changes.may_have_run, value_type.silent_in_redis)):
@@ -546,9 +555,10 @@ def _probe(source: Client, changes: Changes) -> None:
 
 
 def _track_flushes(subscriber: Client) -> bool:
-    """Have a source announce each flush as a message, and return whether it agrees.
+    """Ask the source to send `subscriber` a message for each FLUSHALL or FLUSHDB. Return whether it agreed.
 
-    Redis tells every tracking client of a flush. This one reads no key, so it gets no other invalidation.
+    This uses CLIENT TRACKING, because Redis notifies every tracking client of a flush. The subscriber never
+    reads a key, so it gets no other invalidation messages.
     """
     try:
         own_id = subscriber.call("CLIENT", "ID")

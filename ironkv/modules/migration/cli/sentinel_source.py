@@ -43,7 +43,7 @@ class SentinelUrl(NamedTuple):
 
 
 def source_url(text: str) -> connection_options.Url | SentinelUrl:
-    """Parse the URL of a server or of Sentinels. The error does not repeat it: it may hold a password."""
+    """Parse the URL of a Redis server or of its Sentinels. Errors omit the URL, which may hold a password."""
     if re.fullmatch(r"[^/@]+:[0-9]+", text):  # HOST:PORT
         return connection_options.url(f"redis://{text}")
     if "sentinel" not in text.partition("://")[0] or "://" not in text:
@@ -84,10 +84,11 @@ class SentinelSet(NamedTuple):
         return newest(self._views(1))
 
     def doubt(self, followed: str) -> str:
-        """Return why this address may not be the primary, or not for long; empty if it is certain.
+        """Return why `followed` may not be the primary or may be about to fail over; empty if it is stable.
 
-        A failover needs the votes of a majority, so a majority that is content rules one out. Raises Refused
-        if no majority answers.
+        `followed` is the address from which the cluster replicates. A failover needs the votes of a majority
+        of the Sentinels, so none is under way if a majority reports that this primary is up. Raises Refused
+        if fewer than a majority answer.
         """
         majority = majority_of(len(self.members))
         views = self._views(majority)
@@ -135,9 +136,10 @@ class SentinelSet(NamedTuple):
             return error
 
     def with_others(self) -> SentinelSet:
-        """Return the set with the further Sentinels that these know, which may outlive the named ones.
+        """Return this set, extended by all other Sentinels that its members know for the same master.
 
-        Those that are down count, too. Otherwise a Sentinel that is cut off would be a majority by itself.
+        The migration can then continue if the Sentinels on the command line go away. Sentinels that are down
+        are included too. Otherwise a single partitioned Sentinel would count as a majority.
         """
         named = {(member.host, member.port) for member in self.members}
         ids = {reply.decode() for reply in self._replies("MYID") if isinstance(reply, bytes)}

@@ -1,13 +1,16 @@
-"""Fence around the source of a migration: it delays writes during the switch, and refuses them afterwards.
+"""Stops a Redis server from accepting writes when a migration switches from it to IronKV.
 
-`min-replicas-to-write` is raised so high that the source refuses all writes with NOREPLICAS. CONFIG REWRITE
-makes this survive a restart of the source. The value also has a *tag* of the cluster that has raised it,
-because only that cluster's log says whether the fence may fall: 1,481,516,002 is the tag 481,516 and the old
-value 2. The tag is 0 if no single cluster can tell.
+During the *switch*, the Redis server (the *source*) delays writes with CLIENT PAUSE. Afterwards it is
+*fenced*: `min-replicas-to-write` is so high that all writes fail with NOREPLICAS. CONFIG REWRITE makes the
+fence survive a restart.
 
-A source that hides CONFIG can only be paused, and any of its clients can lift that with CLIENT UNPAUSE. The
-tool cannot prevent this. It renews the pause, and sees from INFO whether the source has accepted a write.
-A source before Redis 7.0 stays paused, too, because its scripts ignore `min-replicas-to-write`.
+Only the cluster that set the fence knows whether it has taken over, and so whether the fence may be removed.
+So the value also encodes a *tag* of that cluster, and the original setting: 1,481,516,002 is 1,000,000,000
+plus the tag 481,516 and the old value 2. The tag is 0 if several clusters have fenced the source.
+
+A source that does not allow CONFIG can only be paused, and any of its clients can undo that with CLIENT
+UNPAUSE. The tool cannot prevent this, but it renews the pause, and checks INFO to see whether a write got
+through. A source older than Redis 7.0 also stays paused, because its scripts ignore `min-replicas-to-write`.
 """
 
 from __future__ import annotations
@@ -47,9 +50,11 @@ class SourceFence:
     """What a source can do against writes, and the commands for it."""
 
     def __init__(self, source: Client, access: Access | None = None, tag: int = 0) -> None:
-        """Try the commands with the values that the source has, so that nothing changes.
+        """Find out which of CLIENT PAUSE, CONFIG SET and CONFIG REWRITE the source allows.
 
-        With `access`, the fence can be undone after the connection has broken. `tag` comes from `tag_of`.
+        The commands are tried with a pause of 1 ms and with the current setting, so no setting changes.
+        `access` lets `undo` open a new connection if `source` has broken. `tag` identifies this cluster
+        (`tag_of`).
         """
         self.source = source
         self._access = access
@@ -162,11 +167,12 @@ class SourceFence:
 
 @contextlib.contextmanager
 def raised(fences: Sequence[SourceFence], catch_up: Callable[[], None] = lambda: None) -> Iterator[None]:
-    """Delay writes during the block, and refuse them from its end on. Undo both if the block fails.
+    """Context manager that pauses writes at the sources for the block, and fences the sources at its end.
 
-    `catch_up` is called once writes are refused, and must bring over all that the cluster still lacks: any
-    client of a source may have lifted the pause during the block. Raises OSError if a source may have
-    accepted writes since. `switch_log.commit` is the next step.
+    After fencing, it calls `catch_up`, which must copy everything that the cluster is still missing. That is
+    needed because any client may have lifted the pause during the block. It raises OSError if a source may
+    have accepted a write even after that, or if the pause has expired. On any exception, the pause and the
+    fences are undone. After success, call `switch_log.commit`.
     """
     began = time.monotonic()
     try:
@@ -210,10 +216,10 @@ def confirm(fences: Sequence[SourceFence]) -> None:
 
 
 def _write_counters(source: Client) -> _WriteCounters:
-    """Return how much a source has written.
+    """Return the INFO fields that reveal whether the source has accepted a write since an earlier call.
 
-    The offset of the replication stream would not do: it also counts the pings to replicas, and stands still
-    without a replica.
+    The replication offset would not work for this: pings to replicas also advance it, and it stands still on
+    a server that has no replica.
     """
     fields = info(source.call("INFO", "persistence"))
     saves = fields.get("rdb_last_save_time"), fields.get("rdb_saves")

@@ -1,8 +1,9 @@
-"""Replicas of a migration's source: the switch fences them, too, because a failover can promote any of them.
+"""Keeps the replicas of a Redis server from accepting writes after a migration has switched to IronKV.
 
-`min-replicas-to-write` has no effect on a replica, and counts from the moment of its promotion. So the
-replicas are fenced before the primary. A failover during the switch then leads to a server that refuses
-writes, instead of one that accepts writes which the cluster would never get.
+A Redis failover could promote any replica, which would then accept writes that IronKV never gets. So the
+replicas are *fenced* like their primary, with a huge `min-replicas-to-write` (`source_fence`). That setting
+has no effect on a replica until it is promoted. The replicas are fenced before the primary, so that even a
+failover in the middle of the switch leads to a server that rejects writes.
 """
 
 from __future__ import annotations
@@ -30,9 +31,11 @@ _ERRORS: Final = (OSError, ErrorReply, InvalidReply)
 def replicas_of(
     sources: Sequence[MigrationSource], members: Sequence[Mapping[str, Any]] = ()
 ) -> list[Access]:
-    """Return the replicas of a source, and their replicas, without nodes of IronKV. Raises OSError.
+    """Return all Redis replicas of the servers being migrated, including replicas of replicas.
 
-    `sources` has several items only for a Redis Cluster. `members` are the nodes, from RAFT MEMBERS.
+    `sources` has more than one item only for a Redis Cluster. IronKV's own nodes also appear as replicas
+    during a migration, and are left out. `members`, from RAFT MEMBERS, identifies them even if they are down.
+    Raises OSError.
     """
     nodes = redis_cluster.nodes([each.server for each in sources])
     if len(nodes) > 1:
@@ -85,10 +88,10 @@ def _is_ironkv(server: Access) -> bool:
 
 @contextlib.contextmanager
 def fenced(replicas: Sequence[Access], tag: int, *, force: bool) -> Iterator[list[str]]:
-    """Let the replicas refuse writes once they are promoted. Undo that if the block fails.
+    """Context manager that fences the replicas, and removes the fences again if the block fails.
 
-    Provide one line for each replica that may accept writes all the same. Raises Refused if a replica has
-    been promoted already, unless forced.
+    It yields a warning for each replica that could still accept writes, for example because it is
+    unreachable. Raises Refused if a replica has already been promoted, unless `force` is set.
     """
     changed: list[Access] = []
     warnings: list[str] = []

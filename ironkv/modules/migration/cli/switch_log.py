@@ -1,7 +1,11 @@
-"""The tool's side of the switch in the cluster's log, which alone says whether the switch has happened.
+"""Commits a migration's *switch* from Redis to IronKV in the cluster's log, and finds out its outcome.
 
-A COMMIT without a reply may still take effect. So the tool logs a CANCEL before it relies on the outcome.
-Behind that entry, no earlier attempt can commit, and the reply says whether one has.
+Only the log decides whether the cluster has taken over. Each *attempt* to switch has a number, and takes
+effect with IRONKV FOLLOW NO ONE COMMIT. If that command gets no reply, it may still be committed later. So
+before the tool relies on the outcome, it logs a CANCEL. After that entry, no earlier attempt can commit, and
+the reply says whether one already has.
+
+Before the switch, the Redis server (the *source*) is *fenced*, which makes it reject writes (`source_fence`).
 """
 
 from __future__ import annotations
@@ -42,10 +46,12 @@ def prepare(leader: ClusterClient) -> Attempt:
 
 
 def check_no_switch(attempts: Sequence[Attempt]) -> None:
-    """Raise Refused before keys are copied, if the switch has happened and no shard still waits for it.
+    """Raise Refused if the cluster has already completed a migration, so that a new one must not start.
 
-    That a cluster is empty does not show that it is unused: its clients may have drained a queue, and the old
-    source would bring the jobs back. Any source is refused, because the same one can have several names.
+    A new migration would overwrite the cluster's own writes. This applies even if the cluster is empty: its
+    clients may have drained a job queue, and copying from Redis again would bring the jobs back. It also
+    applies to any source, because one server can have several addresses. The check passes if some shards are
+    still migrating after an interrupted switch.
     """
     standings = {attempt.standing for attempt in attempts}
     if Standing.SWITCHED in standings and Standing.MIGRATING not in standings:
@@ -65,9 +71,13 @@ def _next_attempt(leader: ClusterClient, step: str) -> Attempt:
 def commit(
     attempts: Sequence[Attempt], fences: Sequence[SourceFence], replicas: Sequence[Access], scanned: str = ""
 ) -> None:
-    """Make the switch behind raised fences. `scanned` is the source's address for `--mode scan`.
+    """Make all shards accept writes, after the source has been fenced.
 
-    Raises Refused or KeyboardInterrupt. The fences are then lowered only if the log rules out the switch.
+    `scanned` is the source's address for `--mode scan`. If a COMMIT fails or is interrupted, the cluster is
+    asked what has happened. The fences are removed only if no shard has switched, and Refused or
+    KeyboardInterrupt is then raised. If the outcome is unknown or differs between shards, the source stays
+    fenced, and Refused is raised. Refused is also raised if the source may have accepted a write during the
+    switch.
     """
     address = [scanned] if scanned else []
     try:
@@ -120,9 +130,10 @@ def _reject_delayed(fences: Sequence[SourceFence]) -> None:
 
 
 def revoke(attempts: Sequence[Attempt], *, force: bool) -> None:
-    """Delete the record of any switch, so that no proxy serves from the cluster beside a released source.
+    """Delete the cluster's record of the switch, before the source is allowed to accept writes again.
 
-    Raises Refused if the cluster has taken over, unless forced.
+    Without the record, proxies with `--relay-to` stop sending requests to the cluster, so the two sides do
+    not both receive writes. Raises Refused if the cluster already accepts writes, unless `force` is set.
     """
     standings = {attempt.standing for attempt in attempts}
     if not force and standings & {Standing.SWITCHED, Standing.IN_USE}:

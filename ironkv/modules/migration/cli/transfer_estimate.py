@@ -1,11 +1,11 @@
-"""Transfer estimate: how long the copy of a source takes, and whether its replica buffer lasts that long.
+"""Estimates how long Redis's full sync to IronKV will take, and warns if Redis's buffer may overflow.
 
-While the keys are copied, the source holds all new writes in the output buffer of the connection. If that
-buffer exceeds `client-output-buffer-limit replica`, the source closes the connection, and the copy begins
-again. The estimate is rough, so it only warns. The setting can be raised while the copy runs.
+During the full sync, the Redis server (the *source*) keeps all new writes in the replica's output buffer. If
+that buffer exceeds `client-output-buffer-limit replica`, Redis closes the connection, and the sync starts
+over. The estimate is rough, so it only leads to a warning. The limit can be raised while the sync is running.
 
-INFO does not tell the number of elements, and a source that consists of small hashes takes 15 times as long
-as its size suggests. So the estimate is made again once the copy's throughput is known.
+The first estimate uses the number of keys and the memory from INFO. It can be far too low: many small hashes
+take 15 times as long as their size suggests. So the estimate is repeated once the real throughput is known.
 """
 
 from __future__ import annotations
@@ -55,9 +55,11 @@ class BufferLimit(NamedTuple):
 
 
 def describe(source: Access, measured_s: float | None = None) -> Iterator[str]:
-    """Yield the lines of the estimate for a primary, or none if it is small. Raises OSError, ErrorReply.
+    """Yield lines for the operator on how long copying a primary will take, and on its buffer limit.
 
-    With the result of `measured_seconds`, there are lines only if the first estimate was far too low.
+    Nothing is yielded if the copy takes less than `BRIEF_S`. `measured_s` is the total duration at the
+    measured throughput (`measured_seconds`). If it is given, lines are yielded only if the first estimate was
+    far too low. Raises OSError or ErrorReply.
     """
     with source.connect() as client:
         before = info(client.call("INFO"))
@@ -102,7 +104,11 @@ def written_bytes(before: Fields, after: Fields) -> int:
 
 
 def advice(limit: BufferLimit | None, bytes_per_s: float, seconds: float) -> Iterator[str]:
-    """Yield a warning with its remedy if the buffer may not last. `limit` is None if the source hides it."""
+    """Yield a warning and a CONFIG SET command if the source's replica output buffer may overflow.
+
+    `bytes_per_s` is the source's write throughput, and `seconds` the expected duration of the full sync. If
+    `limit` is None because the source hides the setting, Redis's default is assumed.
+    """
     present = limit or BufferLimit()
     if not present.is_exceeded(bytes_per_s, MARGIN * seconds):
         return

@@ -1,9 +1,10 @@
-"""The tools for shards.
+"""Command-line tools for sharded clusters.
 
-shards          `ironkv shards`, with `shard_changes`, `shard_check`, `shard_plan`, `shard_requirements`
-sharding        the option --shards of `ironkv cluster start`
-one_shard       when `ironkv restore` and `ironkv recover` accept a single shard
-shard_listing   a shard in the output of `ironkv dump`
+- `shards` is the subcommand `ironkv shards`. It uses `shard_changes`, `shard_check`, `shard_plan` and
+  `shard_requirements`.
+- `sharding` implements the option --shards of `ironkv cluster start`.
+- `one_shard` lets `ironkv restore` and `ironkv recover` bring back a single shard.
+- `shard_listing` describes a shard in the output of `ironkv dump`.
 """
 
 from ironkv.cli.subcommand import Heading, Subcommand

@@ -1,11 +1,13 @@
-"""One shard alone in `ironkv restore` and `ironkv recover`: when its old state may run again.
+"""Lets `ironkv restore` and `ironkv recover` bring back a single shard of a sharded cluster.
 
-An old state may own slots that have moved away, and would accept writes for them. It would also learn that it
-owns the slots that have arrived since, and serve them without their keys. So it may return to its cluster
-only with exactly the slots that the cluster expects of it. The first shard never may: its map would go back.
+The shard's saved state may be older than the cluster's slot map. If slots have moved away since, the restored
+shard would accept writes for slots that it no longer owns. If slots have arrived since, it would serve them
+without their keys. So with `--rejoin`, a shard may return only if it has exactly the slots that the running
+cluster expects. The *first shard*, which keeps the slot map, can never be restored alone, because that would
+roll the map back. With `--unsharded`, the shard's keys become an independent cluster instead.
 
-A shard that returns begins a new history. The first shard records it before the directories are written, and
-from then on the cluster refuses all earlier ones (DESIGN.md).
+A restored shard starts a new *history*. The first shard records this before the new data directories are
+written, and from then on the cluster rejects the shard's old nodes (DESIGN.md).
 """
 
 from __future__ import annotations
@@ -58,7 +60,10 @@ def check(sharding: Sharding | None, options: argparse.Namespace) -> None:
 
 
 def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
-    """Change a shard's state as the options say, but not the running cluster. Raises Refused, OSError."""
+    """Prepare a restored keyspace for --rejoin or --unsharded, without changing the running cluster.
+
+    Raises Refused if the shard may not be restored in that way, and OSError.
+    """
     sharding = SHARDING.of(keyspace)
     check(sharding, options)
     if sharding is None:
@@ -93,7 +98,10 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
 
 
 def begin_history(keyspace: Keyspace, options: argparse.Namespace) -> None:
-    """Let the first shard record a new history for a state that `adapt` has accepted. Raises as that does."""
+    """Register the restore with the running cluster, which then rejects the shard's old nodes.
+
+    Call this after `adapt`. Raises Refused or OSError.
+    """
     if (old := SHARDING.of(keyspace)) is None:
         return
     access = connection_options.access_from(options)
@@ -117,9 +125,11 @@ def enter_history(keyspace: Keyspace, reply: Any) -> None:
 
 
 def rejoined(old: Sharding, current: ShardMap) -> Sharding:
-    """Return an old state with the map of the running cluster. Raises Refused if its slots have changed.
+    """Return a shard's restored state with the running cluster's current slot map.
 
-    No move of a shard completes while the shard is down, so the result stays true until the shard runs.
+    Raises Refused if the shard belongs to another cluster, is part of a slot move, or has gained or lost
+    slots since the state was saved. No slot move can complete while the shard is down, so this check stays
+    valid until the shard starts.
     """
     new = Sharding(old.name, old.token, current, shared_index=old.shared_index)
     if current.id != old.map.id or new.own is None:

@@ -1,6 +1,8 @@
-"""Changes of `ironkv shards`: each shows its plan, asks, hands it to the first shard, and watches.
+"""The changes that `ironkv shards` makes: checking them, showing the plan, and watching slot moves.
 
-The cluster does the work. So the program may exit at any time, and a second run continues to watch.
+The tool shows its plan, asks for confirmation, and submits the plan to the *first shard*, which keeps the
+slot map. The cluster then does the work by itself. So the tool can be interrupted at any time, and running it
+again resumes watching.
 """
 
 from __future__ import annotations
@@ -80,12 +82,16 @@ def is_unjoined(node: Client | ClusterClient) -> bool:
 
 
 def is_lost(leader: ClusterClient) -> bool:
-    """Return whether the cluster at a shard's addresses is no shard, as after the loss of all its disks."""
+    """Return whether the nodes at a shard's addresses do not form a shard, as after losing all disks."""
     return shard_status.status_of(leader) is None and shards.current_status(leader) is None
 
 
 def check_not_lost(first: ClusterClient, nodes: Iterable[Access]) -> None:
-    """Raise Refused if `first` is no shard, though one of these nodes is. It must not be founded again."""
+    """Raise Refused if the first shard has evidently lost all its disks.
+
+    That is the case if `first` looks like an unsharded cluster, while one of the other `nodes` still has a
+    slot map. Enabling sharding on `first` again would hide the loss of its keys.
+    """
     if is_lost(first):
         last_version = shards.last_map_version(first)  # removed shards may outlive `ironkv shards disable`
         for node in nodes:

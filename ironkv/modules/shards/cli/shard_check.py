@@ -1,6 +1,7 @@
-"""The report of the preflight check, for `ironkv shards check` and `ironkv shards add`.
+"""Collects and prints the result of the preflight check, for `ironkv shards check` and `ironkv shards add`.
 
-The nodes count the requests that would be refused or split with shards (`modules.shards.node.growth_check`).
+Before a cluster is sharded, its nodes count the requests that sharding would reject, such as a transaction on
+keys in different hash slots, or that the proxy would have to split (`modules.shards.node.growth_check`).
 """
 
 from __future__ import annotations
@@ -169,7 +170,11 @@ def _fields(reply: Reply) -> dict[bytes, Any]:
 
 
 def _merged(rows: Sequence[dict[bytes, Any]]) -> list[CountedRequests]:
-    """Add up the rows of different nodes. Each node has a copy of each row. The largest is the newest."""
+    """Sum the request counters that the nodes have reported, by user, command and error.
+
+    Every node reports its copy of every other node's counters. So for each counting node, only the highest
+    value is used.
+    """
     merged: dict[tuple[bytes, str, str], CountedRequests] = {}
     for row in rows:
         kind = row[b"user"], row[b"command"].decode(), row[b"error"].decode()

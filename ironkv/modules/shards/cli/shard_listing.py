@@ -1,4 +1,4 @@
-"""Shard listing for tools: the place of a shard in its map, and the steps of sharding in its log."""
+"""Describes a shard for `ironkv dump`: its slots, and the internal sharding entries in its log."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def _move(sharding: Sharding) -> str:
 
 
 def words_for(item: list[Any]) -> list[bytes]:
-    """Return the words for an item of the log that holds an encoded step or map; none for other items."""
+    """Return a readable form of a log item that holds binary sharding data, or `[]` for any other item."""
     if item[0] == EFFECTS and len(item) == 2:
         return step_in(item[1])
     if item[0] == b"SHARDS" and item[1].upper() == b"JOIN":

@@ -1,4 +1,7 @@
-"""Plans of `ironkv shards`: which slots go where. A set of slots is an integer of bits."""
+"""Computes which hash slots `ironkv shards` must move, to rebalance a cluster or to empty a shard.
+
+A set of slots is an integer in which bit n stands for slot n.
+"""
 
 from __future__ import annotations
 
@@ -43,9 +46,10 @@ def after(before: Owners, transfers: Sequence[PlannedTransfer]) -> Owners:
 
 
 def even(before: Owners, pinned: int = 0) -> list[PlannedTransfer]:
-    """Return the transfers of the fewest slots after which no shard has two more than another.
+    """Return the transfers that balance the shards, moving as few slots as possible.
 
-    The `pinned` slots stay where they are.
+    Afterwards, the shards' slot counts differ by at most one. `before` has the slots of each shard. The slots
+    in `pinned` are never moved.
     """
     share, rest = divmod(SLOTS, len(before))
     largest_first = sorted(before, key=lambda name: -before[name].bit_count())
@@ -72,7 +76,10 @@ def moved(before: Owners, slots: int, target: str) -> list[PlannedTransfer]:
 
 
 def _to_sizes(before: Owners, sizes: Mapping[str, int]) -> list[PlannedTransfer]:
-    """Return the transfers to these numbers of slots. A shard gives its highest slots, so ranges stay few."""
+    """Return the transfers that give each shard the number of slots in `sizes`.
+
+    A shard with too many slots gives away its highest ones, so that its slots stay in few ranges.
+    """
     lacking = {name: sizes[name] - own.bit_count() for name, own in before.items()}
     transfers = []
     for source, own in before.items():

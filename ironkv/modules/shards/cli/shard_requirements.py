@@ -1,4 +1,4 @@
-"""Checks of `ironkv shards` before a change: what keeps a cluster from being a shard, and free memory."""
+"""Checks of `ironkv shards` before a change: whether a cluster can be a shard, and whether keys fit."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Shards of a local cluster: forms them at the first start, starts a further one, retires one, or all.
+"""Creates and removes the shards of a local cluster, which `ironkv cluster start` runs on one machine.
 
-The nodes of all shards have their files in one directory, and `cluster.name` says which belong together.
-Only a sharded cluster imports this module, which needs more than the standard library.
+The nodes of all shards keep their files in one directory, and their setting `cluster.name` says to which
+shard each belongs. This file is imported only for sharded clusters, because it needs packages beyond the
+standard library.
 """
 
 from __future__ import annotations
@@ -47,7 +48,12 @@ def form(directory: ClusterDirectory, cluster: NodeSet) -> None:
 
 
 def next_name(directory: ClusterDirectory, in_map: Collection[str]) -> str:
-    """Return the name of a further shard: that of nodes which are not added yet, or else a new one."""
+    """Return the name for the next shard of a local cluster.
+
+    `in_map` has the names of the current shards. If the directory has nodes of a shard that is not among
+    them, for example after an interrupted `ironkv shards add`, that shard's name is reused. Otherwise a new
+    name is generated.
+    """
     present = [node.settings.cluster_name for node in directory.open().nodes]
     names = itertools.chain(present, map(shard_name, itertools.count(len(in_map) + 1)))
     return next(name for name in names if name not in in_map)
