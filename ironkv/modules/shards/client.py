@@ -115,7 +115,7 @@ def disable(first: ClusterClient) -> None:
 
 
 def last_map_version(leader: ClusterClient) -> int:
-    """Return the version of the map that a cluster has given up; 0 if it is a shard, or has never been."""
+    """Return the slot map's version at SHARDS DISABLE; 0 if the cluster is sharded now, or never was."""
     return int(info(leader.call("INFO", "cluster")).get("shard_last_map_version", 0))
 
 

@@ -137,7 +137,8 @@ class Following(NamedTuple):
 def parse_follow(args: Args) -> Following:
     """Parse the arguments of IRONKV FOLLOW. Raises CommandError.
 
-    The log has SEALED instead of each AUTH if the cluster has a secret.
+    This also accepts the logged form, in which the keyword SEALED replaces AUTH to show that the password is
+    encrypted (`seal_password`).
     """
     words = [decode_text(word) for word in args[2:]]
     upper = [word.upper() for word in words]

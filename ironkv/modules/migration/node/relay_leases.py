@@ -6,9 +6,9 @@ from Redis. So a proxy relays only while it has a one-second lease, which it ren
 
 Three rules guarantee that no lease is valid once the cluster accepts writes:
 
-- Only a leader with a confirmed, current state grants leases, so it knows of every earlier switch.
-- The leader logs a switch only after all leases have expired, and grants none while that entry is pending.
-- A new leader assumes that its predecessor granted a lease at the last possible moment.
+1. Only a leader with a confirmed, current state grants leases, so it knows of every earlier switch.
+2. The leader logs a switch only after all leases have expired, and grants none while that entry is pending.
+3. A new leader assumes that its predecessor granted a lease at the last possible moment.
 
 See DESIGN.md, and `modules.migration.proxy` for the proxy's side.
 """

@@ -129,7 +129,7 @@ class LoadedDocument:
         return {b"$": value.text()}
 
     def get(self, name: bytes) -> bytes | None:
-        """Return a field of the index, a hash field or a JSON path as a reply shows it, or None."""
+        """Return the reply value for a name in the schema, a hash field or a JSON path; None if missing."""
         identifier = identifier_of(self._definition, name)
         shown = [] if identifier is None else self.shown(identifier)
         return shown[0] if shown else None

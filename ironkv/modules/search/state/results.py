@@ -1,4 +1,4 @@
-"""Results: the map around the rows of a reply in RESP3. Cursors use it, so it must not need numpy."""
+"""Builds the RESP3 reply of FT.SEARCH and FT.AGGREGATE. Every node imports this, so it must not use numpy."""
 
 from __future__ import annotations
 

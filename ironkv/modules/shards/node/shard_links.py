@@ -156,7 +156,7 @@ class ShardLinks:
 
 
 def _target(node: str, address: Address) -> str:
-    """Return the name of a node in the failure log. Its id alone would not be unique among the shards."""
+    """Return a node's id and address for error messages. Node ids are only unique within one shard."""
     return f"{node} at {address[0]}:{address[1]}"
 
 

@@ -333,9 +333,9 @@ class FirstShardCommands:
             _ForAllShards(self._server, envelope, request.user, done).run(request.args)
 
     def _is_member(self, envelope: Envelope) -> bool:
-        """Return whether the sender is still a member of its shard.
+        """Return whether the sending node is still a member of its shard.
 
-        A removed node may not know that it was.
+        A node that was removed from its shard may not know this yet, and may still forward commands.
         """
         shard = self._own.sharding.map.by_name[envelope.shard]
         return any(member.id == envelope.node.id for member in self._directory.members(shard))

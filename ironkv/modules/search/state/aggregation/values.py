@@ -57,7 +57,7 @@ def as_number(value: PropertyValue) -> float | None:
 
 
 def as_string(value: PropertyValue) -> bytes:
-    """Return a string as it is, and a number as a reply shows it. Null and lists give an empty string."""
+    """Convert a value to a string. Numbers are formatted as in a reply, and null and lists give `b""`."""
     if isinstance(value, bytes):
         return value
     return format_number(value) if isinstance(value, float) else b""
