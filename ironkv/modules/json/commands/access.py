@@ -70,7 +70,7 @@ def json_write(
 
 
 def check_texts(paths: Sequence[bytes], values: Sequence[bytes] = ()) -> None:
-    """Raise CommandError for a malformed path or value of a write, unless they are too long for a check."""
+    """Raise CommandError if a path or a JSON value has a syntax error. Very long input is not checked."""
     if sum(map(len, paths)) + sum(map(len, values)) <= CHECKED_BYTES_MAX:
         for path in paths:
             compile_path(path)

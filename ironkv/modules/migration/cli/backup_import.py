@@ -136,7 +136,7 @@ def prepare_flush(cluster: ClusterClient, backup: BackupReading, options: argpar
 
 
 def _check_permissions(cluster: ClusterClient) -> None:
-    """Raise Refused unless the user may run all commands on all keys. A restore needs about twenty."""
+    """Raise Refused unless the user has `+@all` and `~*`. A restore uses about twenty different commands."""
     (user,) = run_batch(cluster, 0, [[b"ACL", b"GETUSER", (cluster.access.user or "default").encode()]])
     rules = {} if user is None or isinstance(user, ErrorReply) else mapped(user)
     if (rules.get("commands"), rules.get("keys")) != ("+@all", "~*"):

@@ -207,7 +207,7 @@ def _selected(
 
 
 def _check_whole(contents: Contents) -> None:
-    """Raise Refused if an RDB file is only the beginning of an append-only file, which a pipe shows late."""
+    """Raise Refused if RDB data from a pipe turns out to be only the preamble of an append-only file."""
     marks = contents.aux.get(b"aof-preamble"), contents.aux.get(b"aof-base")
     if isinstance(contents, file.RdbReader) and b"1" in marks:
         raise Refused("an append-only file cannot be read from a pipe: name the file, or its directory")

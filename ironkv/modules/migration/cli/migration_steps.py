@@ -103,7 +103,10 @@ def has_several_shards(cluster: ClusterClient) -> bool:
 
 @contextlib.contextmanager
 def _targets(cluster: ClusterClient) -> Iterator[list[TargetShard]]:
-    """Provide the shards, the first one first, once no slot moves between them. Raises Refused, OSError."""
+    """Wait until no slots are moving between the shards, and provide the shards in the order of the map.
+
+    Raises Refused or OSError.
+    """
     if not has_several_shards(cluster):
         yield [TargetShard(shard_status.ONLY_SHARD.name, shard_status.ONLY_SHARD.slots, cluster)]
         return
@@ -511,7 +514,7 @@ def finish(
 
 
 def _has_switched(found: Sequence[TargetShard]) -> bool:
-    """Return whether all shards have switched. No earlier run of the tool can switch any afterwards."""
+    """Cancel any unfinished attempt to switch, and return whether all shards have already switched."""
     return {switch_log.settle(each.leader).standing for each in found} == {Standing.SWITCHED}
 
 

@@ -179,7 +179,7 @@ class ScanCopy:
         self._has_deadlines = int(version.partition(".")[0]) >= 7
 
     def copy_all(self) -> None:
-        """Copy all keys, and delete those that only the cluster has. An earlier attempt has copied them."""
+        """Copy all keys, and delete those that an earlier attempt has copied but the source no longer has."""
         counts = _databases(self._source.call("INFO", "keyspace"))
         done = 0
         shown_at = -SHOW_EVERY_S
@@ -327,7 +327,7 @@ def _libraries_of(source: Client) -> bytes | None:
 
 
 def _document_size(dumped: bytes) -> int:
-    """Return the limit that a document needs. Its CBOR may be shorter or longer than its text."""
+    """Return the size limit that a dumped JSON document needs: the larger of its text and its encoding."""
     value = payload.load(dumped)
     assert isinstance(value, JsonDocument)
     return max(value.size, encoded_size(*payload.open_value(dumped)))

@@ -101,7 +101,7 @@ class SentinelPoller:
         return sum(view.address == address for view in self.views())
 
     def trouble(self, address: str) -> str:
-        """Return why the first Sentinel that does not name this primary does not; empty if all do."""
+        """Describe the first Sentinel that has failed or names another primary; empty if there is none."""
         for sentinel, answer in zip(self._sentinels, self._answers, strict=True):
             if isinstance(answer, str):
                 return answer

@@ -40,7 +40,7 @@ class RelaySource(NamedTuple):
 
 
 class Relay(Frontend, LinkOwner):
-    """Frontend of a proxy with `--relay-to`. It also goes on asking after the switch, for a new migration."""
+    """Accepts the clients of a proxy with `--relay-to`, and polls the leader even after the switch."""
 
     def __init__(self, make_socket: MakeSocket, proxy: ProxyCore, source: RelaySource) -> None:
         super().__init__(make_socket, proxy)

@@ -90,7 +90,7 @@ class RelayLink(LinkOwner):
 
     @property
     def is_settled(self) -> bool:
-        """Whether no request in the queue can have an effect at the source. WAIT never has one."""
+        """Whether the client can safely leave Redis: no reply is owed, or only that of a harmless WAIT."""
         command = self._alone
         return not self.owed or (command is not None and "blocking" in command.flags and not command.blocks)
 

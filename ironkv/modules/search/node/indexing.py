@@ -350,7 +350,7 @@ class Indexing(Feature, Observer):
     # -- reports
 
     def builds(self) -> str:
-        """Describe the builds in progress; return an empty string without any. A broken index is not one."""
+        """Return a phrase such as `building 2 search indexes`, or an empty string if none is being built."""
         count = sum(each.is_building for each in self.indexer.indexes.values())
         if not count:
             return ""

@@ -47,7 +47,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def check(sharding: Sharding | None, options: argparse.Namespace) -> None:
-    """Raise Refused unless the options say what becomes of a shard, and only of a shard."""
+    """Raise Refused unless --rejoin or --unsharded is given for a shard, and neither for other data."""
     if sharding is None:
         if options.rejoin or options.unsharded:
             raise Refused("this is not a shard: omit --rejoin and --unsharded")

@@ -196,7 +196,7 @@ class Change:
         self._contents: dict[str, ShardContents] = {}
 
     def _read_feeds(self) -> dict[int, bytes]:
-        """Ask the shards for their rules. `plan` reports a shard that is down, if it concerns the change."""
+        """Return the streams of all change feeds, by hash slot. Shards that are down are skipped here."""
 
         def read(shard: shard_status.ShardInfo) -> list[FeedInfo]:
             with suppress(NoLeader), shards.leader_of(shard, self._first.access, shards.ELECTION_S) as leader:
@@ -346,7 +346,7 @@ def _missing(owners: shard_plan.Owners, transfers: Sequence[PlannedTransfer]) ->
 
 
 def obstacle_of(status: ShardingStatus, move: shard_status.MoveInfo) -> str:
-    """Return why a move that has its turn does not go on; empty if it does."""
+    """Return why a running slot move is stuck; empty if it is progressing, or is still queued."""
     down = [each.name for each in status.shards if each.name in (move.source, move.target) and not each.up]
     if move.state == "waiting":
         return ""

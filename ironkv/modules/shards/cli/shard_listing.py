@@ -56,7 +56,7 @@ def words_for(item: list[Any]) -> list[bytes]:
 
 
 def step_in(items: list[Any]) -> list[bytes]:
-    """Return the words of the step that these effects are, or none if they are others."""
+    """Return a readable form of `items` if they are one internal sharding operation, else `[]`."""
     if not (len(items) == 1 and type(items[0]) is list and items[0][0] == effects.SHARD):
         return []
     try:

@@ -22,7 +22,7 @@ from ironkv.state.slot_ranges import format_slots
 
 
 def form(directory: ClusterDirectory, cluster: NodeSet) -> None:
-    """Make the running clusters of a new directory shards with even slots. It may be repeated."""
+    """Join the clusters of a new directory as shards, and divide the slots evenly. Safe to repeat."""
     print("· dividing the slots", flush=True)
     ours, *others = directory.shards(cluster).values()
     with ours.follow_leader() as first:
@@ -87,7 +87,7 @@ def retire(directory: ClusterDirectory, name: str) -> bool:
 
 
 def dissolve(directory: ClusterDirectory) -> None:
-    """Make a directory that of a cluster without shards, unless it still has the nodes of other clusters."""
+    """Mark the directory as holding an unsharded cluster, unless it still has nodes of other shards."""
     with directory.locked():
         if len(directory.shards(directory.open())) == 1:
             directory.sharded_mark.unlink(missing_ok=True)

@@ -33,7 +33,7 @@ class _Misfit(NamedTuple):
 
 
 class GrowthGate(Gate):
-    """A gate for all clients. It stands behind `TransactionQueue`, and judges a transaction at its end."""
+    """Inspects the requests of all clients. The commands of a transaction are inspected together, at EXEC."""
 
     def __init__(self, count: CountRequest) -> None:
         self._count = count

@@ -1,4 +1,4 @@
-"""The part of shards in a node: builds their features, and connects them to those of the core."""
+"""Connects sharding to a node: creates its components, and hooks them into the core's features."""
 
 from __future__ import annotations
 

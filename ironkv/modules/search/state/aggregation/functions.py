@@ -173,7 +173,7 @@ def _split(
 
 
 def _different_bytes(text: bytes) -> bytes:
-    """Return a short string with the same set of bytes. `strip` searches all of it for each byte."""
+    """Remove repeated bytes from a long set of characters, because `strip` scans the set for each byte."""
     if len(text) <= 256:
         return text
     every = bytes(range(256))

@@ -233,7 +233,7 @@ class _StepReader:
         self.steps[at] = replace(step, sort_by=fields, count=maximum or step.count)
 
     def _arrange_step(self) -> tuple[int, ArrangeStep]:
-        """Return the step for SORTBY and LIMIT with its position. The first of the two adds that step."""
+        """Return the position and the step that SORTBY and LIMIT share. Add the step if it is missing."""
         if self._arranged_at is None:
             self._arranged_at = len(self.steps)
             self.steps.append(ArrangeStep())
