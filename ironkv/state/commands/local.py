@@ -486,7 +486,7 @@ declare("RAFT|STATUS", 2, "admin noscript loading stale allow_busy +reports_role
 declare("RAFT|MEMBERS", 2, "admin noscript loading stale allow_busy +reports_roles +harmless")
 declare("RAFT|TRANSFER", -2, "admin noscript stale allow_busy +not_repeated +audited +audits_arguments")
 declare("RAFT|ADD", -6, "admin noscript no_multi stale +not_repeated +audited +audits_arguments")
-_OF_NEW_NODES: Final = "admin noscript no_auth no_multi stale skip_slowlog +direct_only"
+_OF_NEW_NODES: Final = "admin noscript no_auth no_multi stale skip_slowlog +direct_only +unknown_to_acl"
 declare("RAFT|CHALLENGE", 2, _OF_NEW_NODES)
 declare("RAFT|JOIN", 9, f"{_OF_NEW_NODES} +audited +audits_arguments", secrets_from=8)
 declare("RAFT|PROMOTE", 3, "admin noscript no_multi stale +not_repeated +audited +audits_arguments")

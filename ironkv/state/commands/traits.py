@@ -141,6 +141,12 @@ class Traits:
 
     For example, a repeated SHUTDOWN would stop one leader after the other.
     """
+    unknown_to_acl: bool = False
+    """LOCAL, for a subcommand that needs no login: an ACL rule that names the subcommand is rejected.
+
+    Such a rule would have no effect. Older versions reject it as well, so a new subcommand with this trait
+    needs no feature level.
+    """
     direct_only: bool = False
     """LOCAL: the command needs a direct connection to a node, and the proxy refuses it.
 

@@ -280,7 +280,8 @@ def _check_name(word: bytes) -> None:
             NO_SUBCOMMAND if rest.partition(b"|")[0].upper() in command.subcommands else UNKNOWN
         )
     if command.subcommands:
-        if rest and rest.upper() not in command.subcommands:
+        subcommand = command.subcommands.get(rest.upper())
+        if rest and (subcommand is None or subcommand.unknown_to_acl):
             raise InvalidRule(UNKNOWN)
     elif word[:1] == b"-":  # rules can allow a single first argument, but not deny one
         raise InvalidRule(UNKNOWN)
