@@ -1,7 +1,7 @@
 """The search module: indexes over hashes and JSON documents, and the FT.* commands of Redis 8.
 
-Start with DESIGN.md. Then read `state.indexes` (the definitions of indexes), `commands/` (the command
-handlers), the rest of `state/` (the query engine) and `node/` (background indexing).
+Start with DESIGN.md. Then read `modules.search.state.indexes` (the definitions of indexes), `commands` (the
+command handlers), the rest of `state` (the query engine) and `node` (background indexing).
 """
 
 from ironkv.modules.module import Module
