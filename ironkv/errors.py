@@ -107,6 +107,22 @@ class DamagedEntry(FatalError):
         self.index = index
 
 
+class InvariantViolation(FatalError):
+    """A failed assertion: the node's own bookkeeping contradicts itself, because of a bug or faulty memory.
+
+    Unlike an `assert` statement, raising this error also works under `python -O`. Never catch it, and never
+    raise it for something that a client, a peer or a file can cause. The rules and the list of assertions are
+    in docs/decisions/0026-faults-of-a-node.md.
+    """
+
+    def __str__(self) -> str:
+        return (
+            f"invariant violated: {super().__str__()}. The cause is a bug in IronKV or faulty memory. The "
+            "node exits to protect its data directory. Start the node again, and report this as a bug, with "
+            "the node's log"
+        )
+
+
 LOCAL_FAILURES: Final = (MemoryError, RecursionError, ImportError)
 """Exceptions that depend on the machine. They are fatal during an entry, or the replicas would diverge."""
 

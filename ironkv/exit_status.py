@@ -11,6 +11,7 @@ USAGE: Final = 64
 NO_INPUT: Final = 66
 UNAVAILABLE: Final = 69
 FATAL_ERROR: Final = 70
+TEMPORARY_FAILURE: Final = 75
 NO_PERMISSION: Final = 77
 INTERRUPTED: Final = 130
 
@@ -22,6 +23,7 @@ MEANINGS: Final = {
     NO_INPUT: "a file or a data directory does not exist",
     UNAVAILABLE: "a node does not answer, or a port or a directory is in use",
     FATAL_ERROR: "a file is damaged or has an unsupported format, or a node can no longer trust its data",
+    TEMPORARY_FAILURE: "a node has failed an internal consistency check, and should be restarted",
     NO_PERMISSION: "a password is missing or wrong, or permission to access a file was denied",
     INTERRUPTED: "interrupted by Ctrl-C",
 }

@@ -15,7 +15,7 @@ from math import inf
 from random import Random
 from typing import Final
 
-from ironkv.errors import FatalError
+from ironkv.errors import FatalError, InvariantViolation
 from ironkv.raft.config import HardState, NotLeader, RaftConfig
 from ironkv.raft.configuration import Configuration, Members
 from ironkv.raft.delivery import WRITTEN_PER_MS
@@ -257,7 +257,7 @@ class RaftCore:
         elect a leader.
         """
         if self.role is CANDIDATE and self._is_only_voter and self._members.index <= self._log.commit:
-            self._log.commit = max(self._log.commit, self._log.durable)
+            self._log.commit_to(max(self._log.commit, self._log.durable))
             self.reads_alone = not self._hard.recovering
 
     def read(self, read_id: int, now: float) -> None:
@@ -755,6 +755,10 @@ class RaftCore:
             self._become_leader(now)
 
     def _become_leader(self, now: float) -> None:
+        if self._hard.voted_for != self._me:
+            raise InvariantViolation(
+                f"this node would lead term {self._hard.term}, in which it voted for {self._hard.voted_for}"
+            )
         founds = self._hard.recovering and not self._log.last_index
         if self._hard.recovering:
             self._hard.finish_recovery(self._me)  # all voters have voted for this node

@@ -74,6 +74,9 @@ class Follower:
         elif log.matches(prev, message.prev_term) or prev < log.first_index - 1:
             new = log.merge(message.entries)
             if new:
+                # A correct leader never replaces its own entries. If a faulty one does, `matched` must not
+                # stay beyond the end of the log.
+                self._matched = min(self._matched, new - 1)
                 self._members.cut(new)
                 self._members.appended(message.entries[new - prev - 1 :])
         else:
@@ -81,7 +84,7 @@ class Follower:
             return
         self._matched = max(self._matched, last)
         # Never commit beyond `matched`: later entries of this log may still be replaced (§5.3).
-        log.commit = max(log.commit, min(message.commit, self._matched))
+        log.commit_to(max(log.commit, min(message.commit, self._matched)))
         if message.recovery_complete and self._hard.recovering and self._recovery_end is None:
             self._recovery_end = message.commit  # keep the first: later ones would delay recovery under load
         # Answer a heartbeat immediately, with what is durable so far. Answer entries once they are durable.

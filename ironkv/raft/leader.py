@@ -134,7 +134,7 @@ class Leader:
         if index <= self._log.commit or index < self.first_of_term:
             return
         is_awaited = self._log.commit < self.awaited
-        self._log.commit = index
+        self._log.commit_to(index)
         before = self._uncommitted_bytes
         while self._uncommitted and self._uncommitted[0][0] <= index:
             self._uncommitted_bytes -= self._uncommitted.popleft()[1]

@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from ironkv.errors import FatalError
+from ironkv.errors import FatalError, InvariantViolation
 from ironkv.raft.messages import Entry
 
 ENTRY_OVERHEAD: Final = 96
@@ -215,6 +215,15 @@ class Log:
         self.written = min(self.written, index - 1)
         self._writing = min(self._writing, index - 1)
 
+    def commit_to(self, index: int) -> None:
+        """Set the commit index, which never decreases and never passes the end of the log (G1)."""
+        if not self.commit <= index <= self.last_index:
+            raise InvariantViolation(
+                f"the commit index would move from {self.commit} to {index}, in a log that ends at entry "
+                f"{self.last_index}"
+            )
+        self.commit = index
+
     def install(self, index: int, term: int) -> bool:
         """Continue from a snapshot of the state at `index`, above `commit`.
 
@@ -232,13 +241,24 @@ class Log:
             self._base = (index, term)
             self._base_given = False
         # If the snapshot matches, entries after it stay (§7).
-        self.commit = self.applying_index = index
+        self.commit_to(index)
+        self.applying_index = index
         return replaced
 
     # -- the journal's side -------------------------------------------------------------------
 
     def begin_write(self) -> tuple[tuple[int, int] | None, tuple[Entry, ...]]:
         """Return what to write: the snapshot that replaces the journal's entries, if any, and new entries."""
+        if not self.durable <= self.written <= self.last_index:  # G2
+            raise InvariantViolation(
+                f"the log ends at entry {self.last_index}, but counts as written up to entry {self.written} "
+                f"and as durable up to entry {self.durable}"
+            )
+        if self._tail_first + len(self._tail) != self.last_index + 1:  # G4
+            raise InvariantViolation(
+                f"the log ends at entry {self.last_index}, but has {len(self._tail)} entries in memory from "
+                f"entry {self._tail_first} on"
+            )
         reset = None if self._base_given else self._base
         entries = tuple(self._tail[max(self.written + 1 - self._tail_first, 0) :])
         self.written = self._writing = self.last_index

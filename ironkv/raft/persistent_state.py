@@ -8,6 +8,7 @@ stable storage before responding to RPCs").
 
 from __future__ import annotations
 
+from ironkv.errors import InvariantViolation
 from ironkv.raft.messages import Message
 
 
@@ -26,6 +27,13 @@ class PersistentState:
         self._held: dict[tuple[type, str], Message] = {}
 
     def set(self, term: int, voted_for: str | None) -> None:
+        """Change the term or the vote. The term never decreases, and a vote is final for its term."""
+        if term < self.term:
+            raise InvariantViolation(f"the term would decrease from {self.term} to {term}")
+        if term == self.term and self.voted_for and voted_for != self.voted_for:
+            raise InvariantViolation(
+                f"the vote in term {term} would change from {self.voted_for} to {voted_for}"
+            )
         if term != self.term:
             self._held.clear()  # replies in an older term are of no use
         self.term = term

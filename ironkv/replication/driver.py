@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Sequence
 from math import inf
 from typing import Final
 
-from ironkv.errors import CommandError, FatalError, NotAvailable
+from ironkv.errors import CommandError, FatalError, InvariantViolation, NotAvailable
 from ironkv.raft.config import NotLeader
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
@@ -228,6 +228,10 @@ class Driver:
         now = self._env.monotonic_ms()
         if not self.core.install(index, term, now, configuration):
             return False
+        if index <= self.machine.applied:
+            raise InvariantViolation(
+                f"snapshot {index} would replace the newer data of entry {self.machine.applied}"
+            )
         adopt()
         self._committed.clear()
         self.applied_term = term
@@ -553,6 +557,8 @@ class Driver:
 
         Only a follower waits here for the disk. A leader has other work to do in that time.
         """
+        if self._writing:
+            raise InvariantViolation("a journal write would start while another one is in progress")
         self._writing = True
         self._env.persist(persist)
         if self.core.role is not FOLLOWER or not self._env.has_persisted():
@@ -583,6 +589,11 @@ class Driver:
         meter.now_ms = began = self._env.monotonic_ms()
         self._is_applying = True
         for entry in entries:
+            # The state machine checks this too, but its error would blame the entry, and advise to skip it.
+            if entry.index != self.machine.applied + 1:
+                raise InvariantViolation(
+                    f"entry {entry.index} would be applied after entry {self.machine.applied}"
+                )
             try:
                 self.proposals.in_flight.apply(entry, self._not_leader)
             except FatalError as fault:

@@ -21,7 +21,8 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, NoReturn, TypeVar
 
-from ironkv.errors import FatalError
+from ironkv import exit_status
+from ironkv.errors import FatalError, InvariantViolation
 from ironkv.replication.nonfatal_failures import NonfatalFailures
 from ironkv.storage.io_thread import IoThread
 from ironkv.system import clock
@@ -142,11 +143,16 @@ class Scheduler:
         self.nonfatal_failures.add(name.partition(".<locals>")[0], error)
 
     def fail(self, fault: FatalError) -> NoReturn:
-        """Log the error, and exit the process immediately with status 70.
+        """Log the error, and exit immediately: with status 75 for an InvariantViolation, and otherwise 70.
 
         There is no graceful shutdown, because the node must not send any vote, acknowledgement, reply or
         heartbeat after a fatal error.
         """
-        log.critical("%s", fault)
+        if isinstance(fault, InvariantViolation):
+            log.critical("%s", fault, exc_info=fault)
+            status = exit_status.TEMPORARY_FAILURE  # a restart rebuilds the bookkeeping from the disk
+        else:
+            log.critical("%s", fault)
+            status = exit_status.FATAL_ERROR
         logging.shutdown()
-        os._exit(70)
+        os._exit(status)

@@ -28,6 +28,7 @@ LARGE_VALUES: Final = ("tests/modules/shards/node/test_large_values.py",)
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
 FULL_DISKS: Final = ("tests/replication/test_full_disks.py",)
 DELIVERY: Final = ("tests/replication/test_delivery.py", WHOLE)
+INVARIANTS: Final = ("tests/replication/test_invariants.py",)
 ROLLBACKS: Final = ("tests/replication/test_rollbacks.py",)
 DAMAGE: Final = ("tests/replication/test_damaged_files.py",)
 SCRUBBING: Final = ("tests/replication/test_scrubbing.py",)
@@ -700,7 +701,7 @@ PLANTS: Final = (
     Plant(
         "a configuration outlives its entry",
         "raft/follower.py",
-        "            self._members.cut(new)\n",
+        "                self._members.cut(new)\n",
         "",
         (STORIES, CORE),
     ),
@@ -2926,7 +2927,7 @@ PLANTS: Final = (
     Plant(
         "the only voter reads on a full disk at its commit hint",
         "raft/core.py",
-        "            self._log.commit = max(self._log.commit, self._log.durable)\n",
+        "            self._log.commit_to(max(self._log.commit, self._log.durable))\n",
         "",
         FULL_DISKS,
     ),
@@ -4412,6 +4413,105 @@ PLANTS: Final = (
         "if is_logged_in or results[position] in (OK, UNKNOWN):",
         "if True:",
         ("tests/features/cluster/test_joining.py",),
+    ),
+    # -- assertions in production
+    Plant(
+        "invariants: the term may decrease",
+        "raft/persistent_state.py",
+        "if term < self.term:",
+        "if False:",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: a vote may change",
+        "raft/persistent_state.py",
+        "and voted_for != self.voted_for:",
+        "and False:",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: a node may lead without its own vote",
+        "raft/core.py",
+        "if self._hard.voted_for != self._me:",
+        "if False:",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: the commit index may decrease",
+        "raft/log.py",
+        "if not self.commit <= index <= self.last_index:",
+        "if index > self.last_index:",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: unwritten entries may be durable",
+        "raft/log.py",
+        "if not self.durable <= self.written <= self.last_index:",
+        "if False:",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: entries in memory may be missing",
+        "raft/log.py",
+        "if self._tail_first + len(self._tail) != self.last_index + 1:",
+        "if False:",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: a faulty leader causes a violation",
+        "raft/follower.py",
+        "self._matched = min(self._matched, new - 1)",
+        "pass",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: the journal may remove committed entries",
+        "storage/journal.py",
+        "if last_kept < self._committed:",
+        "if False:",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: the commit index of a failed write counts",
+        "storage/journal.py",
+        "            self._assert_keeps_committed(persist)\n",
+        "            self._assert_keeps_committed(persist)\n            self._committed = persist.commit\n",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: two journal writes may overlap",
+        "replication/driver.py",
+        "        if self._writing:\n",
+        "        if False:\n",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: a gap is blamed on the entry",
+        "replication/driver.py",
+        "if entry.index != self.machine.applied + 1:",
+        "if False:",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: a snapshot may replace newer data",
+        "replication/driver.py",
+        "if index <= self.machine.applied:",
+        "if False:",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: a snapshot may replace a newer one",
+        "storage/snapshots/writer.py",
+        "and job.index < newest.index:",
+        "and False:",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: the journal may be trimmed without a snapshot",
+        "replication/disk/persistence.py",
+        "if goal > self.snapshots.highest_index:",
+        "if False:",
+        INVARIANTS,
     ),
     # -- the first published message after a start
     Plant(

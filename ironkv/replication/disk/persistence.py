@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
 from ironkv import __version__
-from ironkv.errors import CommandError, FatalError
+from ironkv.errors import CommandError, FatalError, InvariantViolation
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry
 from ironkv.replication.disk.disk_monitor import UNPACED, DiskMonitor
@@ -258,6 +258,11 @@ class Persistence:
         goal = min([goal, *(limit() for limit in self._trim_limits)])
         # Followers and archives cannot get past a damaged entry, so the journal does not keep it for them.
         goal = max(goal, min(self.scrubber.must_trim_to, self._machine.applied))
+        if goal > self.snapshots.highest_index:  # D2
+            raise InvariantViolation(
+                f"the journal would be trimmed up to entry {goal}, but no snapshot goes beyond entry "
+                f"{self.snapshots.highest_index}"
+            )
         self.writer.trim_to(min(goal, core.durable_index))
 
     def _scrub(self, now: float) -> None:

@@ -28,7 +28,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
-from ironkv.errors import CommandError, FatalError, NotAvailable, OutOfSpace
+from ironkv.errors import CommandError, FatalError, InvariantViolation, NotAvailable, OutOfSpace
 from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import AppendReply, Entry, EntryKind, Message, Persist, TimeoutNow, Vote, VoteReply
@@ -200,6 +200,7 @@ class Checks:
     def stopped(self, computer: Computer, fault: FatalError) -> None:
         """Check that a node stops itself only if its disk has failed, or an effect amid an upgrade."""
         self.cluster.tell(f"{computer.name} stops itself: {fault}")
+        must(not isinstance(fault, InvariantViolation), f"{computer.name} stops itself: {fault}")
         is_mixed = self.cluster.planted and self.cluster.upgrading and "runs another version" in str(fault)
         if is_mixed or self.is_outdated(computer, str(fault)):
             return
