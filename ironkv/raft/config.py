@@ -15,52 +15,58 @@ class RaftConfig:
 
     node_id: str
     voters: frozenset[str]
-    """Voters that found the cluster. Members named by the log or by a snapshot take precedence."""
+    """Initial voters of a new cluster. Ignored once the log or a snapshot lists the members."""
     heartbeat_ms: float = 50
     election_timeout_ms: float = 300
-    """Minimum silence of a leader after which a follower starts an election; the maximum is twice that.
+    """Minimum time without a message from the leader before a follower starts an election.
 
-    All nodes must have the same value: a lease is a fraction of the *leader's* timeout, but rests on the
-    *followers'* (reads.py).
+    The actual timeout is random, between this value and twice this value. All nodes must use the same value.
+    The leader derives the length of its lease from its own timeout, but the lease is only safe while the
+    followers refuse to vote, which they do for their own timeout (reads.py).
     """
     lease_reads: bool = True
     """Whether leases are used. If not, every read waits for a ReadIndex round."""
     window_messages: int = 64
     window_bytes: int = 8 * MIB
-    """Maximum unanswered entries per follower: `window_messages` Appends, `window_bytes` bytes."""
+    """Limit on unacknowledged data per follower: `window_messages` Appends, or `window_bytes` bytes."""
     append_bytes: int = 1 * MIB
     """Maximum bytes of entries in one Append. A single entry may be larger."""
     apply_bytes: int = 4 * MIB
     """Maximum bytes of committed entries in one Ready."""
     tail_bytes: int = 2 * MIB
-    """Maximum bytes of committed entries kept in memory for followers that lag a little.
+    """Maximum bytes of committed entries that stay in memory, for sending to followers that lag a little.
 
-    Others get theirs from the journal.
+    Entries for a follower that lags further are read from the journal, the log on disk.
     """
     uncommitted_bytes: int = 64 * MIB
     """Maximum uncommitted bytes. Beyond that, the leader rejects proposals."""
     incarnation: int = 0
-    """Random number created with this node's data directory."""
+    """Random ID of this node's data directory. A new ID tells the peers that the node has lost its disk."""
     founding_wait_ms: float = 0
-    """Time after its start in which this node founds no cluster. A member of an existing one may call."""
+    """Time that a node with an empty directory waits after its start before it bootstraps a new cluster.
+
+    If the cluster exists already, its members get this long to contact the node.
+    """
     promote_learners: bool = True
     """Whether the leader promotes a learner to voter as soon as it has caught up."""
 
 
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """Raft state from the journal.
+    """The persistent Raft state (term, vote and commit index) that a node reads from disk when it starts.
 
-    A new node starts with HardState(), and with `recovering` set unless it is alone.
+    A node with an empty data directory starts with the defaults. It must also set `recovering`, unless it is
+    a standalone server.
     """
 
     term: int = 0
     voted_for: str | None = None
     commit: int = 0
     recovering: bool = False
-    """Whether the node is recovering: it started with an empty directory and has not caught up since.
+    """Whether the node started with an empty data directory, and has not caught up with a leader yet.
 
-    It may have been a member before, and may have forgotten its votes and acknowledgements (voters.py).
+    The node may be a member that has lost its disk, and with it the votes and acknowledgements that it gave.
+    So its vote counts only under extra conditions (voters.py).
     """
 
 

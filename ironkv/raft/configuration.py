@@ -1,12 +1,17 @@
-"""Cluster membership: the configuration in force, and the earlier ones in the log.
+"""Cluster membership: which nodes are voters and learners, and how that changes (Raft paper, §6).
 
-A change of voters uses a joint configuration (§6). While it is in force, elections and commits need a
-majority of the old voters and one of the new. Each configuration is a log entry. It is in force from the
-moment it is appended, committed or not, and is undone when the log is truncated before it.
+A *configuration* is a list of the members, stored as a log entry. A node uses a configuration as soon as the
+entry is in its log, committed or not, and goes back to the previous one if the entry is truncated. The voters
+change by joint consensus: while a *joint* configuration is in effect, elections and commits need a majority
+of the old voters and a majority of the new voters.
 
-Single-server changes have a known bug: two leaders each begin a change from an uncommitted entry. It cannot
-occur here. A change begins only after an entry of the leader's own term is committed, and with it every
-earlier configuration.
+The *founders* are the nodes with which the cluster was bootstrapped. An *incarnation* is the random ID of a
+node's data directory, which changes if the node loses its disk. A node is *recovering* from a start with an
+empty directory until it has caught up (voters.py).
+
+Raft's single-server changes have a known bug, in which two leaders each begin a change on top of an
+uncommitted entry. That cannot happen here. A leader begins a change only after it has committed an entry of
+its own term, which also commits every earlier configuration.
 """
 
 from __future__ import annotations
@@ -43,20 +48,22 @@ class Address(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """Members of the cluster.
+    """The voters and learners of the cluster at one point in the log, with their addresses.
 
-    `outgoing` has the old voters while the configuration is joint, and is empty otherwise.
+    During a joint configuration, `voters` has the new voters and `outgoing` has the old ones. Otherwise
+    `outgoing` is empty.
     """
 
     voters: frozenset[str] = frozenset()
     outgoing: frozenset[str] = frozenset()
     learners: frozenset[str] = frozenset()
     addresses: tuple[tuple[str, Address], ...] = ()
-    """Addresses by member, sorted by id. A member without one is found by other means."""
+    """Address of each member, sorted by node ID. A member may be missing here."""
     incarnations: tuple[tuple[str, int], ...] = ()
-    """Incarnation of each founder's data directory, sorted by id (voters.py).
+    """Incarnation that each founder had when the cluster was bootstrapped, sorted by node ID (voters.py).
 
-    A removed founder stays here if no other one is left, so that the members can keep it from founding again.
+    A founder is normally dropped from this list when it is removed from the cluster. The last founders stay
+    listed, so that the members can still contact them and keep them from bootstrapping a second cluster.
     """
     cluster_id: int = 0
     """Number that distinguishes this cluster from others of the same name; 0 if it has none yet."""
@@ -77,7 +84,7 @@ class Configuration:
 
     @property
     def former_founders(self) -> frozenset[str]:
-        """The last founders, once no founder is a member any more."""
+        """Founders that are still listed in `incarnations`, although they are no longer members."""
         return frozenset(node for node, _ in self.incarnations) - self.everybody
 
     # -- wanted changes: each method raises ChangeRefused if the change is impossible
@@ -123,13 +130,13 @@ class Configuration:
     # -- transition (§6)
 
     def towards(self, wanted: Configuration) -> Configuration:
-        """Return the configuration to append for `wanted`: a joint one if the voters change."""
+        """Return the next configuration on the way to `wanted`, which is a joint one if the voters change."""
         if wanted.voters == self.voters:
             return wanted.settled()
         return replace(wanted, outgoing=self.voters)
 
     def settled(self) -> Configuration:
-        """Return this configuration without outgoing voters, their addresses and their incarnations."""
+        """Return the configuration that follows a joint one: the same, but without the outgoing voters."""
         kept = self.voters | self.learners
         founders = frozenset(node for node, _ in self.incarnations)
         if not founders & kept:
@@ -141,7 +148,7 @@ class Configuration:
     # -- encoding
 
     def encode(self) -> bytes:
-        """Return the data of a log entry: JSON, with the same bytes for the same configuration."""
+        """Encode this configuration as JSON for a log entry. Equal configurations give equal bytes."""
         shape: dict[str, object] = {
             "voters": sorted(self.voters),
             "outgoing": sorted(self.outgoing),
@@ -202,7 +209,10 @@ def addresses_of(shape: Any) -> tuple[tuple[str, Address], ...]:
 
 
 class Members:
-    """Configurations in one log: the newest committed one and all later ones."""
+    """Tracks which configuration is in effect as the log grows, is truncated and is committed.
+
+    It remembers the newest committed configuration and all later ones, so that a truncation can go back.
+    """
 
     __slots__ = (
         "_history",
@@ -216,7 +226,10 @@ class Members:
     )
 
     def __init__(self, me: str, history: Sequence[tuple[int, Configuration]], incarnation: int = 0) -> None:
-        """`history` has (index of its entry, configuration), oldest first. Index 0 is before the log."""
+        """Start from `history`, a list of (log index, configuration) with the oldest first.
+
+        Index 0 stands for the initial configuration, which has no log entry. `me` is this node's ID.
+        """
         self._me = me
         self.incarnations = {me: incarnation} if incarnation else {}
         """Incarnations of the data directories of this node and of each node it has met."""
@@ -229,15 +242,15 @@ class Members:
         self.index, self.current = self._history[-1]
         """Log index of the configuration in force, and that configuration."""
         self.changing = len(self._history) > 1
-        """Whether a configuration before the one in force may still be needed."""
+        """Whether older configurations are still remembered, because the newest may be uncommitted."""
         self.voters = Voters(self.current.voters, self._me, self.current.outgoing)
 
     @property
     def may_found(self) -> bool:
-        """Whether this node may found a cluster.
+        """Whether this node may bootstrap a new cluster, because it knows of no existing one.
 
-        It may not if it knows members, from the log or from joining. Nor may it once another node has shown
-        that the cluster exists.
+        The node knows of a cluster if its log or snapshot has a configuration, if it has learned the members'
+        addresses by joining, or if a peer has reported that the cluster exists.
         """
         return not (self.index or self.current.addresses or self.cluster_exists)
 
@@ -248,27 +261,30 @@ class Members:
 
     @property
     def needs_id(self) -> bool:
-        """Whether this node, as leader, must give the cluster an id. An older version has founded it then."""
+        """Whether the cluster has no ID yet, because an old version founded it. The leader then adds one."""
         return not self.current.cluster_id and self.incarnations.get(self._me, 0) > 0
 
     def identified(self, configuration: Configuration) -> Configuration:
-        """Return a configuration with a cluster id: that of the cluster, or a new one if it has none.
+        """Return `configuration` with a cluster ID, adding one if it has none.
 
-        The incarnation of this node's data directory is a random number, which no other cluster has.
+        The new ID is the incarnation of this node. That is a random number, so no other cluster has the same
+        ID.
         """
         return replace(
             configuration, cluster_id=configuration.cluster_id or self.incarnations.get(self._me, 0)
         )
 
     def has_forgotten(self, node: str, recovering: bool) -> bool:
-        """Return whether a node may have forgotten promises. `recovering`: it says that it is recovering.
+        """Return whether `node` may have lost votes or acknowledgements that it gave earlier.
 
-        A founder has forgotten nothing while it still has the data directory that the log names.
+        `recovering` is what the node reports about itself. A recovering node counts as having lost them, with
+        one exception: a founder that still has the incarnation which the configuration lists for it. That
+        node is only recovering because the cluster is new, and has never lost a disk.
         """
         return recovering and dict(self.current.incarnations).get(node) != self.incarnations.get(node, 0)
 
     def may_stand(self, commit: int) -> bool:
-        """Return whether this node may be needed as leader: as a voter, or to commit its own removal."""
+        """Return whether this node may start an election: it is a voter, or its removal is uncommitted."""
         if self._me in self.current.electors:
             return True
         return any(
@@ -289,7 +305,7 @@ class Members:
         return found
 
     def cut(self, first: int) -> None:
-        """Undo the configurations from entry `first` on, which the log has truncated."""
+        """Forget the configurations at index `first` and later, because the log was truncated there."""
         if self.index >= first:
             while len(self._history) > 1 and self._history[-1][0] >= first:
                 self._history.pop()
@@ -302,9 +318,10 @@ class Members:
         self.changing = len(self._history) > 1
 
     def installed(self, index: int, configuration: Configuration | None, *, replaced: bool) -> None:
-        """Continue from a snapshot at `index`.
+        """Adopt the configuration of a snapshot that was installed at log index `index`.
 
-        `configuration` is None if the snapshot does not name the members.
+        `configuration` is None if the snapshot does not list the members. `replaced` says that the snapshot
+        has replaced the whole log, so the configurations after `index` are gone too.
         """
         if configuration is None:
             self.committed(index)

@@ -6,6 +6,10 @@ package's `__init__.py` has a running example, and explains the terms.
 
 This module has the rules that hold in every role: how terms change, and which votes are granted. The rest is
 divided by role among leader.py, follower.py and election.py.
+
+The *driver* is the caller of the core, and the *journal* is the log on disk. A *lease* lets the leader serve
+reads without asking the followers (reads.py). A *recovering* node has started with an empty disk, and has not
+caught up yet (voters.py).
 """
 
 from __future__ import annotations
@@ -72,14 +76,16 @@ class RaftCore:
         members: Sequence[tuple[int, Configuration]] = (),
         since: float | None = None,
     ) -> None:
-        """Create the core from what is on disk. All times are monotonic, in ms.
+        """Create the core from the state that the node has found on disk. All times are monotonic, in ms.
 
-        `hard` has the term and the vote, `stored` is the log, and `applied` is the index of the last entry
-        that the state machine already contains. `members` lists the configurations in the snapshot and in the
-        log after it as (index, configuration), and may be empty.
+        `hard` has the term and the vote, and `stored` gives access to the log on disk. `applied` is the index
+        of the last entry that the state machine already contains. `members` lists the cluster configurations
+        in the snapshot and in the later log entries, as (index, configuration). If it is empty,
+        `RaftConfig.voters` applies.
 
-        `since` is a time after which no earlier process of this node was running, for example the time at
-        which this process began to load its state. The default is `now`.
+        After a restart, a node must not vote for one election timeout, because a leader's lease may depend on
+        that. The timeout counts from `since`, which can be any time at which the previous process had already
+        exited. The default is `now`, and an earlier time lets the time for loading the data count.
         """
         since = now if since is None else since
         self._config = config
@@ -91,7 +97,7 @@ class RaftCore:
         self._log = Log(stored, hard.commit, applied)
         self._hard = PersistentState(hard.term, hard.voted_for, hard.recovering)
         self.members, self.log, self.hard = self._members, self._log, self._hard
-        """Read-only for the driver, which checks them after each event. Properties would cost calls."""
+        """Internal state, which the caller may read but not change. Properties would cost more CPU time."""
         self._outbox: list[Message] = []
         self._grants: list[ReadGrant] = []
 
@@ -146,7 +152,7 @@ class RaftCore:
 
     @property
     def has_forgotten(self) -> bool:
-        """Whether this node is recovering, and is not a founder that still has its first directory."""
+        """Whether this node may have lost earlier votes or acknowledgements (`Members.has_forgotten`)."""
         return self._members.has_forgotten(self._me, self._hard.recovering)
 
     @property
@@ -163,9 +169,9 @@ class RaftCore:
 
     @property
     def durable_index(self) -> int:
-        """Highest index that is durable on this node's disk.
+        """Index of the last entry that is fsynced on this node's disk.
 
-        This may be lower than `commit`, because a commit only needs the disks of some majority.
+        This can be lower than the commit index, because the other nodes can form a majority without this one.
         """
         return self._log.durable
 
@@ -189,10 +195,10 @@ class RaftCore:
         return self._lead.needs_snapshot() if self._lead is not None else ()
 
     def lowest_match(self, now: float) -> int:
-        """Return the highest index that all reachable followers have, ignoring those that need a snapshot.
+        """Return the index up to which the log can be compacted without making a follower need a snapshot.
 
-        If compaction keeps the entries above this index, no reachable follower will newly need a snapshot. On
-        a node that does not lead, the result is `commit`.
+        That is the lowest match index of the reachable followers, not counting those that need a snapshot
+        already. If there is no such follower, or this node is not the leader, the result is the commit index.
         """
         return self._lead.lowest_match(now) if self._lead is not None else self._log.commit
 
@@ -246,14 +252,15 @@ class RaftCore:
         return messages
 
     def commit_alone(self) -> None:
-        """Commit the durable log and grant reads, if this node is the only voter and cannot save its vote.
+        """Let the only voter of a cluster serve reads, although it cannot write to its disk.
 
-        This lets a single node serve reads when the disk is too full to store a new term. It is safe because
-        no other node can be elected without this node's log, or commit anything without this node's disk. The
-        durable entries are therefore final, and they include every acknowledged write. Nothing is appended or
-        sent in the new term, since a restart may forget that term.
+        A node that restarts on a full disk cannot store a new term, so it stays a candidate and commits
+        nothing. If it is the only voter, this call commits the entries on its disk and allows reads. That is
+        safe, because no other node can be elected without this node's log, or commit without this node's
+        disk. So those entries are final, and include every acknowledged write. The node appends and sends
+        nothing in the new term, since a restart may forget that term.
 
-        The configuration must be committed. Otherwise the voters of the previous configuration could still
+        The call does nothing while the configuration is uncommitted, because the previous voters could still
         elect a leader.
         """
         if self.role is CANDIDATE and self._is_only_voter and self._members.index <= self._log.commit:
@@ -302,11 +309,12 @@ class RaftCore:
         return index > self._log.commit and self._lead is None
 
     def install(self, index: int, term: int, now: float, configuration: Configuration | None = None) -> bool:
-        """Continue from a snapshot on this node's disk, which has the state as of entry (`index`, `term`).
+        """Tell the core that a snapshot from the leader is on disk, and ends with entry (`index`, `term`).
 
-        If `can_install` is false, return False and change nothing. Otherwise `ready` no longer returns the
-        entries up to `index` as committed, and the next `Persist.reset` may tell the journal to discard all
-        entries.
+        Return False, and change nothing, if `can_install` is false. Otherwise the entries up to `index` count
+        as committed and applied. If the log does not contain that entry, the whole log is discarded (§7), and
+        `Persist.reset` in the next disk write tells the journal to do the same. `configuration` has the
+        members according to the snapshot.
         """
         if not self.can_install(index):
             return False
@@ -340,9 +348,10 @@ class RaftCore:
         self._hard.written = False
 
     def silent(self, now: float) -> tuple[str, ...]:
-        """Return the peers whose silence may soon cause an election.
+        """Return the peers that have sent nothing for two heartbeat intervals.
 
-        A follower checks the leader, and a leader checks the followers.
+        A follower watches only its leader, and a leader watches its connected followers. The caller can then
+        check whether such a peer is merely busy, and prevent an election by calling `alive`.
         """
         since = now - SILENT_HEARTBEATS * self._config.heartbeat_ms
         if self._lead is not None:
@@ -351,12 +360,14 @@ class RaftCore:
         return (self.leader,) if leads and self.leader is not None else ()
 
     def alive(self, peer: str, now: float) -> None:
-        """Record that `peer` is alive, although it is too busy to send Raft messages.
+        """Record that `peer` is running, although it is too busy to send Raft messages.
 
-        A follower then keeps `peer` as the leader, and a leader counts `peer` as reachable. Neither affects
-        safety, because no lease, vote or acknowledgement depends on this call. The follower only extends its
-        promise not to vote for another node, and a longer promise cannot break a lease. The leader only
-        avoids stepping down. The lease still expires if no majority answers the leader's heartbeats.
+        This prevents an election while, for example, a long command blocks the peer. On a follower whose
+        leader is `peer`, the election timer restarts. On a leader, `peer` counts as reachable, so the leader
+        does not step down.
+
+        A wrong call cannot harm safety. The follower only refuses to vote for longer. The leader's lease is
+        not extended, and still expires unless a majority answers the heartbeats.
         """
         if self._lead is not None:
             if peer in self._lead.followers:
@@ -367,7 +378,10 @@ class RaftCore:
             self._election.withdraw()
 
     def on_busy_heartbeat(self, sender: str, term: int, now: float) -> None:
-        """Handle a busy heartbeat, which says that `sender` is alive and leads `term` (0: it can follow)."""
+        """Handle a message by which a peer with a blocked event loop says that it is still running.
+
+        `term` is the term that `sender` leads, or 0 if `sender` is not a leader. See `alive` for the effect.
+        """
         if term == (self._hard.term if self._lead is None else 0):
             self.alive(sender, now)
 
@@ -377,7 +391,11 @@ class RaftCore:
             self._lead.delivery.on_dead_link(peer, now)
 
     def excuse_followers(self) -> None:
-        """Keep leading although the followers store nothing, because no other leader could be elected."""
+        """Keep this leader from stepping down because its followers store no entries (delivery.py).
+
+        Call this repeatedly while no other leader could be elected either, for example because most disks are
+        full.
+        """
         if self._lead is not None:
             self._lead.delivery.restart()
 
@@ -406,11 +424,14 @@ class RaftCore:
             self._forwarded.fail()
 
     def peer_met(self, peer: str, incarnation: int, now: float) -> None:
-        """Handle the incarnation (the ID of the data directory) that a peer reports when it connects.
+        """Record the incarnation (the random ID of the data directory) that a peer reports on connecting.
 
-        A changed incarnation means that the peer has restarted with an empty disk. The caller reports the
-        incarnation before any message of the new connection. No message from the old incarnation arrives
-        after that, and no message that was meant for the old incarnation may reach the new one.
+        A changed incarnation means that the peer has lost its disk. The core then discards the messages that
+        wait for the peer, and a leader forgets what the peer has acknowledged.
+
+        Call this before passing on any message of the new connection. The caller must also ensure that no
+        later message comes from the old incarnation, and that no message for the old incarnation reaches the
+        new one.
         """
         known = self._members.incarnations.get(peer)
         self._members.incarnations[peer] = incarnation
@@ -422,9 +443,11 @@ class RaftCore:
             self._lead.peer_incarnation_changed(peer, now)
 
     def begin_recovery(self, incarnation: int) -> None:
-        """Let this follower continue as a recovering node, because it has lost a part of its disk.
+        """Treat this follower like a node that has lost its disk, because its data directory is outdated.
 
-        The caller must store the new `incarnation` first, and report it to all peers on new connections.
+        That happens when a node is started from an old copy of its directory, and so has forgotten votes and
+        entries (voters.py). `incarnation` is the directory's new random ID. The caller must store that ID
+        first, and then reconnect to all peers to report it.
         """
         self._members.incarnations[self._me] = incarnation
         self._hard.begin_recovery()
@@ -496,10 +519,7 @@ class RaftCore:
     # -- the disk ---------------------------------------------------------------------------------
 
     def _begin_write(self, now: float) -> Persist:
-        """Return one journal write with everything that is not on disk yet.
-
-        Later changes go into the next write.
-        """
+        """Return the next disk write, with the term, the vote and all unwritten entries."""
         reset, entries = self._log.begin_write()
         self._hard.begin_write()
         self._serial += 1
@@ -514,11 +534,11 @@ class RaftCore:
     # -- messages ---------------------------------------------------------------------------------
 
     def step(self, message: Message, now: float) -> None:
-        """Handle a message from a peer. Late, duplicate, reordered or invalid messages do no harm.
+        """Handle a Raft message from a peer. Late, duplicate, reordered or invalid messages do no harm.
 
-        The sender need not be a member according to this node's log, because that log may be out of date
-        (§6). If a cluster secret is set, the connection has already verified that the sender belongs to this
-        cluster.
+        Requests are accepted even from a node that is not in this node's configuration, because that
+        configuration may be out of date (§6). Authentication is the job of the connection, which verifies the
+        cluster secret if one is set.
         """
         if message.to != self._me or message.sender == self._me:
             return
@@ -546,9 +566,10 @@ class RaftCore:
                 self._forwarded.answered(message.read_id, message.index)
 
     def _may_raise_term(self, message: Message, now: float) -> bool:
-        """Return whether to accept a message with a higher term.
+        """Return whether to process a message whose term is higher than this node's.
 
-        This node sends requests only to members, so a reply from any other node is ignored.
+        The message is ignored if it would raise the term too fast (term_limit.py), or if it is a reply from a
+        node that is not a member. This node sends requests only to members.
         """
         if isinstance(message, AppendReply | PreVoteReply | VoteReply) and not self._is_member(
             message.sender
@@ -618,21 +639,22 @@ class RaftCore:
     # -- promises -------------------------------------------------------------------------------------
 
     def _in_lease(self, now: float) -> bool:
-        """Return whether this node must not vote yet, because a leader's lease may depend on that.
+        """Return whether this node must refuse to vote, because a leader may be serving reads under a lease.
 
-        A node that has heard from a leader promises not to vote for one election timeout. On the leader, the
-        result is about the leader's own lease.
+        A follower refuses for one election timeout after the last message from its leader. A leader refuses
+        for one election timeout after it sent the last heartbeat that a majority has answered.
         """
         if self._lead is not None:
             return now < self._lead.rounds.confirmed_sent + self._timeout
         return self._stickiness.blocks_votes(now)
 
     def _released(self, term: int, round_number: int, now: float) -> bool:
-        """Return whether the leader of `term` has released this node from the promise not to vote.
+        """Return whether a leadership transfer allows this node to vote, despite the old leader's lease.
 
-        A leader does so by starting a leadership transfer. The release covers the promises made up to the
-        heartbeat round `round_number`. If this node has answered a later round of the same leader, the
-        transfer was aborted, and the later promise still holds.
+        A node normally refuses to vote shortly after a heartbeat. But a leader that transfers leadership
+        gives up its lease for all heartbeats of `term` up to the number `round_number`. If this node has
+        received a heartbeat with a higher number or term, the transfer was aborted or is over, and a new
+        lease may exist. A node that has just restarted cannot know what it has received, and so refuses too.
         """
         if self._stickiness.is_forgotten(term, now):
             return False
@@ -649,10 +671,10 @@ class RaftCore:
 
     @property
     def _is_only_voter(self) -> bool:
-        """Whether this node is a majority by itself.
+        """Whether this node can elect itself, because the cluster has no other voter.
 
-        A recovering node is not, because its log may be incomplete (voters.py). The exception is a node that
-        is bootstrapping a new cluster.
+        A sole voter that has lost its disk cannot, because its log may be missing committed entries
+        (voters.py). A node with an empty disk that is bootstrapping a new cluster can.
         """
         return self._members.voters.alone and (self._may_found or not self._hard.recovering)
 
@@ -676,7 +698,7 @@ class RaftCore:
         self._election.start_pre_vote(now)
 
     def _become_candidate(self, now: float, handed_over: TimeoutNow | None) -> None:
-        """Become a candidate in the next term.
+        """Start an election in the next term. `handed_over` is the leader's request for it, if there is one.
 
         The vote requests are sent, and the node's own vote counts, only once the new term is on disk.
         """
@@ -706,11 +728,12 @@ class RaftCore:
             self._become_candidate(now, None)
 
     def _may_elect(self, message: PreVote | Vote, now: float) -> bool:
-        """Return whether the candidate's log is recent enough for this node's vote (§5.4.1).
+        """Return whether the candidate's log is up to date enough to get this node's vote (§5.4.1).
 
-        A candidate with an empty log wants to bootstrap a new cluster. This node does not vote for it if this
-        node knows of an existing cluster. Nor does it vote if the settings do not list the candidate, which
-        may be an original member that was removed later.
+        A candidate with an empty log would bootstrap a new cluster, so further rules apply to it. It gets no
+        vote if this node knows of an existing cluster, or has started too recently to know
+        (`founding_wait_ms`). It also gets no vote if it is not among the configured voters, because it may be
+        a removed member that still has its old settings.
         """
         members = self._members
         if not message.last_index and (

@@ -1,20 +1,20 @@
-"""Delivery: tells a leader when it can no longer get its entries to a majority.
+"""Detects a leader whose heartbeats reach a majority, but whose entries do not, so that it can step down.
 
-CheckQuorum only asks whether the followers are alive. Heartbeats and probes are small, so they still get
-through a tunnel with a wrong MTU, while an entry of 3 kB never does. Such a leader would stay forever, and
-all writes would hang, although the other nodes could serve them. So the leader also judges each follower by
-what the follower stores:
+Raft's CheckQuorum only asks whether the followers respond. Heartbeats are small, so they still get through a
+tunnel with a wrong MTU, while an entry of 3 kB never does. The leader would stay forever, and all writes
+would hang, although the other nodes could serve them. So the leader also watches whether each follower stores
+new entries. The leader steps down if the followers that still count are no majority:
 
-    the follower                                    counts toward the majority
-    has all entries, or stores more of them         yes
+    the follower                                    does it count?
+    has all entries, or is storing more of them     yes
     needs a snapshot                                yes, because a new leader would start the transfer again
     is alive, but its replies are outstanding       yes: it is busy, or the entry is still on a slow link
-      and its connection breaks again and again     for `STORE_MS`, because each break loses that entry
-    answers heartbeats, but stores nothing          for `STORE_MS`
-    shows no sign of life                           for `AWAY_TIMEOUTS`
-    has a link that was found to carry no data      not for the next `DEAD_LINK_MS`
+      and its connection breaks again and again     only for `STORE_MS`, because each break loses that entry
+    answers heartbeats, but stores nothing          only for `STORE_MS`
+    shows no sign of life                           only for `AWAY_TIMEOUTS` election timeouts
+    has a connection that carries no data           no, for `DEAD_LINK_MS` after that was detected
 
-Stepping down is always safe, so no guarantee depends on these rules.
+Stepping down is always safe, so no safety guarantee depends on these rules.
 """
 
 from __future__ import annotations
@@ -33,15 +33,16 @@ STORE_MS: Final = 8_000.0
 WRITTEN_PER_MS: Final = 16 << 10
 """Bytes per ms that a slow but healthy disk writes. A large write gets extra time at this throughput."""
 DEAD_LINK_MS: Final = 6_000.0
-"""Time in ms for which a follower does not count after its link was found to carry no data.
+"""Time in ms for which a follower counts as unreachable after its connection was found to carry no data.
 
-The next connection works until it gets the same data, and is found dead about five seconds later. A few
-entries may be committed in between, but that is no service.
+The node then reconnects. With a wrong MTU, the new connection works until the next large message, and
+detecting that takes about five seconds. This time is longer, so that the few entries that get through in
+between do not make the follower look healthy.
 """
 AWAY_TIMEOUTS: Final = 4
 """Election timeouts of silence after which a follower counts as unreachable, even if it is connected."""
 BREAKS_MAX: Final = 2
-"""Number of broken connections that a follower may have before it stores the next entry."""
+"""Broken connections that are tolerated while the leader waits for a follower to store the next entry."""
 
 
 @dataclass(slots=True)
@@ -50,7 +51,10 @@ class _Wait:
 
     match: int
     round: int
-    """Newest round at the start of the wait. The link has no older backlog once a later one is answered."""
+    """Newest heartbeat number when the wait began.
+
+    Once the follower has answered a later heartbeat, the entry cannot be merely queued on a slow link.
+    """
     waited_ms: float = 0.0
     breaks: int = 0
 
@@ -86,9 +90,10 @@ class DeliveryWatch:
         self._waits.clear()
 
     def unreached(self, entry_bytes: int, now: float) -> list[str]:
-        """Return the followers that do not count. Call this at least once per election timeout.
+        """Return the followers that no longer count toward the majority, according to the table above.
 
-        `entry_bytes` is the size of the oldest uncommitted entry.
+        Call this at least once per election timeout. `entry_bytes` is the size of the oldest uncommitted
+        entry, because followers get more time to store a large one.
         """
         passed_ms = now - self._checked
         self._checked = now
@@ -106,7 +111,7 @@ class DeliveryWatch:
         return found
 
     def _extend_wait(self, peer: str, progress: Progress, passed_ms: float, now: float) -> float:
-        """Add `passed_ms` to the wait for a follower unless it has an excuse, and return the total in ms."""
+        """Return the ms for which a follower has stored nothing. Add `passed_ms` unless it is just slow."""
         if progress.match == self._log.last_index or progress.next < self._log.first_index:
             self._waits.pop(peer, None)
             return 0.0

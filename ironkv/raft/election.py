@@ -1,8 +1,8 @@
-"""Election: a candidate asks first for pre-votes, then for votes.
+"""The candidate's side of an election: it asks the voters first for pre-votes, and then for votes.
 
-Pre-votes (thesis §9.6) do not bind the voter and do not raise any term. They only show whether the election
-can be won. The candidate asks for votes (§5.2) once its term and its own vote are durable. It repeats both
-requests until they are answered.
+A pre-vote (thesis §9.6) only shows whether the candidate could win. It does not bind the voter, and raises no
+term. The real vote requests (§5.2) are sent once the candidate's new term and its own vote are on disk. Both
+kinds of requests are repeated until they are granted, or the election is over.
 """
 
 from __future__ import annotations
@@ -35,7 +35,10 @@ class Election:
         self.ask_at = inf
         """Time when `ask` is due again, in ms."""
         self._words: dict[str, bool] | None = None
-        """Granted pre-votes: whether each voter may have forgotten promises. None outside a pre-vote."""
+        """The voters that have granted a pre-vote, each with whether it may have lost its disk.
+
+        None unless this node is asking for pre-votes.
+        """
         self._votes: dict[str, bool] = {}
         self._request: Vote | None = None
         """Request that a candidate sends to every voter, without the receiver."""
@@ -51,9 +54,10 @@ class Election:
         self.ask(now)
 
     def start_vote(self, handed_over_in: int | None, now: float) -> None:
-        """Ask for votes in the term that is set.
+        """Ask for votes in the current term, which the caller has already raised.
 
-        `handed_over_in` is the round of the leader's TimeoutNow, if any.
+        In a leadership transfer, `handed_over_in` is `TimeoutNow.round` of the leader's request. Otherwise it
+        is None.
         """
         self._words = None
         self._votes = {}
@@ -98,9 +102,11 @@ class Election:
         return voters.won(votes) or (founding and voters.all_in(votes))
 
     def yields_to(self, other: PreVote) -> bool:
-        """Return whether `other` goes first, so that two candidates do not split the vote.
+        """Return whether this node should give up its own pre-vote in favour of the sender of `other`.
 
-        The more complete log wins, then the greater node id.
+        If two nodes ask for pre-votes at the same time, both could become candidates and split the vote. So
+        only the node with the more up-to-date log continues, or the one with the greater node ID if the logs
+        are equal.
         """
         mine = (self._log.last_term, self._log.last_index, self._me)
         return self.in_pre_vote and (other.last_term, other.last_index, other.sender) > mine

@@ -1,10 +1,10 @@
-"""Follower: accepts entries from the leader's log (§5.3) and acknowledges them.
+"""The follower's side of log replication: accepts entries from the leader (§5.3), and acknowledges them.
 
 Invariants
-    F1  `matched` is the index up to which this log is known to agree with that of the current term's leader.
-        Committed entries always agree (§5.4.3)
-    F2  every acknowledged entry agrees with the leader's log and is on this node's disk, so a crash cannot
-        take it back
+    F1  Up to the index `_matched`, this log is known to agree with the log of the current term's leader.
+        Committed entries always agree (§5.4.3).
+    F2  An entry is acknowledged only if it agrees with the leader's log and is on this node's disk, so a
+        crash cannot undo an acknowledgement.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ class Follower:
         self._acked = 0
         self._ack_owed = False
         self._recovery_end: int | None = None
-        """Index that must be durable before this node stops being a recovering node.
+        """Index up to which a node that has lost its disk must store the log before it counts as recovered.
 
-        None until the leader names it.
+        None until the leader has sent that index (`Append.recovery_complete`).
         """
 
     def begin(self) -> None:
@@ -58,9 +58,10 @@ class Follower:
         self._matched = index if replaced else max(self._matched, index)
 
     def handle_append(self, message: Append, round_number: int) -> None:
-        """Handle an Append or a heartbeat of this term's leader.
+        """Handle an AppendEntries request or a heartbeat from the current leader.
 
-        `round_number` is the newest round that was heard. Raises FatalError if committed entries differ.
+        `round_number` is the highest heartbeat number received so far, which a rejection repeats. Raises
+        FatalError if the leader's log contradicts a committed entry.
         """
         prev = message.prev_index
         log = self._log
@@ -92,9 +93,10 @@ class Follower:
             self._ack_owed = True
 
     def _reject(self, message: Append, round_number: int) -> None:
-        """Reject an Append.
+        """Reject an Append whose previous entry does not match this log.
 
-        The hint names the last entry that may agree, so a whole term is skipped (§5.3, end).
+        The reply names the last entry on which the logs may agree, so the leader can skip a whole conflicting
+        term instead of going back one entry at a time (end of §5.3).
         """
         if message.prev_index <= self._log.commit:
             raise FatalError(
@@ -111,7 +113,7 @@ class Follower:
         hard.send_when_durable(reply, self._outbox)
 
     def send_ack(self, leader: str, round_number: int) -> None:
-        """Acknowledge entries that agree and are durable (F2), if this is new to the leader or it asked."""
+        """Tell the leader how much of its log is on this disk (F2), if that has grown or a reply is owed."""
         hard = self._hard
         if hard.recovering and not self._members.has_forgotten(self._me, recovering=True):
             hard.finish_recovery(leader)  # a founder whose directory the log names: nothing is forgotten

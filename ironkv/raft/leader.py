@@ -1,7 +1,12 @@
-"""Leader: state that exists only while a node leads, such as followers, rounds, reads and transfers.
+"""The leader's part of Raft: replication, commits, membership changes, reads and leadership transfers.
 
-A `Leader` is created when a node wins a term and discarded when the term ends. So no state of an old term can
-reach the next. It writes into the log and the outbox of its core.
+A `Leader` is created when a node wins an election, and is discarded when the node steps down, so no state of
+one term can leak into the next. It shares the log and the list of outgoing messages with its `RaftCore`.
+
+A *round* is a numbered heartbeat to all followers. Their replies repeat the number, which tells the leader
+that it was still the leader when it sent that round (reads.py). A *recovering* follower has started with an
+empty disk, and may have forgotten votes and acknowledgements. Its replies count toward a majority only under
+extra conditions (voters.py).
 """
 
 from __future__ import annotations
@@ -34,16 +39,16 @@ from ironkv.raft.progress import REPLICATE, Progress
 from ironkv.raft.reads import LEASE_FRACTION, ReadQueue, Rounds, WaitingRead
 
 TRANSFER_ROUNDS: Final = 1 << 20
-"""Round numbers that a transfer reserves: more than can be sent before it is aborted."""
+"""Round numbers that a leadership transfer reserves. No transfer lasts long enough to use them all."""
 
 EARLY_MS: Final = 2.0
 """Time in ms by which a heartbeat may be early. Timers of an event loop are up to a millisecond early."""
 
 LONG_ENTRY: Final = 4 << 10
-"""Size in bytes from which followers are told of a commit immediately.
+"""Newly committed bytes from which the leader sends the commit index to the followers immediately.
 
-Otherwise they would apply those bytes when the next entry arrives, which would delay the acknowledgement of
-that entry.
+Followers normally learn of a commit with the next entry. If they had to apply a large entry at that moment,
+their acknowledgement of the next entry would be late.
 """
 
 
@@ -69,7 +74,7 @@ class Leader:
         *,
         founds: bool = False,
     ) -> None:
-        """`founds`: this is the first leader of a new cluster."""
+        """Begin to lead `term`, and append its first entry. `founds` says that this bootstraps a cluster."""
         self._config = config
         self._me = config.node_id
         self.term = term
@@ -92,7 +97,7 @@ class Leader:
         self._heartbeat_at = now
         self._notice_at = inf
         self.awaited = 0
-        """Index of an entry whose commit a follower waits for, so that it is announced immediately."""
+        """Index of an entry that a follower is waiting for. Its commit is announced without any delay."""
         self._paused_ms = 0.0
         """Time in ms for which this node's event loop was blocked since a majority last answered a round."""
         self.first_of_term = log.last_index + 1
@@ -157,10 +162,11 @@ class Leader:
     # -- members (§6) -------------------------------------------------------------------------
 
     def change(self, wanted: Configuration, now: float) -> None:
-        """Begin a membership change.
+        """Begin a membership change to the configuration `wanted`.
 
-        Only one runs at a time, and none begins before an entry of this term is committed. Raises
-        Transferring, ChangeLater or ChangeRefused.
+        Raises Transferring during a leadership transfer, and ChangeRefused if a new voter has not caught up.
+        Raises ChangeLater if another change is in progress, if no entry of this term is committed yet, or if
+        too few of the remaining voters respond.
         """
         if self.transfer is not None:
             raise Transferring
@@ -182,10 +188,10 @@ class Leader:
         self._configure(self._members.current.towards(wanted), now)
 
     def _check_majority(self, voters: frozenset[str], now: float) -> None:
-        """Raise ChangeLater unless a majority of these voters answers (etcd: strict-reconfig-check).
+        """Raise ChangeLater unless a majority of the new `voters` is reachable (etcd: strict-reconfig-check).
 
-        A change counts once it is in the log. Without such a majority nothing could be committed, not even a
-        change that undoes it.
+        A configuration takes effect as soon as it is in the log. If a majority of its voters were down, the
+        cluster could commit nothing, not even a change back to the old configuration.
         """
         silent = sorted(node for node in voters & self.followers.keys() if self._is_silent(node, now))
         if 2 * len(silent) >= len(voters):
@@ -201,10 +207,10 @@ class Leader:
         return progress.lost or now - progress.heard > self._config.election_timeout_ms
 
     def _in_sync(self, learner: str, now: float) -> bool:
-        """Return whether a learner may become a voter: connected, with nine tenths of the log, as in etcd.
+        """Return whether a learner may be promoted: it responds, and has 90 % of the committed log.
 
-        An unreachable voter, or one that is missing much of the log, would only make a majority harder to
-        reach.
+        The rule is that of etcd. A voter that is unreachable or far behind would only make a majority harder
+        to reach.
         """
         progress = self.followers[learner]
         if progress.recovering_since or self._is_silent(learner, now):
@@ -212,9 +218,10 @@ class Leader:
         return progress.next >= self._log.first_index and 10 * progress.match >= 9 * self._log.commit
 
     def _has_answered(self, peer: str) -> bool:
-        """Return whether this follower, or this node itself, has its disk, as far as the leader can know.
+        """Return whether `peer` has answered the latest heartbeat, and has not reported the loss of its disk.
 
-        If it had lost its disk unnoticed, and became the only voter, no node could ever lead.
+        The result is True for the leader itself. This is checked before `peer` becomes the only voter,
+        because a cluster whose only voter has lost its disk can never elect a leader again.
         """
         progress = self.followers.get(peer)
         return progress is None or not (
@@ -229,14 +236,15 @@ class Leader:
         self._begin_round(now)
 
     def _add_followers(self, now: float) -> None:
-        """Add members as followers as soon as they join. They are removed once their removal is committed."""
+        """Start replicating to members that are new in the current configuration, even if uncommitted."""
         for peer in sorted(self._members.current.everybody - {self._me} - self.followers.keys()):
             self.followers[peer] = Progress(self._log.last_index + 1, now)
 
     def _go_on_changing(self, now: float) -> None:
-        """Continue a membership change once its configuration is committed.
+        """Take the next step of a membership change, once the current configuration is committed.
 
-        The leader drops the followers that are not members any more, and leaves a joint configuration.
+        The leader stops replicating to removed members. If the configuration is joint, the leader appends the
+        final one. If the final one no longer has this node as a voter, `removed` is set.
         """
         if not self._changing or self._members.index > self._log.commit:
             return
@@ -254,7 +262,7 @@ class Leader:
             self.removed = True
 
     def _ends_with_forgetful(self, voters: frozenset[str]) -> bool:
-        """Return whether a single voter would remain that may have forgotten promises (voters.py)."""
+        """Return whether `voters` is a single node that has lost its disk and is still recovering."""
         return len(voters) == 1 and any(
             each.recovering_since for name, each in self.followers.items() if name in voters
         )
@@ -269,10 +277,11 @@ class Leader:
             self._outbox.append(TimeoutNow(self._me, successor, self.term, horizon))
 
     def _consider_promotion(self, peer: str, progress: Progress, now: float) -> None:
-        """Promote a learner once it has caught up, unless it is a standby.
+        """Promote a learner to voter if it has caught up. Standbys are only promoted by an operator.
 
-        It has caught up when it receives the entries that are new since the last check in less than an
-        election timeout (thesis §4.2.1).
+        The leader notes its last index, and measures how long the learner takes to reach that index. If that
+        took at most an election timeout, the learner has caught up. Otherwise the measurement starts again
+        (thesis §4.2.1).
         """
         current = self._members.current
         if peer not in current.learners or peer in current.standbys:
@@ -337,7 +346,7 @@ class Leader:
             self._consider_promotion(reply.sender, progress, now)
 
     def counts(self, peer: str) -> bool:
-        """Return whether a follower's acknowledgements and confirmations may count (voters.py)."""
+        """Return whether a follower's replies count toward a majority (see voters.py for exceptions)."""
         followers = self.followers
         since = self.followers[peer].recovering_since
         if not since:
@@ -349,9 +358,11 @@ class Leader:
         return voters.may_count(peer, {**forgot, self._me: False})
 
     def _may_complete_recovery(self, peer: str) -> bool:
-        """Return whether a recovering follower may be told the index that completes its recovery.
+        """Return whether a recovering follower may be told that it has recovered once it has caught up.
 
-        A learner has no promises to keep if a majority confirms that this node still leads (voters.py).
+        This leader must first be sure that it has not been replaced. For a learner, it is enough that a
+        majority has answered a round that began after the learner reported its empty disk. For a voter, the
+        stricter conditions of `counts` apply. voters.py has the reasons.
         """
         if peer in self._members.current.learners:
             return self.rounds.confirmed >= self.followers[peer].recovering_since
@@ -464,7 +475,10 @@ class Leader:
     # -- handing over (thesis §3.10) ----------------------------------------------------------
 
     def successor(self, target: str | None, now: float) -> str:
-        """Return the node that would take over: `target`, or the best. Raises Transferring or NoSuccessor."""
+        """Return the follower that would take over in a transfer: `target`, or the best one if that is None.
+
+        Raises Transferring if a transfer is in progress, and NoSuccessor if the follower cannot take over.
+        """
         if self.transfer is not None:
             raise Transferring
         if target is None:
@@ -489,7 +503,7 @@ class Leader:
         self.transfer = Transfer(target, deadline, self.rounds.number + TRANSFER_ROUNDS)
 
     def successors(self, now: float) -> list[str]:
-        """Return the connected voters: first those that have answered recently, then by their logs."""
+        """Return the voters that could take over: responsive ones first, and then the longest log first."""
         followers = self.followers
         voters = [
             peer
@@ -510,11 +524,11 @@ class Leader:
         return self.followers[peer].match == self._log.last_index
 
     def abort_transfer(self, now: float) -> None:
-        """Abort the transfer and stay leader. A new lease needs rounds that start now.
+        """Abort the leadership transfer, if there is one, and continue as leader.
 
-        The TimeoutNow may still be in flight. The election it starts may still override promises made in
-        rounds up to the horizon, but not promises made in later rounds: voters compare
-        (`RaftCore._released`).
+        The TimeoutNow message may still arrive and start an election. Followers would vote in that election
+        despite any heartbeat round that the transfer has reserved (`RaftCore._released`). So the leader skips
+        the reserved round numbers, and only a later round can give it a lease again.
         """
         if self.transfer is not None:
             self.rounds.give_away(self.transfer.horizon)
@@ -530,11 +544,12 @@ class Leader:
     # -- time and sending ---------------------------------------------------------------------
 
     def quorum_lost_at(self) -> float:
-        """Return the time in ms when this leader steps down without replies: CheckQuorum (thesis §6.2).
+        """Return the time in ms at which this leader must step down unless a majority responds (CheckQuorum).
 
-        This is one election timeout after the oldest unanswered round was sent, and after a majority was last
-        known to run. Time in which this node's event loop was blocked does not count, as it could read no
-        reply. All this only keeps a leader in office. It confirms no round and extends no lease.
+        The leader waits one election timeout, from the later of two moments: when it sent the oldest round
+        that a majority has not answered, and when a majority last showed any sign of life. Time in which the
+        leader's own event loop was blocked is added, because it could not read replies then. This lenience
+        only delays stepping down, and never extends the read lease. See thesis §6.2.
         """
         followers = self.followers
         counts = self.counts
@@ -550,7 +565,7 @@ class Leader:
         return since + self._config.election_timeout_ms + self._paused_ms
 
     def blockers(self, now: float) -> list[str]:
-        """Return the voters that this leader's entries do not reach, if the others are no majority."""
+        """Return the voters that get no entries (delivery.py), if there is no majority without them."""
         unreached = self.delivery.unreached(self._uncommitted[0][1] if self._uncommitted else 0, now)
         if not unreached:
             return []
@@ -560,7 +575,7 @@ class Leader:
         return [peer for peer in voters.others if peer in unreached]
 
     def resumed(self, paused_ms: float) -> None:
-        """Extend the deadlines of the quorum and of a transfer, as this node's event loop was blocked."""
+        """Extend the leader's deadlines, because its event loop was blocked for `paused_ms`."""
         self._paused_ms += paused_ms
         if self.transfer is not None:
             self.transfer.deadline += paused_ms
@@ -641,7 +656,7 @@ class Leader:
             progress.sent(entries[-1].index, size_of(entries))
 
     def notice_commit(self) -> None:
-        """Send the new commit index to followers that no entry has told: their reads wait for it."""
+        """Send the commit index to all followers that do not have it yet, because their reads wait for it."""
         self._notice_at = inf
         for peer in self.followers:
             self.notice_commit_to(peer)

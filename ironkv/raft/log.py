@@ -1,20 +1,29 @@
-"""The replicated log: the newest entries in memory, older ones in the journal.
+"""The Raft log as the core sees it: the newest entries in memory, and older ones on disk.
 
-Invariants, true between calls
+The entries in memory are called the *tail*, and the log on disk is the *journal*. `Log` does no writing
+itself. It hands out the entries to write, is told when the write has completed, and tracks these indexes:
+
+    written          the last entry that was handed to the journal
+    durable          the last entry that the journal has reported as fsynced
+    commit           the last entry that is known to be committed
+    applying_index   the last entry that was handed out to be applied
+
+These invariants hold between calls, and comments refer to them by number:
+
     G1  first_index - 1 <= applying_index <= commit <= last_index
     G2  durable <= written <= last_index
-    G3  an entry at or below `commit` is never replaced (§5.4.3)
-    G4  the tail in memory holds every entry that is not durable. The core reads from the journal only below
-        the tail, where no write in progress changes anything
-    G5  terms never decrease along the log
+    G3  An entry at or below `commit` is never replaced (§5.4.3).
+    G4  The tail holds every entry that is not durable. The core reads from the journal only below the tail,
+        where no write in progress changes anything.
+    G5  Terms never decrease along the log.
 
-The journal has received the entries up to `written`, and has reported those up to `durable` as durable. At
-most one write lies between the two. A conflict may truncate the log while that write is in progress. Then the
-range that the write covers is truncated as well: its report must not vouch for newer entries (ABA).
+At most one write is in progress. Suppose that it covers the entries 5 to 9, and a new leader replaces the
+entries from 7 on before it completes. The write then makes only 5 and 6 durable, because the 7 to 9 on disk
+are not the ones in the log.
 
-A snapshot that does not match the log replaces it (§7). `_base` is then the last entry of the snapshot, until
-the journal has reported the write that resets it. During this time the core reads nothing from the journal,
-because its older entries belong to another log.
+A snapshot that does not match the log replaces the whole log (§7). Until the journal has been emptied too,
+its entries belong to the discarded log, and the core must not read them. During that time, `_base` holds the
+index and the term of the snapshot.
 """
 
 from __future__ import annotations
@@ -26,21 +35,23 @@ from ironkv.errors import FatalError, InvariantViolation
 from ironkv.raft.messages import Entry
 
 ENTRY_OVERHEAD: Final = 96
-"""Bytes added to an entry's data when it counts against a limit: the cost of its object and its frame."""
+"""Bytes that size limits add to each entry's data, for its Python object and its framing in a message."""
 
 
 class Stored(Protocol):
-    """Durable log as the core reads it. The core reads only entries that no write in progress can change.
+    """Read access to the log on disk, which the journal implements.
 
-    Compaction may run in a thread of its own, but takes effect only between two calls of the core. First
-    `first_index` grows, in the thread that calls the core. Only then are the entries below it deleted.
+    The core never reads an entry that a write in progress could change. The implementation may delete old
+    entries in another thread, but must first raise `first_index` in the core's thread, between two calls of
+    the core. So no entry disappears while the core is reading it.
     """
 
     @property
     def first_index(self) -> int:
-        """Oldest entry that is still stored, or `last_index + 1` if there is none.
+        """Index of the oldest stored entry, or `last_index + 1` if there is none.
 
-        It only grows, never beyond the entries returned as committed, and never during a call of the core.
+        Compaction raises this index, but never during a call of the core, and only past entries that the core
+        has already returned as committed.
         """
 
     @property
@@ -48,12 +59,12 @@ class Stored(Protocol):
         """Newest entry; read once, at start."""
 
     def term(self, index: int) -> int:
-        """Return the term of entry `index`, from `first_index - 1` (before the log) on; 0 at index 0."""
+        """Return the term of entry `index`, which may be as low as `first_index - 1`. Index 0 has term 0."""
 
     def entries(self, low: int, high: int, max_bytes: int) -> list[Entry]:
-        """Return entries low..high, both included: about `max_bytes` at most, but at least one entry.
+        """Return the entries from `low` to `high` inclusive, up to a total size of about `max_bytes`.
 
-        Raises DamagedEntry if entry `low` is damaged.
+        The first entry is returned even if it is larger. Raises DamagedEntry if entry `low` is corrupt.
         """
 
 
@@ -149,10 +160,11 @@ class Log:
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def last_with_term_up_to(self, term: int, high: int) -> int:
-        """Return the last entry at or below `high` whose term is at most `term`.
+        """Return the highest index up to `high` whose entry has a term of at most `term`.
 
-        Terms never decrease along the log (G5), so a binary search finds it in a few lookups. If all known
-        entries have a higher term, return the entry before the first known one.
+        After a rejected AppendEntries, this finds the last entry on which two logs can still agree. For
+        example, in a log with the terms 1, 1, 3, 3, the result for term 2 is index 2. If the answer lies in
+        the compacted part of the log, the result is an index below `first_index - 1`, or 0.
         """
         low = self.first_index - 1
         high = min(high, self.last_index)
@@ -177,9 +189,10 @@ class Log:
         self.last_term = newest.term
 
     def merge(self, entries: Sequence[Entry]) -> int:
-        """Add a leader's entries, whose predecessor matches, and truncate conflicting ones (§5.3).
+        """Add entries from the leader, replacing any that conflict with them (§5.3).
 
-        Return the index of the first new entry, or 0 if there is none.
+        The caller has checked that the entry before them matches. Return the index of the first entry that
+        was added, or 0 if the log had all of them. Raises FatalError if a committed entry conflicts.
         """
         for position, entry in enumerate(entries):
             if entry.index > self.last_index:
@@ -225,9 +238,9 @@ class Log:
         self.commit = index
 
     def install(self, index: int, term: int) -> bool:
-        """Continue from a snapshot of the state at `index`, above `commit`.
+        """Advance the commit index to a snapshot that ends with entry (`index`, `term`).
 
-        Return whether it replaced the log.
+        If the log has that entry, the log is kept. Otherwise it is discarded, and the result is True (§7).
         """
         replaced = not self.matches(index, term)
         if replaced:
@@ -248,7 +261,10 @@ class Log:
     # -- the journal's side -------------------------------------------------------------------
 
     def begin_write(self) -> tuple[tuple[int, int] | None, tuple[Entry, ...]]:
-        """Return what to write: the snapshot that replaces the journal's entries, if any, and new entries."""
+        """Start a disk write, and return its content as (reset, new entries).
+
+        `reset` is None, or the (index, term) of a snapshot that replaces all entries in the journal.
+        """
         if not self.durable <= self.written <= self.last_index:  # G2
             raise InvariantViolation(
                 f"the log ends at entry {self.last_index}, but counts as written up to entry {self.written} "
@@ -266,7 +282,7 @@ class Log:
         return reset, entries
 
     def end_write(self) -> None:
-        """Record that the write in progress is on disk, as far as its entries are still part of this log."""
+        """Mark the entries of the completed write as durable, except those that were truncated since."""
         self.durable = max(self.durable, self._writing)
         if self._base_given:
             self._base = None

@@ -1,7 +1,13 @@
-"""Messages between Raft nodes, and between the core and its driver.
+"""The messages that Raft nodes exchange, and the values that the Raft core returns to its caller.
 
-All are plain values that are never changed, so they can be compared. Field names are those of the Raft paper
-(figure 2), in Python spelling. `sender` and `to` are node ids.
+All are immutable, and compare by value. Fields are named as in figure 2 of the Raft paper. `sender` and `to`
+are node IDs. The *driver* is the caller of the core, which does the I/O, and the *journal* is the log on
+disk.
+
+Two things are not in the paper. The leader numbers its heartbeats, and calls each a *round*. A majority's
+replies to a round give the leader a *lease*, during which it serves reads alone (reads.py). And a node is
+*recovering* if it has started with an empty disk and not caught up yet. It may have forgotten earlier votes,
+so it counts toward a majority only under extra conditions (voters.py).
 """
 
 from __future__ import annotations
@@ -13,16 +19,16 @@ import msgspec
 
 
 class Value(msgspec.Struct, frozen=True):
-    """Value that is never changed. Creating one costs a tenth of a frozen dataclass's time."""
+    """Base class for immutable values. It is ten times as fast to create as a frozen dataclass."""
 
 
 class EntryKind(IntEnum):
     """Meaning of an entry's `data` for the state machine."""
 
     NOOP = 0
-    """First entry of a new leader. It commits the entries before it (§5.4.2).
+    """Empty entry that a new leader appends in order to commit the entries of earlier terms (§5.4.2).
 
-    It has data only if it replaces a skipped entry (`offline.skip`).
+    `ironkv skip` also replaces an entry by a NOOP. Only such a NOOP has data.
     """
     BATCH = 1
     """Batch of commands. The core never reads it."""
@@ -33,7 +39,7 @@ class EntryKind(IntEnum):
 NOOP: Final = EntryKind.NOOP
 BATCH: Final = EntryKind.BATCH
 CONFIG: Final = EntryKind.CONFIG
-"""The members of an enumeration, because reading `EntryKind.BATCH` takes ten times as long."""
+"""Aliases, because looking up `EntryKind.BATCH` takes ten times as long as looking up a global name."""
 
 
 class Entry(Value, frozen=True, array_like=True):
@@ -71,9 +77,10 @@ class PreVoteReply(Value, frozen=True):
 class Vote(Value, frozen=True):
     """RequestVote (§5.2).
 
-    `transfer` means that the leader itself requested this election, so leases do not block the vote. `round`
-    repeats `TimeoutNow.round`. It lets a voter tell a current transfer from an aborted one: a promise made in
-    a later round remains valid.
+    A node normally refuses to vote shortly after a heartbeat, to protect the leader's lease. `transfer` lifts
+    that rule: it says that the leader has asked for this election with TimeoutNow, and has given up its
+    lease. `round` is copied from that TimeoutNow. A voter that has received a later round knows that the
+    leader has aborted the transfer, and applies the rule again.
     """
 
     sender: str
@@ -96,12 +103,14 @@ class VoteReply(Value, frozen=True):
 
 
 class Append(Value, frozen=True):
-    """AppendEntries (§5.3). Without entries it is a heartbeat.
+    """AppendEntries (§5.3). Without entries, it is a heartbeat.
 
-    `round` numbers the leader's broadcasts within its term. The reply repeats the newest number seen. This
-    confirms leadership at the moment when that round was *sent* (leases, ReadIndex, CheckQuorum).
+    `round` is the number of the leader's latest heartbeat in this term. A follower's reply repeats the
+    highest number that it has seen, which proves that the follower still accepted this leader after that
+    heartbeat was sent. Leases, ReadIndex and CheckQuorum rely on this.
 
-    `recovery_complete` completes the recovery of a follower once everything up to `commit` is on its disk.
+    `recovery_complete` tells a recovering follower that it has recovered as soon as it has all entries up to
+    `commit` on disk.
     """
 
     sender: str
@@ -118,12 +127,12 @@ class Append(Value, frozen=True):
 class AppendReply(Value, frozen=True):
     """Reply to Append.
 
-    On success, everything up to `match` agrees with the leader's log and is durable on the follower.
+    On success, `match` is the index up to which the follower has the leader's log on disk.
 
-    On rejection, `match` is None. `hint_index` and `hint_term` name the last entry that may agree, so the
-    leader skips a whole conflicting term at once (§5.3, end).
+    On rejection, `match` is None. `hint_index` and `hint_term` then name the follower's last entry that may
+    agree with the leader's log, so that the leader can skip a whole conflicting term (end of §5.3).
 
-    `recovering` means that the follower is recovering and may have forgotten promises.
+    `recovering` says that the follower has started with an empty disk, and has not caught up yet.
     """
 
     sender: str
@@ -137,9 +146,10 @@ class AppendReply(Value, frozen=True):
 
 
 class TimeoutNow(Value, frozen=True):
-    """TimeoutNow, the leadership transfer (thesis §3.10): the receiver starts an election immediately.
+    """Request of the leader that the receiver start an election now, to transfer leadership (thesis §3.10).
 
-    The leader never again relies on a lease from round `round` or an earlier one.
+    The leader promises not to base a lease on any heartbeat with a number up to `round`. So nodes that have
+    seen no later heartbeat may vote immediately.
     """
 
     sender: str
@@ -158,7 +168,7 @@ class ReadIndex(Value, frozen=True):
 
 
 class ReadIndexReply(Value, frozen=True):
-    """Reply to ReadIndex. `index` is None if the receiver is not the leader or cannot confirm that it is."""
+    """Reply to ReadIndex. `index` is None if the node that was asked could not confirm that it leads."""
 
     sender: str
     to: str
@@ -173,10 +183,10 @@ Message: TypeAlias = (
 
 
 class WriteId(Value, frozen=True):
-    """Identifier of one journal write.
+    """Identifies one disk write, so that the core can match a report of completion to the write.
 
-    `serial` distinguishes two writes that end at the same index. A report of a write that a conflicting
-    append has since replaced must not be taken for that of the newer write (ABA).
+    The last index alone would be ambiguous, because after a truncation two different writes can end at the
+    same index. So each write also gets a new `serial` number.
     """
 
     serial: int
@@ -185,13 +195,14 @@ class WriteId(Value, frozen=True):
 
 
 class Persist(Value, frozen=True):
-    """Journal transaction: hard state and entries together, with one fsync.
+    """One disk write that the core asks for: the term, the vote and new entries, to be stored atomically.
 
-    `entries` replace all journal entries from `entries[0].index` on. `commit` is only a hint: how far a
-    restarted node may replay before it hears from another node.
+    `entries` replace any stored entries from `entries[0].index` on. `commit` is the current commit index.
+    Storing it is optional, and only lets a restarted node apply entries before it has heard from a leader.
 
-    `reset` comes first if given. The journal discards all entries, and the log continues after a snapshot
-    whose last entry had this (index, term). `entries`, if any, begin directly after it.
+    `reset` is set after a snapshot has replaced the log, and is the (index, term) of the snapshot's last
+    entry. The journal must then discard all its entries first. `entries`, if there are any, directly follow
+    the snapshot.
     """
 
     mark: WriteId
@@ -212,10 +223,10 @@ class ReadGrant(Value, frozen=True):
 
 
 class Ready(Value, frozen=True):
-    """Work for the driver after an event.
+    """The work that the core asks of its caller: messages, a disk write, entries to apply, and reads.
 
-    Every message here may be sent immediately. The core holds back promises (votes, acknowledgements) until
-    `persisted` reports the write that they depend on.
+    The messages may be sent immediately, without waiting for the disk write. The core itself holds back votes
+    and acknowledgements until `RaftCore.persisted` has reported the write that they depend on.
     """
 
     messages: tuple[Message, ...]

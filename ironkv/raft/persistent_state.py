@@ -1,9 +1,12 @@
-"""Persistent state: term, vote and recovery flag, and the messages that wait until these are on disk.
+"""A node's term and vote, and the outgoing messages that must wait until those are on disk.
 
-A node that forgets its vote in a crash can vote twice, and one term can then have two leaders. So this module
-holds back every message that depends on the hard state: a granted vote, a request for votes, a reply in a new
-term. It releases them when the journal has reported exactly that version of the state (figure 2, "updated on
-stable storage before responding to RPCs").
+A node that forgets its vote in a crash can vote twice, and one term can then have two leaders. So Raft
+requires that this state is "updated on stable storage before responding to RPCs" (figure 2). This module
+holds back each message that depends on the state, such as a granted vote or a request for votes, until the
+current state has been fsynced.
+
+The state also includes the flag `recovering`, which is set while a node that has lost its disk is catching up
+(voters.py).
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ class PersistentState:
         self.recovering = recovering
         self._version = self._writing = 0
         self.written = self.durable = True
-        """Whether the journal has received the current version, and whether it is on disk."""
+        """Whether the latest change was handed to a disk write, and whether that write has completed."""
         # At most one message per type and receiver: the newest replaces the older ones, so a stalled disk
         # cannot accumulate messages.
         self._held: dict[tuple[type, str], Message] = {}
@@ -42,13 +45,13 @@ class PersistentState:
         self.written = self.durable = False
 
     def begin_recovery(self) -> None:
-        """Count as recovering from now on. Held messages are dropped, because they say the opposite."""
+        """Set `recovering`, and drop the waiting messages, which still claim that the node is intact."""
         self.recovering = True
         self._held.clear()
         self.set(self.term, self.voted_for)
 
     def finish_recovery(self, leader: str) -> None:
-        """Finish recovery. If no vote of this term is known, record one for `leader`, which has won it."""
+        """Clear `recovering`, and record a vote for `leader` unless a vote in this term is known."""
         self.recovering = False
         self.set(self.term, self.voted_for or leader)
 

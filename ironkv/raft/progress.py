@@ -1,10 +1,13 @@
-"""Replication progress: what a leader knows about one follower, and how much it may send to it.
+"""Replication progress: the leader's record of one follower's log, and the flow control for that follower.
 
-PROBE       The last common entry is unknown. The leader sends one empty Append at a time.
-REPLICATE   The logs agree up to `next - 1` unless a message is lost. The leader sends entries without waiting
-            for replies, as many as the window allows.
+A follower is in one of two states, as in etcd:
 
-The leader stores only numbers per follower, never entries, so a slow or dead follower costs no memory.
+    PROBE       The leader does not know where the two logs agree. It sends one empty Append at a time.
+    REPLICATE   The logs agree up to `next - 1`, unless a message was lost. The leader sends entries without
+                waiting for replies, up to a limit on unacknowledged messages and bytes (the *window*).
+
+A *round* is a numbered heartbeat, whose number the follower repeats in its replies. The record holds only
+numbers and never entries, so a slow or dead follower costs the leader no memory.
 """
 
 from __future__ import annotations
@@ -45,7 +48,7 @@ class Progress:
 
     def __init__(self, next_index: int, now: float) -> None:
         self.match = 0
-        """Highest entry that agrees and is on the follower's disk. It decreases only if that disk is lost."""
+        """Raft's matchIndex: the last entry known to be on the follower's disk. Reset if the disk is lost."""
         self.match_round = 0
         """Newest round that had been sent when the acknowledgement of `match` arrived."""
         self.is_rolled_back = False
@@ -112,12 +115,14 @@ class Progress:
         return news
 
     def rejected(self, agreed: int, round_number: int) -> None:
-        """Record a rejection in a round: the logs may agree up to `agreed`, but not further.
+        """Handle a rejected Append by going back to `agreed`, the last index where the logs may agree.
 
-        A valid rejection always leads further back. Any other one is the late reply to an earlier probe. Up
-        to `match`, the logs cannot disagree, so a rejection below `match` is usually late as well. But it
-        cannot be late if its round was sent after the acknowledgement had arrived. The follower has then lost
-        entries.
+        A rejection that would not lower `next` is a late reply to an earlier probe, and is ignored.
+
+        A rejection below `match` contradicts what the follower has acknowledged, so it is usually a late
+        reply too. But it cannot be late if it repeats a round (`round_number`) that was sent after the
+        acknowledgement arrived. In that case the follower has lost entries from its disk, and
+        `is_rolled_back` is set.
         """
         if agreed < self.match and round_number > self.match_round:
             self.reset()
@@ -129,11 +134,11 @@ class Progress:
             self.question = True
 
     def probe(self, next_index: int) -> None:
-        """Forget the entries in flight, and look for the last common entry from `next_index` on.
+        """Forget the unacknowledged Appends, and test next whether the logs agree before `next_index`.
 
-        It is better to start too far ahead than too far back. The follower's hint leads back exactly as far
-        as needed. A probe at `match` would succeed immediately, and every later entry would be sent again.
-        `match` is 0 for a follower that has not answered in this term.
+        When in doubt, pass a high index. If it is too high, the follower's rejection says how far to go back.
+        If it is too low, the probe succeeds, and the leader sends all later entries again. So `match` is a
+        bad choice, because it is 0 until the follower has answered in this term.
         """
         self.flow = PROBE
         self.next = next_index

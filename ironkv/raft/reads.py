@@ -1,17 +1,17 @@
-"""Linearizable reads without writing to the log (thesis §6.4).
+"""Linearizable reads that need no log entry: ReadIndex and leader leases (thesis §6.4).
 
-A replaced leader does not know that it was replaced. Before it answers from memory, it must confirm that it
-still led *after* the read arrived. Both ways to confirm this use rounds: numbered broadcasts, whose number a
-follower's reply repeats.
+A leader may have been replaced without knowing it, and would then return stale data. So before it answers a
+read, it must be sure that it was still the leader after the read arrived. For that it numbers its heartbeats.
+Each heartbeat to all followers is a *round*, and the replies repeat the round's number.
 
-ReadIndex   Start a round after the read arrived. If a majority answers it, no other leader had been elected
-            when the round was sent.
-Lease       A follower that answers will not vote for another leader for an election timeout. This promise
-            began after the round was *sent*, so the leader counts from there. For `LEASE_FRACTION` of an
-            election timeout, reads need no round of their own.
+    ReadIndex   The leader starts a round after the read has arrived. If a majority answers, no other leader
+                had been elected when the round was sent.
+    Lease       A follower that receives a round refuses to vote for one election timeout. So once a majority
+                has answered, reads need no further round for `LEASE_FRACTION` of an election timeout, counted
+                from when the round was *sent*.
 
-In both cases, the leader answers no read before an entry of its own term is committed. Until then its commit
-index may lie behind what an earlier leader has acknowledged.
+In both cases, a new leader answers no read until it has committed an entry of its own term. Before that, its
+commit index may be missing writes that an earlier leader has acknowledged.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ from typing import Final
 from ironkv.raft.messages import Message, ReadGrant, ReadIndex
 
 LEASE_FRACTION: Final = 0.8
-"""Duration of a lease as a fraction of the election timeout.
+"""Duration of a lease, as a fraction of the election timeout.
 
-The leader times its lease and the follower times its promise, each with its own clock. If these run at rates
-1-r and 1+r, safety requires LEASE_FRACTION / (1-r) < 1 / (1+r). So 0.8 tolerates clocks that are both off by
-r = 11 %, in opposite directions. CLOCK_BOOTTIME is slewed by at most 0.05 %. A clock that stops with its
-machine is not covered: no lease may rest on it (docs/decisions/0003-reads-and-time.md).
+The lease must expire before the followers are willing to vote again, even if the leader's clock is slow and
+theirs are fast. With clock rates of 1-r and 1+r, that requires LEASE_FRACTION / (1-r) < 1 / (1+r), so 0.8
+tolerates r = 11 %. In practice, NTP changes the rate of CLOCK_BOOTTIME by at most 0.05 %. Leases are not safe
+with a clock that stops while the machine is suspended (docs/decisions/0003-reads-and-time.md).
 """
 
 
 class Rounds:
-    """Broadcasts of one term: when each was sent, and the newest that a majority has answered."""
+    """A leader's heartbeat rounds: when each was sent, and the newest one that a majority has answered."""
 
     __slots__ = ("_sent", "confirmed", "confirmed_sent", "floor", "number")
 
@@ -45,7 +45,7 @@ class Rounds:
         self.confirmed = 0
         self.confirmed_sent = -inf
         self.floor = 0
-        """Newest round that an aborted transfer may still use. No lease may rest on it or an earlier one."""
+        """Highest round reserved by an aborted leadership transfer. Only later rounds can give a lease."""
         self._sent: deque[tuple[int, float]] = deque()
 
     def begin(self, now: float) -> int:
@@ -63,7 +63,7 @@ class Rounds:
         return self._sent[0][1] if self._sent else inf
 
     def give_away(self, upto: int) -> None:
-        """Give up all rounds up to `upto`, because an aborted transfer may still use them."""
+        """Skip the round numbers up to `upto`, which an aborted leadership transfer had reserved."""
         self.number = self.floor = upto
 
 
@@ -75,7 +75,11 @@ class WaitingRead:
 
 
 class ReadQueue:
-    """Reads that wait for a round. They wait while this node leads, because busy followers answer late."""
+    """Reads on the leader that wait for a majority to answer a round.
+
+    The queue has no timeout, because busy followers may answer late. `gathering` has the reads that need a
+    new round, and `asked` has those whose round was sent.
+    """
 
     __slots__ = ("asked", "gathering")
 
@@ -104,9 +108,10 @@ class ReadQueue:
 
 
 class ForwardedReads:
-    """Reads that a follower forwards to its leader, oldest request first.
+    """The ReadIndex requests that a follower has sent to its leader, and that are not answered yet.
 
-    They wait while that node leads. A request or a reply may be lost, so each request is repeated.
+    A request or its reply may be lost, so each request is repeated after an election timeout. The reads fail
+    when the leader changes or its connection breaks.
     """
 
     __slots__ = ("_grants", "_me", "_next_id", "_outbox", "_timeout", "_waiting")
@@ -143,7 +148,7 @@ class ForwardedReads:
             self._send(read_id, question, now)
 
     def fail(self) -> None:
-        """Fail all reads: the leader that was asked has lost its office or its connection."""
+        """Deny all waiting reads, for example because the leader has changed or its connection is broken."""
         self._grants.extend(ReadGrant(read_id, None) for read_id, *_ in self._waiting.values())
         self._waiting.clear()
 

@@ -1,6 +1,7 @@
-"""Leader stickiness: a node votes for no other node for an election timeout after it heard from its leader.
+"""Leader stickiness: after a message from the leader, a node refuses to vote for one election timeout.
 
-Leases rest on this (thesis §4.2.3, §6.4.1). They last less than an election timeout (reads.py).
+The leader's read lease depends on this promise. Once a majority has answered a heartbeat, no other leader can
+be elected for an election timeout, and a lease is shorter than that (reads.py; thesis §4.2.3, §6.4.1).
 """
 
 from __future__ import annotations
@@ -10,15 +11,16 @@ class LeaderStickiness:
     __slots__ = ("_amnesia_term", "_amnesia_until", "_timeout", "heard", "heard_round")
 
     def __init__(self, timeout: float, term: int, since: float) -> None:
-        """Start as if a leader had been heard at `since`. `term` is the term found on disk.
+        """Start as if a leader's message had arrived at the time `since`, in ms. `term` is the stored term.
 
-        After a restart, the node does not know when its earlier process last heard a leader. That was before
-        `since`. An earlier time could break a lease that rests on this node.
+        A node that has restarted does not know when it last heard from a leader, but that leader's lease may
+        still depend on the node not voting. So the node assumes the latest possible time: `since` must be a
+        time at which the previous process had already exited.
         """
         self._timeout = timeout
         self.heard = since
         self.heard_round = (0, 0)
-        """(term, round) of the newest broadcast that was heard."""
+        """Term and number of the newest heartbeat round that this node has received."""
         self._amnesia_until = since + timeout
         self._amnesia_term = term
 
@@ -32,5 +34,5 @@ class LeaderStickiness:
         return now < self.heard + self._timeout
 
     def is_forgotten(self, term: int, now: float) -> bool:
-        """Return whether a promise to a leader of `term`, made before the restart, may still be valid."""
+        """Return whether a promise to the leader of `term` from before the restart may still be in effect."""
         return now < self._amnesia_until and term <= self._amnesia_term

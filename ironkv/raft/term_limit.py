@@ -1,15 +1,19 @@
-"""Limit on how fast messages can raise a node's term, so that terms never run out."""
+"""Limits how fast messages from peers can raise a node's term.
+
+A node adopts any higher term that it sees. Without a limit, a single faulty message could raise the term to
+the largest possible number, after which no election could ever be held.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
 TERMS_PER_TIMEOUT: Final = 1 << 24
-"""Maximum increase of the term by messages within one election timeout.
+"""Maximum amount by which messages may raise the term within one election timeout.
 
-A node that was disconnected lags by one term for each election it missed, and an election takes about one
-election timeout. So the limit allows for months of continuous elections. At this rate the 2^63 terms last for
-five thousand years.
+The limit does not hinder a node that returns after a long absence. That node is behind by one term for each
+election that it missed, and an election takes about one election timeout, so the limit covers months of
+continuous elections. Even at the maximum rate, the 2^63 terms last for five thousand years.
 """
 
 

@@ -1,72 +1,75 @@
-"""Voters: majorities, and how a voter counts that may have forgotten promises.
+"""Majorities, and the rules that keep Raft safe when a node has lost its disk.
 
-All other modules ask `Voters` and never count nodes themselves. A joint configuration (§6, configuration.py)
-has two sets of voters. Whatever needs a majority then needs one of each set.
+All other modules ask `Voters` whether a majority is reached, and never count nodes themselves. A joint
+configuration (§6, configuration.py) has two sets of voters, and needs a majority of each set.
 
-A node is *recovering* while it started with an empty directory and has not caught up since. It may be new. It
-may have lost its disk, and with it the votes it gave and the entries it acknowledged. It may have been
-removed, and its directory deleted. The rules below keep it from breaking a forgotten promise. They hold if no
-second member loses its disk before the first has caught up. Removed nodes do not count as members: any number
-of them may run again with an empty directory and their old settings. A node also becomes recovering if its
+Raft assumes that a node never forgets a vote or an entry that it has acknowledged. IronKV lets a node start
+again with an empty data directory. That node is *recovering* until it has caught up with a leader. It cannot
+know whether it is new, has lost its disk, or was removed from the cluster, so it is treated as a node that
+*forgot* its votes and acknowledgements. All other nodes *remember*. A node also becomes recovering if the
 leader finds that it was started from an older copy of its directory (`RaftCore.begin_recovery`).
 
+The rules below are safe as long as no second member loses its disk before the first has caught up. Removed
+nodes are not members: any number of them may run again with an empty directory and their old settings. In the
+reasons, X is the node that forgot.
+
 Elections
-    Rule: from each set, a candidate needs a majority of voters that remember. In a set of two of which one
-    forgot, both must vote. A candidate that forgot needs the votes of all, so that its own forgotten votes
-    cannot matter.
+    Rule: in each set of voters, the votes of nodes that remember must form a majority. The exception is a set
+    of two nodes of which one forgot, where the votes of both are enough. A candidate that forgot needs the
+    votes of all voters, so that its own forgotten votes cannot matter.
 
-    Reason: say X forgot. A majority without X shares a remembering voter with every other majority. So the
-    winner's log has every committed entry, and no term has two winners. In a set of two, every majority is
-    both voters, so the one that remembers holds every committed entry. A set that consists of X alone has no
-    other voter that remembers, and X may have decided alone before it forgot. Such a set elects no leader
-    until X has caught up.
+    Reason: a majority without X overlaps every other majority in a voter that remembers. So the winner's log
+    has every committed entry, and no term has two winners. In a set of two, every majority consists of both
+    voters, so the one that remembers has every committed entry. If X is the only voter of a set, it may have
+    committed entries alone and lost them. That set elects no leader until X has caught up.
 
-Founding
-    Rule: while no log holds an entry, no voter remembers, and an election needs the votes of all founders.
-    The first entry of the first leader names the incarnation of each founder's data directory. A founder that
-    still has this directory has forgotten nothing, even if the founding was interrupted.
+Founding a cluster
+    Rule: in a new cluster all nodes are recovering, so the first election needs the votes of all initial
+    voters, the *founders*. The first leader's first entry lists each founder's *incarnation*, which is the
+    random ID of its data directory. A founder that still has this directory counts as remembering.
 
-    Reason: the founding continues as soon as a majority is connected again, and nodes that lost their disks
-    are distinguished from founders. One entry on the disk of one founder is enough to prevent a second
-    founding.
+    Reason: if the founding is interrupted after that entry, a majority of the founders can continue it, and
+    can still tell a founder from a node that has lost its disk. A single entry on the disk of one founder is
+    enough to prevent a second founding.
 
-    If no founder has its disk, other members may still have the data. A founder that hears one of them does
-    not vote for a founding (`RaftCore.cluster_exists`). So a node waits after its start before it founds a
-    cluster: the members connect to it in that time.
+    If all founders have lost their disks, members that were added later may still have the data. A founder
+    that hears from such a member does not vote for a new founding (`RaftCore.cluster_exists`). An empty node
+    waits a moment after its start before it founds a cluster, so that those members can connect to it.
 
 Replies of a recovering follower
-    Rule: they count, for commits and for rounds, once every other voter has answered the same leader. That
-    must be in a round that began after the follower was found to be recovering (leader.py). These voters must
-    also be able to elect that leader by the first rule.
+    Rule: the replies of X count toward commits and leases only once every other voter has answered a
+    heartbeat that the leader sent after it learned that X is recovering (leader.py). Those voters must also
+    be enough to elect the leader by the rule for elections.
 
-    Reason: the danger is a vote that X gave in a later term and forgot. Entries that X acknowledges now, and
-    reads that it confirms, would then belong to a replaced leader. But the candidate that received this vote
-    was in that later term before X restarted. Every other voter has since answered in this term, so none of
-    them was that candidate. If one of them forgot as well, its reply proves nothing. But a leader of the
-    later term had a majority, and a voter of that majority remembers and has answered. X itself may have been
-    the candidate, but only with the vote of one of them.
+    Reason: X may have voted in a later term and forgotten it. X would then acknowledge entries and confirm
+    reads for a leader that has been replaced. But the candidate that got this vote was in the later term
+    before X restarted. Every other voter has since answered in the leader's term, so none of them was that
+    candidate. If one of them forgot as well, its reply proves nothing. But a leader of the later term had a
+    majority, and one voter of that majority remembers and has answered. X itself may have been the candidate,
+    but could only have won with the vote of one of the others.
 
-    In a joint configuration, X may be the only new voter: no leader has ruled by the new set alone. X may not
-    be the only old voter: it may have decided alone and forgotten it. A removal must not wait for X either.
-    So the last step to a single voter is not taken while that voter is recovering.
+    In a joint configuration, X may be the only new voter, because no leader has been elected by the new set
+    alone. X must not be the only old voter, because it may have committed entries alone and lost them. A
+    removal must not have to wait for X either. So the leader does not leave a joint configuration for a
+    single voter while that voter is recovering.
 
 End of recovery
-    X has caught up when its disk holds all that its leader knew as committed. The leader must have committed
-    an entry of its own term before. This includes every entry that X ever helped to commit. X then counts as
-    having voted in this term, and is no longer recovering. A leader forgets what a stale incarnation of a
-    follower has acknowledged (`Progress.reset`). No message of or to that incarnation may arrive later
-    (`replication.peers.links`).
+    X has caught up when its disk has all entries up to the commit index that the leader has sent for this
+    purpose. The leader must first have committed an entry of its own term, so that this index covers every
+    entry that X ever helped to commit. X then counts as having voted in this term, and is no longer
+    recovering. The leader forgets what X acknowledged before it lost its disk (`Progress.reset`). No message
+    from or for the old incarnation of X may be delivered later (`replication.peers.links`).
 
 Learners
-    Rule: a recovering learner need not wait for the reply of every voter. It needs a round that began after
-    it was found to be recovering and that a majority confirmed.
+    Rule: a recovering learner need not wait until every voter has answered. It is enough that a majority has
+    answered a heartbeat that the leader sent after it learned that the learner is recovering.
 
-    Reason: without this round, the sender may be a leader that was replaced long ago, and a later leader may
-    have made the learner a voter. Say X was a voter, lost its disk, was removed, and is a learner now. A
-    majority of the voters of that time committed its removal J. Whatever X had acknowledged is below J in
-    their logs. Consider a candidate that X voted for, in any term. If it has J, X is not one of its voters.
-    Without J, it needs a majority of the old voters. One of them is not X and has J, because X counted
-    for J only by the rule above. That voter refuses.
+    Reason: without that heartbeat, the leader may have been replaced long ago, and a later leader may have
+    made the learner a voter. Suppose that X was a voter, lost its disk, was removed by the entry J, and is a
+    learner now. A majority of the voters of that time committed J, and whatever X had acknowledged is before
+    J in their logs. Now consider a candidate that X voted for, in any term. If the candidate has J, then X is
+    not one of its voters. Without J, the candidate needs a majority of the old voters. That majority includes
+    a voter other than X that has J, because X counted toward J only by the rule above. This voter refuses.
 """
 
 from __future__ import annotations
@@ -90,7 +93,10 @@ class Voters:
     __slots__ = ("_me", "_sets", "alone", "ids", "others")
 
     def __init__(self, ids: frozenset[str], me: str, outgoing: frozenset[str] = frozenset()) -> None:
-        """`me` need not be a voter: learners are not, nor is a leader that removes itself."""
+        """Describe the voters `ids`, and the `outgoing` ones of a joint configuration, as seen by node `me`.
+
+        `me` need not be a voter. It may be a learner, or a leader that is removing itself.
+        """
         self.ids = ids | outgoing
         # Sorted, because the order of messages must not depend on string hashes.
         self.others: tuple[str, ...] = tuple(sorted(self.ids - {me}))
@@ -99,16 +105,20 @@ class Voters:
         self._sets = [tuple(sorted(each)) for each in (ids, outgoing) if each]
 
     def won(self, votes: Mapping[str, bool]) -> bool:
-        """Return whether these votes elect this node. Each value says whether its voter forgot promises."""
+        """Return whether the granted `votes` elect this node, by the rules under "Elections" above.
+
+        `votes` maps each node that has granted its vote to whether that node may have lost its disk.
+        """
         if votes.get(self._me, True) and not self.all_in(votes):
             return False
         return bool(self._sets) and all(_elects(each, votes) for each in self._sets)
 
     def may_count(self, peer: str, votes: Mapping[str, bool]) -> bool:
-        """Return whether the replies of a recovering voter may count, once all others have answered.
+        """Return whether the voters could elect the leader, so that the recovering voter `peer` may count.
 
-        `votes` says for each voter whether it forgot. The new set of a joint configuration may consist of
-        this voter alone.
+        This is the last condition under "Replies of a recovering follower" above. `votes` maps every voter to
+        whether it may have lost its disk. If `peer` is the only new voter of a joint configuration, only the
+        old voters are checked.
         """
         sets = self._sets[1:] if len(self._sets) == 2 and self._sets[0] == (peer,) else self._sets
         return all(_elects(each, votes) for each in sets)
@@ -118,7 +128,12 @@ class Voters:
         return bool(self.ids) and self.ids <= votes.keys()
 
     def quorum_value(self, mine: int, theirs: Callable[[str], int]) -> int:
-        """Return the highest number that a majority has reached. `theirs` gives that of another voter."""
+        """Return the highest value that a majority of the voters has reached, such as a match index.
+
+        `mine` is this node's value, and `theirs(node)` returns that of another voter. For the values 9, 3 and
+        7, the result is 7. In a joint configuration, it is the lower of the results for the old and the new
+        voters.
+        """
         me = self._me
         sets = self._sets
         if len(sets) == 1:
