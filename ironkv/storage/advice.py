@@ -1,8 +1,9 @@
-"""Advice for the operator of a node that cannot start.
+"""The advice that error messages give to the operator of a node that cannot start.
 
-A stopped node cannot know whether any other still has the data. So no advice deletes anything, and an empty
-start depends on what the operator can check: that another node leads. A leader has every acknowledged write.
-"All other nodes are healthy" would not do, because it is also true of a cluster's only member.
+A stopped node cannot know whether any other node still has the data, so the advice never deletes anything. It
+suggests starting with an empty directory only if another node is the leader, because a leader has every
+acknowledged write. "All other nodes are healthy" would be an unsafe condition, because it is also true for a
+cluster's only member.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Final
 FULL_DISK_GUIDE: Final = "docs/guides/repair.md#a-full-disk"
 GUIDE: Final = "docs/guides/repair.md#a-node-whose-disk-is-lost-or-damaged"
 KEEP_DIRECTORY: Final = f"Nothing was changed. Keep the data directory, and see {GUIDE}"
-"""Advice that is right for every node, for code that does not know the directory."""
+"""Advice that is safe for any node. Use it where the path of the data directory is not known."""
 
 
 def is_single_server(directory: Path) -> bool:
@@ -27,7 +28,10 @@ def is_single_server(directory: Path) -> bool:
 
 
 def after_damage(directory: Path, *, can_salvage: bool = True) -> str:
-    """Return what to do with a damaged directory. `can_salvage`: `ironkv recover` can read a part of it."""
+    """Return the sentences that tell an operator what to do about a corrupt data directory.
+
+    With `can_salvage`, they also suggest `ironkv recover`, which saves the data that is still readable.
+    """
     last_resort = "restore a backup into a new directory"
     if can_salvage:
         old = shlex.quote(str(directory.absolute()))
@@ -46,7 +50,11 @@ def after_damage(directory: Path, *, can_salvage: bool = True) -> str:
 
 
 def how_to_skip(directory: Path) -> str:
-    """Return the advice about an entry that does not let a node continue. It ends with the command."""
+    """Return instructions for skipping a log entry that crashes or blocks the node.
+
+    The text completes a sentence such as "If an upgrade does not help, ", and ends with the `ironkv skip`
+    command, so that the caller can append options.
+    """
     command = f"ironkv skip {shlex.quote(str(directory.absolute()))}"
     if is_single_server(directory):
         steps = "stop the server, copy its data directory"

@@ -1,8 +1,10 @@
-"""Evidence: what a cluster remembers about its own part in an archive (ironkv/modules/archive/DESIGN.md).
+"""A node's record of what its cluster has uploaded to an archive (a continuous backup).
 
-A copy of the nodes' disks has the cluster's id, and soon has other entries at the same indexes. So an
-uploader continues an archive only if the archive's last entry is in the nodes' log. Once the nodes have
-trimmed that entry, only the evidence can prove this.
+Two clusters must never append to the same archived log. That could happen if somebody clones the nodes'
+disks: the clone has the same cluster ID, but soon has different entries at the same indexes. So the
+*uploader*, the process that copies the Raft log to the archive, continues only if the last archived entry is
+also in this cluster's log. The nodes may have trimmed that entry by then. So they store the positions that
+their own uploaders have reported, and that record is the *evidence*. See ironkv/modules/archive/DESIGN.md.
 """
 
 from __future__ import annotations
@@ -19,25 +21,25 @@ LogPoint: TypeAlias = tuple[int, int, int]
 
 
 class Evidence(msgspec.Struct, frozen=True):
-    """What the uploaders of one log have last noted about one archive."""
+    """The latest positions that this cluster's uploaders have reported for one archive."""
 
     branch: Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{16})?\Z")] = ""
-    """Id of the branch to which the cluster writes; empty for the folder of its log itself."""
+    """ID of the separate folder (branch) in the archive that the cluster writes to; empty for the default."""
     reached: LogPoint | None = None
-    """A point up to which that folder was known to hold this log."""
+    """A position up to which the archive is known to contain this cluster's log."""
     offered: LogPoint | None = None
-    """End of the object that an uploader was about to write next. The store may or may not have it."""
+    """Last position of the object that was about to be uploaded. The upload may have succeeded or not."""
     lacks: LogPoint | None = None
-    """Last entry of the folder, if the log was found not to have it. The cluster is then refused."""
+    """The archive's last entry, if it was found not to be in this cluster's log. Uploads are then refused."""
     cluster_id: str = ""
     noted_us: int = 0
-    """Unix time at which a node took the evidence from an uploader. The newest evidence counts."""
+    """Unix time in µs at which a node received this evidence. If nodes disagree, the newest one wins."""
 
     def proves(self, end: LogPoint) -> bool:
-        """Return whether the end of the folder is a point of this log.
+        """Return whether `end`, the last entry in the archive, is known to come from this cluster.
 
-        Only a point that was noted counts, with its term and its timestamp. That another end comes before or
-        between these proves nothing: the folder may have been emptied and restarted by a copy, or a copy may
-        have continued it while this cluster could not reach the store.
+        The entry must be exactly `reached` or `offered`, including the term and the timestamp. An earlier
+        index is not enough: a clone of the cluster may have written that entry, after the archive was emptied
+        or while this cluster could not reach it.
         """
         return self.lacks is None and end in (self.reached, self.offered)

@@ -1,6 +1,8 @@
-"""The file of archive marks, and the entries that a journal keeps for them.
+"""Records how far each archive (a continuous backup) has copied the Raft log.
 
-A running node (`modules.archive.node.marks`) and `ironkv compact` both drop entries, and both ask here first.
+The record for one archive is called its *mark*, and is stored in the file `archives` of the data directory. A
+running node (`modules.archive.node.marks`) and `ironkv compact` both read the marks before they trim the log,
+so that they keep the entries that are not archived yet.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ log = logging.getLogger(__name__)
 
 FILE: Final = "archives"
 NOTHING: Final = -1
-"""Value of `Mark.needed` for an archive that has only ever failed. The journal keeps no entry for it."""
+"""Value of `Mark.needed` for an archive that never had a successful upload. No entries are kept for it."""
 
 T = TypeVar("T")
 
@@ -27,7 +29,7 @@ class Mark(msgspec.Struct):
     uploaded: int
     """Newest entry that the archive can restore; 0 before its first snapshot."""
     needed: int
-    """Oldest entry that the uploader may still read. It is above `uploaded` after a gap in the archive."""
+    """Oldest entry that the uploader may still read. If the archive has a gap, this is above `uploaded`."""
     since_ms: int = 0
     """Timestamp of the first batch after `uploaded`; 0 if none is known."""
     gap_ms: int = 0
@@ -39,7 +41,11 @@ class Mark(msgspec.Struct):
 
 
 def load_by_name(file: Path, shape: type[dict[str, T]], consequence: str) -> dict[str, T]:
-    """Return what a JSON file has for each archive. An unreadable file is logged with its consequence."""
+    """Read a JSON file that maps the names of archives to values of the type `shape` describes.
+
+    A missing file gives an empty dict. So does an unreadable one, after a warning that includes the text
+    `consequence`.
+    """
     try:
         return msgspec.json.decode(file.read_bytes(), type=shape)
     except FileNotFoundError:
@@ -60,9 +66,10 @@ def read_marks(directory: Path) -> dict[str, Mark]:
 
 
 def needed_entries(marks: Iterable[Mark], first_index: int) -> list[int]:
-    """Return the oldest entry that each archive needs of a journal that begins at `first_index`, in order.
+    """Return the index of the oldest log entry that each archive still needs, in ascending order.
 
-    An archive is left out if the journal no longer continues it, because no entry would close its gap.
+    `first_index` is the oldest entry that the node has. An archive that needs even older entries is left out,
+    because it has a gap anyway, and keeping more entries would not close that gap.
     """
     needed = (mark.needed for mark in marks if mark.needed != NOTHING)
     return sorted(index for index in needed if index >= first_index - 1)

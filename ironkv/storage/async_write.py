@@ -1,11 +1,12 @@
-"""Asynchronous write: makes pages of a file durable while the event loop continues.
+"""Durable writes to a file that block neither the event loop nor a thread.
 
-It is Linux's asynchronous I/O (io_submit(2)) on a file opened with O_DIRECT and O_DSYNC. When the pages are
-on the disk, the kernel makes an eventfd readable. So a write needs no thread, which would cost five context
-switches and compete with the event loop for the interpreter (docs/decisions/0005-journal-and-snapshots.md).
+This uses Linux's asynchronous I/O (io_submit(2)) on a file that is opened with O_DIRECT and O_DSYNC. When the
+data is on the disk, the kernel signals an eventfd, which the event loop watches. Writing in a thread instead
+would cost five context switches, and compete with the event loop for the GIL
+(docs/decisions/0005-journal-and-snapshots.md).
 
-The system calls are made through ctypes, because libc has no functions for them. The library caio has some,
-but they cannot write from aligned memory, which O_DIRECT needs.
+The system calls are made through ctypes, because libc has no wrappers for them. The library caio has
+wrappers, but they cannot write from aligned memory, which O_DIRECT requires.
 """
 
 from __future__ import annotations
@@ -22,9 +23,10 @@ from struct import Struct
 from typing import Final
 
 _CALLS: Final = {("linux", "x86_64", 8): (206, 207, 208, 209), ("linux", "aarch64", 8): (0, 1, 4, 2)}
-"""Numbers of io_setup, io_destroy, io_getevents and io_submit, by system, architecture and pointer size.
+"""System call numbers of io_setup, io_destroy, io_getevents and io_submit.
 
-Anywhere else the same numbers are other calls.
+The key is (operating system, architecture, pointer size). On any other platform, the same numbers would
+invoke different system calls.
 """
 _REQUEST: Final = Struct("<QIIHhIQQqQII")
 """struct iocb: data, key, rw_flags, opcode, reqprio, fildes, buf, nbytes, offset, reserved2, flags, resfd."""

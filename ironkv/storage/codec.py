@@ -1,13 +1,17 @@
-"""Journal records: versioned and checksummed; each entry's checksum includes that of the entry before.
+"""The binary format of the records in the journal, which is the Raft log on disk.
 
     entry  = crc u32 | format u8 | kind u8 | term u64 | data          (little-endian)
     hard   = crc u32 | format u8 | term u64 | commit u64 | flags u8 | voted_for utf-8
     base   = crc u32 | format u8 | index u64 | term u64 | chain u32
     wal    = crc u32 | format u8 | id u64 | number u64
 
-An entry's crc covers its own record and index, seeded with the crc of the entry before. So a record that is
-changed, swapped, missing or left over from another log fails verification. LMDB itself verifies nothing. The
-base describes the entry before the first stored one: its index, term and crc.
+`hard` is Raft's persistent state. `base` has the index, the term and the CRC of the last entry that was
+trimmed. `wal` has the journal's ID and the sequence number of a write, which links LMDB to the write-ahead
+log.
+
+LMDB verifies nothing, so every record has a checksum. The checksums of the entries form a *chain*: an entry's
+CRC covers its record and its index, and is seeded with the CRC of the previous entry. So verification also
+detects an entry that is missing, swapped or left over from another log.
 """
 
 from __future__ import annotations
@@ -27,9 +31,10 @@ ENTRY_FORMAT: Final = 1
 HARD_FORMAT: Final = 2
 """Format of the hard state."""
 HARD_WITH_WAL: Final = 4
-"""Format of the hard state while the write-ahead log may hold newer records.
+"""Format number of the term-and-vote record while the write-ahead log may have newer writes than LMDB.
 
-Older versions cannot read that file. They refuse this format, so that they do not lose these records.
+Old versions of IronKV do not know the write-ahead log, and would silently lose those writes. They do not know
+this format number either, and so refuse to start.
 """
 WAL_FORMAT: Final = 1
 BASE_FORMAT: Final = 1
@@ -69,7 +74,7 @@ def encode_entry(entry: Entry, chain: int) -> tuple[bytes, int]:
 
 
 def checksum_of(entry: Entry) -> str:
-    """Return the entry's own checksum. It is the same on every node, while the chained one may differ."""
+    """Return a checksum of this entry alone, in hex. Unlike the chained CRC, it is equal on all nodes."""
     return f"{encode_entry(entry, 0)[1]:08x}"
 
 
@@ -133,7 +138,7 @@ class Hard(NamedTuple):
     term: int = 0
     voted_for: str | None = None
     commit: int = 0
-    """Hint: entries up to this index are committed."""
+    """A commit index that may be out of date. Entries up to it are certainly committed."""
     recovering: bool = False
     """Whether the node is recovering: it started with an empty directory and has not caught up yet."""
 

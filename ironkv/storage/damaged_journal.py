@@ -1,4 +1,7 @@
-"""Damaged journal: opens for a salvage although its term, its vote, its base or some entries are lost."""
+"""Opens a corrupt journal (the Raft log on disk), so that the offline tools can salvage its entries.
+
+Unlike `Journal`, it opens even if the term, the vote, the record of the first entry or some entries are lost.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +18,14 @@ from ironkv.storage.lmdb_pages import GAP, read_table
 
 
 class DamagedJournal(Journal):
-    """Read-only journal. A reader finds out which entries are missing; `loss` is set if its end may be."""
+    """A read-only journal that tolerates corruption.
+
+    A missing or corrupt entry raises DamagedEntry only when it is read. If entries may be missing at the end,
+    where no reader would notice, `loss` says why.
+    """
 
     def __init__(self, path: Path, env_path: Path) -> None:
-        """`env_path` is `path` itself, or a copy of its records if LMDB cannot read that."""
+        """Open the journal at `path`. `env_path` is the same, or a repaired copy if LMDB cannot read it."""
         super().__init__(path, readonly=True, accept_loss=True, env_path=env_path)
 
     def _node_records(self, txn: lmdb.Transaction) -> dict[bytes, bytes]:

@@ -46,15 +46,18 @@ log = logging.getLogger(__name__)
 FORMAT: Final = 3
 MOVED: Final = "identity.moved-"
 ARRIVING: Final = "identity.arriving-"
-"""Prefixes of the identity file in the old and the new directory of a move. A random number follows both."""
+"""Names of the identity file in the old and the new directory of `ironkv compact --into`, plus a number."""
 REFETCH_FILE: Final = "refetch"
 
 
 class DataDirectory:
-    """Locked data directory. Raises FatalError if it is in use or belongs to another node or cluster.
+    """A node's data directory, which is created if necessary, and locked until `close`.
 
-    `first` has the members of the cluster until the log names others; a single node has none. An existing
-    directory keeps the members it was created with, here in `self.first`.
+    Raises FatalError if another process uses the directory, or if it belongs to another node or cluster.
+
+    `first` is the cluster's initial membership, which applies until the log has a configuration. It is empty
+    for a standalone server. It is stored when the directory is created. For an existing directory the
+    argument is ignored, and `self.first` has the stored value.
     """
 
     def __init__(self, path: Path, node_id: str, cluster: str, first: Configuration = ALONE) -> None:
@@ -86,10 +89,7 @@ class DataDirectory:
         file = self.path / "identity"
         mine = {"format": FORMAT, "node": node_id, "cluster": cluster}
         self.incarnation = secrets.randbits(62)
-        """Incarnation: random number drawn when the directory is created.
-
-        A new directory has a new one.
-        """
+        """Random ID of this directory. A new ID tells the other nodes that this node has lost its disk."""
         try:
             found = json.loads(file.read_bytes())
         except FileNotFoundError:
@@ -124,7 +124,7 @@ class DataDirectory:
             self.incarnation = found["birth"]
 
     def renew(self, node_id: str, cluster: str) -> None:
-        """Draw a new incarnation, because the node has forgotten promises (`raft.voters`)."""
+        """Store a new `incarnation`, because the node has lost votes or log entries (`raft.voters`)."""
         self.incarnation = secrets.randbits(62)
         self._identity(node_id, cluster)
 
@@ -132,10 +132,10 @@ class DataDirectory:
         write_identity(self.path, node_id, cluster, self.first, self.incarnation)
 
     def is_in_place(self) -> bool:
-        """Return whether the next start would find this directory, with its identity and its databases.
+        """Return whether the directory and its main files still exist at their paths.
 
-        A process keeps working on files that were deleted while it had them open. So nothing else notices the
-        loss, and the node goes on acknowledging writes that are lost when the process exits.
+        If somebody deletes them, the process keeps writing to the open files without any error. Without this
+        check, the node would go on acknowledging writes that disappear when it exits.
         """
         files = "identity", "journal/data.mdb", "snapshots/data.mdb"
         try:
@@ -173,11 +173,11 @@ def _warn_if_readable(path: Path) -> None:
 
 
 def locked(path: Path, *, make: bool) -> list[int]:
-    """Lock a data directory against other processes until `release`.
+    """Lock a data directory against other processes, and return the file descriptors to pass to `release`.
 
-    Raises BlockingIOError if it is in use, or OSError. This locks both the file LOCK, which is created if
-    `make` is set, and the directory itself. The file alone is not enough: somebody may delete it while it is
-    locked, and a copy of the directory may not have it.
+    Raises BlockingIOError if the directory is in use, and OSError for other failures. Both the directory
+    itself and its file LOCK are locked, and `make` creates that file if it is missing. Locking only the file
+    would not be enough, because somebody may delete it, and a copy of the directory may not have it.
     """
     held: list[int] = []
     try:
@@ -223,10 +223,7 @@ def write_identity(path: Path, node: str, cluster: str, first: Configuration, in
 
 
 def first_of(identity: Mapping[str, Any]) -> Configuration:
-    """Return the members of the cluster when the directory was created.
-
-    Raises FatalError if they are not valid.
-    """
+    """Return the cluster's initial members from the parsed identity file. Raises FatalError if invalid."""
     members = identity.get("members")
     if type(members) is not list or not all(type(member) is str for member in members):
         raise FatalError("it does not name the members")

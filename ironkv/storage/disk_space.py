@@ -1,17 +1,20 @@
-"""Disk space: decides whether commands that add data must be rejected.
+"""Plans a node's disk space, and decides when the node must reject commands that add data.
 
-Deleted keys leave the disk only with the next snapshot, which is written while the current one still exists.
-So a node must stop taking data while that snapshot still fits. It divides the free space and its own two
-files thus:
+A node has two large files: the *journal*, which is the Raft log, and the file with the snapshots. Deleting
+keys frees disk space only after the next snapshot, and that snapshot is written while the current one still
+exists. So a node must stop accepting data while there is still space for another snapshot. It divides the
+free space and the space of its two files like this:
 
     | reserve | journal: a fifth of the rest | current snapshot | next snapshot | spare |
 
-Without spare bytes, or at the quota, it rejects commands that add data. Reads and deletes continue, and the
-journal may use the reserve for them.
+When no spare space is left, or `disk.quota` is reached, the node is *refusing*: it rejects commands that add
+data. Reads and deletes continue, and the journal may use the reserve to log the deletes. Entries are
+*unsaved* if no snapshot includes them yet.
 
-LMDB reuses the free pages of a file, but never returns them to the file system. What the journal has once
-taken is therefore lost to the snapshots, and early snapshots keep the journal within its share. It is charged
-with that share even while it is smaller, so that nodes with equal disks hold equal amounts of data.
+LMDB reuses the free pages of a file, but never shrinks the file. Space that the journal has once used is
+therefore lost to the snapshots, so the node takes snapshots early enough to keep the journal within its
+*share* of a fifth. The whole share counts as used even while the journal is smaller, so that nodes with equal
+disks accept equal amounts of data. The journal's *map* is LMDB's size limit for it, `journal.map_size`.
 """
 
 from __future__ import annotations
@@ -26,35 +29,35 @@ from ironkv.errors import FatalError
 from ironkv.storage.advice import GUIDE
 
 FULL_BYTES: Final = 1 << 20
-"""Free bytes below which the disk counts as full: a commit that fails then has failed for lack of space."""
+"""Free bytes below which a failed write is attributed to a full disk, and not to a faulty one."""
 RESERVE_SHARE: Final = 0.1
 """Maximum reserve as a fraction of the file system."""
 AGAIN: Final = 1.1
-"""Factor on the reserve and the quota before writes are accepted again, so that a node does not flap."""
+"""Hysteresis: a refusing node needs this much more than the reserve or the quota to accept data again."""
 JOURNAL_SHARE: Final = 0.2
 """Fraction of a node's space that is set aside for the journal."""
 FRAGMENTATION: Final = 1.1
-"""Factor on the size of a snapshot, for the free pages between its records that are too few for another."""
+"""Factor on a snapshot's size that allows for free pages which are too scattered to be reused."""
 GROWTH_MIN: Final = 1 << 20
 """Fewest bytes of new entries for which a snapshot is taken early."""
 OVERDRAFT: Final = 8 << 20
-"""Bytes by which one entry may exceed the spare bytes, so that no ordinary batch of deletes is rejected."""
+"""Bytes by which one entry may exceed the spare space, so that a batch of deletes is not rejected."""
 MAP_SHARE: Final = 0.9
 """Fraction of the journal's map that may be used; the rest is needed for trimming the journal."""
 MAP_SHARE_MAX: Final = 0.95
 """Fraction of the journal's map that may be used including a large entry."""
 LARGE: Final = 1 << 20
-"""Minimum bytes of a large entry.
+"""Size in bytes from which the free space is checked before an entry is logged.
 
-Space for it is checked before it is written; the reserve covers smaller ones.
+Smaller entries need no check, because they fit into the reserve.
 """
 
 
 def _space(path: Path) -> os.statvfs_result:
-    """Return the figures of the file system that holds `path`. Raises FatalError if the path is gone.
+    """Return `os.statvfs` for `path`. Raises FatalError if the path no longer exists.
 
-    A process keeps working on files that were deleted while it had them open. So this check, which a node
-    makes every second, is the first to notice that its data directory is gone.
+    Writes to open files still succeed after the data directory was deleted. So this call, which a node makes
+    every second, is the first to notice the deletion.
     """
     try:
         return os.statvfs(path)
@@ -123,9 +126,9 @@ def mount(directory: Path) -> Mount:
 
 
 def preallocated_bytes(file: Path, end: int) -> int:
-    """Return the bytes allocated to a data file after `end`, where LMDB's pages end.
+    """Return the disk space that an LMDB file occupies beyond `end`, the offset at which its last page ends.
 
-    A large transaction that was aborted leaves them there, and LMDB reuses them.
+    A large transaction that was aborted leaves such space behind. LMDB does not report it, but reuses it.
     """
     try:
         found = file.stat()
@@ -150,7 +153,7 @@ class DiskUsage(NamedTuple):
     unsaved: int = 0
     """Amount by which the next snapshot may be larger."""
     journal_max: int = sys.maxsize
-    """Share of the journal by its map and by the quota."""
+    """Size that the journal should not exceed because of `journal.map_size` and `disk.quota`."""
 
     @property
     def space(self) -> int:
@@ -164,13 +167,13 @@ class DiskUsage(NamedTuple):
 
     @property
     def journal_room(self) -> int:
-        """Part of the journal's share that the snapshots' file has not taken, up to `journal_max`."""
+        """Size that the journal may reach: its share, limited by `journal_max` and by the free space."""
         reachable = self.journal_used + self.journal_free + self.free - self.reserve
         return max(0, min(self.journal_share, self.journal_max, reachable))
 
     @property
     def owed_to_journal(self) -> int:
-        """Bytes that the journal's file must still grow for continuous writes: up to half of its share."""
+        """Free bytes to leave for the journal, whose file needs half of its share under continuous writes."""
         return max(0, self.journal_share // 2 - self.journal_used - self.journal_free)
 
     @property
@@ -179,9 +182,10 @@ class DiskUsage(NamedTuple):
 
     @property
     def spare(self) -> int:
-        """Space that is left after the journal and two snapshots; negative if they do not fit.
+        """Bytes left after the journal and two snapshots are accounted for; negative if those do not fit.
 
-        Both count with the unsaved data, because the snapshot after the next one must fit, too.
+        Both snapshots are assumed to include the unsaved data, because the snapshot after the next one must
+        fit, too.
         """
         snapshots = 2 * self.per_snapshot
         with_file = snapshots + self.journal_used + self.journal_free
@@ -195,11 +199,11 @@ class DiskUsage(NamedTuple):
 
     @property
     def growth_max(self) -> int:
-        """Size of the new entries at which a snapshot must begin.
+        """Bytes of new log entries after which a snapshot must begin for the sake of disk space.
 
-        Only a snapshot shows how much of them has replaced other data, or compresses. It begins when they
-        have taken about a third of the spare bytes or of the journal's share. The rest is for the writes that
-        arrive during the snapshot.
+        Until the next snapshot, every logged byte counts as new data, although it may overwrite old data or
+        compress well. So a snapshot begins when the new entries have used about a third of the spare space or
+        of the journal's share. The remainder is for the writes that arrive during the snapshot.
         """
         return max(GROWTH_MIN, min(self.journal_room // 3, self.spare_at_best // 8))
 
@@ -246,11 +250,12 @@ class DiskSpace:
         return min(self._map_size // 2, self._quota // 4 or self._map_size)
 
     def for_snapshot(self, size: int, reusable: int, is_last: bool, for_journal: int = 0) -> bool:
-        """Return whether `size` bytes of a snapshot may be written to a file with `reusable` free bytes.
+        """Return whether the disk has space for the next `size` bytes of a snapshot.
 
-        The file keeps what a failed snapshot has taken, so it must leave the reserve, and `for_journal` more
-        bytes. The last write of a snapshot is the exception, because it lets the journal be trimmed. That
-        needs a few free pages.
+        `reusable` is the free space inside the snapshot file. The file never shrinks, even if the snapshot
+        fails. So it may only grow if that leaves the reserve free, plus `for_journal` bytes. The last write
+        of a snapshot (`is_last`) may use the reserve, because a complete snapshot lets the node trim the
+        journal. It must only leave `FULL_BYTES` free for that trimming.
         """
         left = self.free - size
         if (size <= reusable or is_last) and left >= FULL_BYTES:
@@ -260,10 +265,13 @@ class DiskSpace:
         return left >= reserve + for_journal + min(3 * size, reserve // 4)
 
     def for_entry(self, size: int, usage: DiskUsage, *, refusing: bool) -> str | None:
-        """Return why a large entry cannot be written, or None.
+        """Return the reason why there is no space for a large log entry of `size` bytes, or None if there is.
 
-        This must be checked before the write: a write that has begun would wait for space, and all later
-        writes with it. While the node is `refusing` new data, the entry needs no space in a snapshot.
+        Call this before the entry is logged. A journal write that finds the disk full waits for space, and
+        blocks all later writes.
+
+        An entry normally needs space twice: in the journal now, and in the next snapshot. While the node is
+        `refusing` new data, it logs only commands that add nothing, such as DEL, so only the journal counts.
         """
         if usage.journal_used + size > self._map_size * MAP_SHARE_MAX:
             return (
@@ -278,15 +286,15 @@ class DiskSpace:
         return f"the disk has too little free space for a write of {_mib(size)}: {_missing(missing)}"
 
     def for_followers(self, usage: DiskUsage) -> bool:
-        """Return whether the journal may keep entries for followers that catch up.
+        """Return whether there is enough disk space to keep old log entries for followers that lag behind.
 
-        It may not if clients' commands would have to be rejected for that.
+        The result is False if keeping them could force the node to reject writes of clients.
         """
         on_disk = max(usage.journal_share, min(usage.space // 3, usage.spare))
         return usage.journal_used <= min(on_disk, self.journal_max)
 
     def unsaved_max(self, usage: DiskUsage) -> int:
-        """Return the size of the unsaved entries at which `shortage` begins, if nothing else changes."""
+        """Return the total bytes of unsaved entries at which the node would start to reject new data."""
         per_byte = 2 * FRAGMENTATION
         snapshots = 2 * usage.per_snapshot
         beside_journal = usage.space - snapshots - usage.journal_used
@@ -301,10 +309,11 @@ class DiskSpace:
         return usage.unsaved + int(further)
 
     def for_history(self, usage: DiskUsage, older_bytes: int) -> bool:
-        """Return whether the journal and `older_bytes` of old images can stay without a risk of refusals.
+        """Return whether there is space to keep the whole journal, plus `older_bytes` of an older snapshot.
 
-        The answer must turn to no in advance, because removing them takes time, and the files never shrink.
-        So this looks ahead by the entries that make one snapshot due.
+        A node keeps those so that a FLUSHALL can be undone, but never at the price of rejecting writes.
+        Removing them takes time, so the result must become False early. The check therefore assumes that the
+        journal has already grown by `growth_max`.
         """
         ahead = usage.with_entry(usage.growth_max)
         used = ahead.journal_used + ahead.snapshots_used + ahead.per_snapshot
@@ -315,9 +324,11 @@ class DiskSpace:
         )
 
     def shortage(self, usage: DiskUsage, *, refusing: bool) -> str | None:
-        """Return why no data can be added now, or None. `refusing`: data is rejected at present.
+        """Return the reason why the node must reject commands that add data, or None if it need not.
 
-        The text names how much must be freed to accept writes again, which includes the margin of `AGAIN`.
+        `refusing` says that the node rejects them already. It then needs some extra space (`AGAIN`) to accept
+        them again, so that it does not switch back and forth. The text says how much space to free, including
+        that extra.
         """
         used = usage.journal_used + usage.snapshots_used
         if self._quota and used >= (self._quota / AGAIN if refusing else self._quota):

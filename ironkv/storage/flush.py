@@ -1,7 +1,7 @@
-"""Flushes: make written bytes survive a power cut, on each operating system.
+"""Portable fsync of files and directories, so that written data survives a power cut.
 
-On macOS, fsync and O_DSYNC only hand the bytes to the drive, which may keep them in its cache. F_FULLFSYNC
-empties that cache (fsync(2) of macOS).
+On macOS, fsync and O_DSYNC only hand the data to the drive, which may keep it in a volatile cache.
+F_FULLFSYNC also flushes that cache (see fsync(2) of macOS).
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ def sync_directory(path: Path) -> None:
 
 
 def sync_own_name(directory: Path) -> None:
-    """Make the name of a directory durable, which this process may have created. Raises OSError.
+    """Fsync the parent of a directory that may be new, so that the directory survives a power cut.
 
-    A parent that this process cannot write to is skipped, because the process cannot have created the
-    directory there. An example is the parent of a mount point in a container.
+    A parent without write permission is skipped, because this process cannot have created the directory
+    there. An example is the parent of a mount point in a container. Raises OSError.
     """
     parent = directory.absolute().parent
     if os.access(parent, os.W_OK, effective_ids=True):
@@ -50,7 +50,7 @@ def sync_own_name(directory: Path) -> None:
 
 
 def flush_drive(path: Path) -> None:
-    """Complete a write with O_DSYNC to the file `path`. Only macOS has work left. Raises OSError."""
+    """Flush the drive's cache after an O_DSYNC write to `path`. Only macOS needs this. Raises OSError."""
     if FULL_FSYNC is not None:
         handle = os.open(path, os.O_RDONLY)
         try:

@@ -1,11 +1,13 @@
-"""High-water mark: the number of the journal's last durable write, in a file outside the journal.
+"""Detects a journal (the Raft log on disk) that was truncated, or replaced by an older copy.
 
-An earlier copy of the journal is consistent in itself, so only another file can expose it. The mark is
-written after each write and before its acknowledgement, and is never flushed. So it is never ahead of a
-complete journal. It is exact after the process has exited or crashed. After a power cut it may be as old as
-the system's write-back delay, which is about 30 s on Linux.
+An older copy of the journal is consistent in itself, so only a second file can reveal that writes are
+missing. That file, the *high-water mark*, has the sequence number of the journal's last write. The mark is
+updated after each write is durable and before it is acknowledged, so an intact journal is never behind its
+mark.
 
-A mark that is missing or damaged proves nothing, and the next write replaces it.
+The mark is never fsynced. It is exact after a crash of the process, but after a power cut it may be about 30
+s old, which is Linux's write-back delay. A missing or corrupt mark is ignored, and the next write replaces
+it.
 """
 
 from __future__ import annotations

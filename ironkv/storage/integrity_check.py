@@ -1,8 +1,8 @@
-"""Integrity check: reads through LMDB's files before this process uses them.
+"""Checks the structure of a node's LMDB files before the node opens them.
 
-LMDB verifies nothing. A damaged page or a truncated file makes it read from invalid addresses, and a signal
-then kills the process without a message. So a child process reads the files first. If it is killed, this
-process can report the reason.
+LMDB trusts its files. A corrupt page or a truncated file makes it access invalid memory, and the process then
+dies of SIGSEGV or SIGBUS without a message. So a child process reads through the files first. If the child
+crashes, the parent can tell the operator which file is corrupt.
 """
 
 from __future__ import annotations
@@ -39,9 +39,10 @@ Report = Callable[[Path, int], None]
 def check_files(
     directory: Path, parts: Iterable[str] = PARTS, report: Report = lambda file, size: None
 ) -> None:
-    """Read all keys, and the end of each value, in a data directory that this process has locked.
+    """Check the LMDB files of a data directory that this process has locked.
 
-    Raises FatalError if a file is damaged.
+    A child process reads every key and the last byte of every value. `parts` names the subdirectories to
+    check. Raises FatalError if a file is corrupt.
     """
     for part in parts:
         file = directory / part / DATA
@@ -50,9 +51,10 @@ def check_files(
 
 
 def check_unlocked(directory: Path, report: Report = lambda file, size: None) -> None:
-    """Check a data directory that is not locked yet. Raises FatalError if a file is damaged.
+    """Lock a data directory, check its LMDB files, and unlock it. Raises FatalError if a file is corrupt.
 
-    A directory that is in use or missing is skipped: the process that locks it reports that.
+    If the directory is missing or in use, nothing is checked. The caller gets that error when it opens the
+    directory.
     """
     try:
         held = locked(directory, make=False)

@@ -10,13 +10,13 @@ Done = Callable[[BaseException | None], None]
 
 
 class IoThread:
-    """Thread with a work queue.
+    """A thread that runs queued functions one after another.
 
-    LMDB's write transactions belong to the thread that began them. So one such thread does all writes of one
-    environment.
+    An LMDB write transaction is bound to the thread that began it, so one such thread does all writes to one
+    database.
 
-    A node makes these threads when it starts. If a new thread gets no memory for its first frame,
-    `Thread.start` never returns, so starting one on demand could stop the event loop of a full node for good.
+    Create these threads when the node starts, and not on demand. If memory is exhausted, `Thread.start` may
+    never return, which would block the event loop forever.
     """
 
     def __init__(self, name: str) -> None:

@@ -1,4 +1,7 @@
-"""Journal writer: runs the writes of the journal without blocking the event loop, one at a time."""
+"""Runs the writes to the journal (the Raft log on disk) in the background, so the event loop keeps running.
+
+The journal consists of an LMDB database, and a write-ahead log for small writes. See `storage.journal`.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +22,13 @@ log = logging.getLogger(__name__)
 
 
 class JournalWriter:
-    """Writer of the journal, one write at a time.
+    """Writes to a journal in the background, one write at a time.
 
-    A thread does the write transactions. Once `attach_loop` has got the event loop, small writes to the
-    write-ahead log need no thread.
+    A dedicated thread does the writes. After `attach_loop`, small writes bypass that thread, and use the
+    kernel's asynchronous I/O instead.
 
-    On a full disk it repeats the same write until there is space. Nothing is acknowledged in that time, and a
-    leader whose write does not complete hands over leadership.
+    If the disk is full, the writer retries the same write until there is space. The node acknowledges nothing
+    in that time, and a leader tries to transfer its leadership.
     """
 
     IDLE_S: Final = 0.02
@@ -34,7 +37,7 @@ class JournalWriter:
     RETRY_S: Final = 0.25
 
     UNWAITED: Final = 8
-    """Number of writes for which `has_written` stops waiting for the disk, after a wait was too long."""
+    """Number of writes for which `has_written` returns immediately, after the disk was too slow once."""
 
     def __init__(self, journal: Journal, failed: Callable[[BaseException], None]) -> None:
         """Start the thread, which calls `failed` if old entries cannot be removed."""
@@ -56,7 +59,7 @@ class JournalWriter:
         self._started: tuple[Persist, Done] | None = None
         """Asynchronous write in progress, and its `done`."""
         self._orders: queue.SimpleQueue[tuple[Persist, Done] | bool] = queue.SimpleQueue()
-        """Queue of the thread: a write, True to look for entries to remove or move, or False to stop."""
+        """The thread's queue. An item is a write, True to check for cleanup work, or False to exit."""
         self._thread = threading.Thread(target=self._work, name="journal", daemon=True)
         self._thread.start()
 
@@ -68,13 +71,16 @@ class JournalWriter:
             self._orders.put(True)
 
     def release_tail(self) -> None:
-        """Let the thread move the journal's tail to LMDB, which frees its copy in memory."""
+        """Free memory by moving the entries of the write-ahead log to LMDB, in the background."""
         if self._journal.writes:  # J8
             self._releases_tail = True
             self._orders.put(True)
 
     def between_writes(self, steps: Iterator[None]) -> Iterator[None]:
-        """Run each step in the calling thread, while no write is in progress. Yield after each attempt."""
+        """Run the generator `steps` in the calling thread, and keep writes out while each of its steps runs.
+
+        This yields after each step, and also if a write has kept the step from starting for `IDLE_S`.
+        """
         while True:
             # The lock may be held for long: a write waits with it while the disk is full.
             if self._writing.acquire(timeout=self.IDLE_S):
@@ -91,9 +97,9 @@ class JournalWriter:
         self._loop = loop
 
     def write(self, persist: Persist, done: Done) -> None:
-        """Start a write, and on completion call `done` with the exception or None.
+        """Start a write, and call `done` when it has completed: with None, or with the exception.
 
-        The call comes from the event loop after an asynchronous write, else from the journal's thread.
+        `done` may be called on the event loop or in the writer's thread.
         """
         if self._loop is not None and self._writing.acquire(blocking=False):
             if self._start(persist, self._loop):
@@ -122,10 +128,11 @@ class JournalWriter:
             return False
 
     def has_written(self) -> bool:
-        """Return whether the write in progress is durable. If so, its `done` is not called any more.
+        """Wait up to 2 ms for the asynchronous write in progress, and return whether it is now durable.
 
-        Wait for the disk while it is fast. Then the event loop need not come back for the write. Raises
-        FatalError.
+        On a fast disk, this short wait is cheaper than another iteration of the event loop. If the result is
+        True, the write's `done` callback is not called. If it is False, `done` is called later as usual.
+        Raises FatalError if the write has failed.
         """
         writer = self._async
         if writer is None or self._started is None:

@@ -1,11 +1,12 @@
-"""LMDB environments: opens one, and creates it atomically if it is missing.
+"""Opens an LMDB database (an *environment*), and creates it atomically if it does not exist.
 
-LMDB writes the first pages of a new file without a sync. A power cut at that moment leaves a file that cannot
-be opened. So a new environment is created next to its final path, and renamed once it is completely on disk.
+LMDB writes the first pages of a new file without an fsync, so a power cut at that moment would leave a file
+that cannot be opened. A new environment is therefore created under a temporary name, and renamed once it is
+completely on disk.
 
-A failed flush stops the node. The page cache may then hold data pages as clean that the disk does not have.
-No commit refers to them: LMDB flushes the data before it writes the page that makes a commit valid. Later
-commits write every page again that they use.
+It is safe to open an environment again after a failed fsync, although the page cache may then have pages that
+are marked clean but never reached the disk. No commit refers to those pages, because LMDB fsyncs the data
+before it writes the page that makes a commit valid. A later commit that uses the pages writes them again.
 """
 
 from __future__ import annotations
@@ -45,10 +46,11 @@ def open_env(path: Path, map_size: int, tables: tuple[bytes, ...], *, readonly: 
 
 
 def _fitting(map_size: int, file: Path) -> int:
-    """Halve a map's size until it takes at most a quarter of the largest free range of addresses.
+    """Return `map_size`, halved until it needs at most a quarter of the largest free range of addresses.
 
-    Many ARM boards have only 512 GiB of addresses, and `ulimit -v` may allow far fewer. The heap and the
-    other environments need some, too. An existing file always gets enough addresses to double.
+    LMDB maps its maximum size into memory. But many ARM boards have only 512 GiB of address space, `ulimit
+    -v` may allow far less, and the heap and other databases need some too. The size is never reduced below
+    twice the size of the existing `file`.
     """
     least = max(2 * file.stat().st_size if file.exists() else 0, 16 << 20)
     while map_size // 2 >= least:

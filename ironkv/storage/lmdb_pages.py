@@ -46,7 +46,7 @@ _LARGE: Final = 1
 
 
 def read_table(file: Path, name: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the keys and records of a table in their stored order, and GAP where some are lost.
+    """Yield the (key, value) pairs of a table in stored order, and `GAP` wherever records are unreadable.
 
     Raises FatalError if the table cannot be found.
     """
@@ -59,9 +59,10 @@ def read_table(file: Path, name: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 
 def copy_readable(file: Path, tables: tuple[bytes, ...], into: Path) -> None:
-    """Put what is left of some tables into a new environment, which is not durable.
+    """Copy the readable records of `tables` from a corrupt LMDB file to a new database at `into`.
 
-    Raises FatalError as `read_table` does, and lmdb.Error if the copy cannot be written.
+    The copy is not fsynced. Raises FatalError if a table cannot be found, and lmdb.Error if the copy cannot
+    be written.
     """
     map_size = 4 * file.stat().st_size + (1 << 20)
     with lmdb.open(str(into), map_size=map_size, max_dbs=len(tables), sync=False, lock=False) as copy:

@@ -1,11 +1,14 @@
-"""Origins: the points of earlier clusters from which a cluster was restored or recovered.
+"""Records which earlier clusters this cluster's data was restored or recovered from.
 
-A restored cluster has a new id, as has one that starts empty after losing its disks. Only its origins tell an
-archive that the first one may continue there, while the second one must be refused.
+An *origin* is the ID of an earlier cluster, and the log position from which the data was taken. Archives
+(continuous backups) need this. A restored cluster has a new ID, and may continue the old cluster's archive. A
+cluster that has lost its disks and started empty also has a new ID, but must be refused. Only the origins
+tell the two apart.
 
-Origins are not replicated state, because a restored state must have the digest of its source. `ironkv
-restore` and `ironkv recover` write them into the file `origins` of each new data directory. The file names
-the directory's incarnation, so it does not count for a node that has lost its journal and begins empty.
+The origins are not part of the replicated state, because restored data must have the same digest as its
+source. Instead, `ironkv restore` and `ironkv recover` write them to the file `origins` in each new data
+directory. The file also has the directory's *incarnation*, a random ID that changes when a node loses its
+Raft log. So the file is ignored on a node that has started empty since.
 """
 
 from __future__ import annotations
@@ -26,14 +29,14 @@ ORIGINS_MAX: Final = 64
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """Point of an earlier cluster's log."""
+    """The position in an earlier cluster's log from which a later cluster got its data."""
 
     cluster_id: str
     entry: int
     time_ms: int
-    """Timestamp of the last batch up to that entry."""
+    """Cluster time in ms as of that entry."""
     continued_ms: int = 0
-    """Unix time at which the cluster that was made from this point first ran; 0 until then."""
+    """Unix time in ms at which the later cluster first ran; 0 until then."""
 
 
 class Ancestry(msgspec.Struct, frozen=True):
@@ -44,7 +47,7 @@ class Ancestry(msgspec.Struct, frozen=True):
     origins: tuple[Origin, ...] = ()
 
     def continued_at(self, entry: int, time_ms: int) -> tuple[Origin, ...]:
-        """Return the origins of a new cluster that begins with this cluster's state at an entry."""
+        """Return the origins for a new cluster that is restored from this cluster's state at `entry`."""
         if not self.cluster_id:
             return ()
         return (Origin(self.cluster_id, entry, time_ms), *self.origins)[:ORIGINS_MAX]

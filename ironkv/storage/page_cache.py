@@ -1,6 +1,6 @@
-"""Page cache: makes the next reads of some files come from the disk.
+"""Evicts a node's files from the kernel's page cache, so that a check for corruption reads the real disk.
 
-The kernel may keep a file in memory for months. A check of that copy would say nothing about the disk.
+The kernel may cache a file for months, and verifying the cached copy would say nothing about the disk.
 """
 
 from __future__ import annotations

@@ -1,9 +1,13 @@
-"""Skips: the entries and items that an operator has removed from the log with `ironkv skip`.
+"""Records the writes that an operator has removed from the Raft log with `ironkv skip`.
 
-A skip rewrites one entry, and keeps its index and its term. So Raft sees the same log, and so does the
-uploader of an archive, which may have the original entry already. A restore would then bring the write back.
-Each node therefore records its skips, the uploader copies the records to the archive, and every reader of the
-archive repeats them (`after_skips`). The nodes also compare their records (`divergence.skip_check`).
+That command is the last resort for an entry that crashes every node. A *skip* removes either the whole entry
+or one *item* of it, such as one command or one transaction. The rewritten entry keeps its index and term, so
+Raft does not notice the change. Neither does an archive (a continuous backup), which may have the original
+entry already, so a restore would bring the write back.
+
+Each node therefore records its skips in a file. The records are copied to the archive, and every reader of
+the archive repeats the skips (`after_skips`). The nodes also compare their records, to detect a skip that was
+made on only some of them (`divergence.skip_check`).
 """
 
 from __future__ import annotations
@@ -27,8 +31,11 @@ _NAME: Final = re.compile(r"(\d{1,20})-(\d{1,20})-([0-9a-f]{8})-(\d{1,10})", re.
 _COMPARED: Final = b" compared"
 """End of the line of a skip in `SkipRecord.compared`."""
 _NOTHING: Final = [b"EXEC", 0, [0]]
-"""An empty transaction, which takes the place of an item. The other items keep their numbers, by which
-receipts refer to them, and nodes of every version can apply the entry."""
+"""An empty transaction, which replaces a skipped item.
+
+Deleting the item would renumber the later ones, and the entry refers to items by number when it stores their
+replies for sessions. Every version of IronKV can apply an empty transaction.
+"""
 
 
 class Skip(NamedTuple):
@@ -39,7 +46,7 @@ class Skip(NamedTuple):
     checksum: str
     """Checksum of the entry before this skip."""
     item: int
-    """Number of the item, from 1 and without the indexes of databases; 0 for the whole entry."""
+    """Position of the item in the entry, from 1 and not counting changes of the database; 0 for all items."""
 
     @property
     def name(self) -> str:
@@ -73,7 +80,11 @@ class Skip(NamedTuple):
 
 
 def after_skips(entry: Entry, skips: Collection[Skip]) -> Entry:
-    """Return an entry after all skips that concern it. The checksums tell the order of several skips."""
+    """Return `entry` with all matching `skips` applied.
+
+    Each skip has the checksum of the entry that it was made on, so several skips of one entry are applied in
+    their original order.
+    """
     for skip in skips:
         if skip.fits(entry):
             return after_skips(skip.applied(entry), [each for each in skips if each != skip])
@@ -95,9 +106,10 @@ class SkipRecord(NamedTuple):
 
     skips: frozenset[Skip] = frozenset()
     compared: frozenset[Skip] = frozenset()
-    """Those of the skips on which nodes must agree. The others were made by version 0.5.0.
+    """The subset of `skips` that all nodes must have in common.
 
-    That version did not pass its record on. So a node may have their results without knowing of them.
+    The other skips were made by version 0.5.0, which did not send its record to other nodes. A node may have
+    received an entry that was rewritten by such a skip, without having a record of the skip.
     """
 
     @classmethod
@@ -133,7 +145,7 @@ class SkipRecord(NamedTuple):
         return SkipRecord(self.skips | skips, self.compared | skips)
 
     def following(self, leader: SkipRecord) -> SkipRecord:
-        """Return this record with all `differences` resolved in favour of the other."""
+        """Return this record, changed so that its compared skips agree with the record of the `leader`."""
         return self.without(self.compared - leader.skips).adding(leader.compared)
 
 
@@ -143,7 +155,11 @@ def read_skips(directory: Path) -> list[Skip]:
 
 
 def record_skip(directory: Path, skip: Skip) -> None:
-    """Record a skip durably, in place of any other for the same form of its entry. Raises OSError."""
+    """Add a skip to the record in a data directory, and fsync it. Raises OSError.
+
+    An earlier skip with the same entry and checksum is replaced, because only one of the two can have been
+    carried out.
+    """
     record = SkipRecord.read(directory)
     replaced = {each for each in record.skips if each._replace(item=skip.item) == skip}
     record.without(replaced).adding({skip}).write(directory)

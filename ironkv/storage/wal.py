@@ -1,8 +1,12 @@
-"""Write-ahead log: a file that makes small journal writes durable with one system call.
+"""The write-ahead log, a file that makes a small write to the journal durable with one system call.
 
-An LMDB commit writes four pages and flushes twice. Here a record is one synchronous write to preallocated
-pages. The journal moves the records to LMDB in larger transactions, and then this file starts again from its
-beginning (`storage.journal`). `storage.wal_format` has the format, and says how damage is recognized.
+The journal is the Raft log on disk, and is stored in LMDB. An LMDB commit writes four pages and fsyncs twice,
+whereas a *record* in this file takes one synchronous write to preallocated pages. From time to time, the
+journal moves all records to LMDB in one transaction. That is a *checkpoint*, after which this file is
+overwritten from its beginning. Records and checkpoints are numbered in one sequence.
+
+`storage.wal_format` describes the format, in which each record is stored twice and each page begins with a
+*stamp* that identifies the journal.
 """
 
 from __future__ import annotations
@@ -40,7 +44,7 @@ class WriteAheadLog:
     """Numbered records of one journal. One thread at a time may use it. All methods may raise OSError."""
 
     def __init__(self, path: Path, identity: int, checkpoint: int) -> None:
-        """`checkpoint` is the number that LMDB has stored. The file is not touched yet."""
+        """Set up the log without opening its file. `identity` and `checkpoint` come from LMDB."""
         self.path = path
         self.identity = identity
         self.number = checkpoint
@@ -56,9 +60,10 @@ class WriteAheadLog:
         self._fd = -1
 
     def recover(self, *, readonly: bool) -> WalContents:
-        """Read the records that LMDB does not contain, and continue after them.
+        """Read the records that were written after the last checkpoint, and prepare to append after them.
 
-        A file that is damaged stays as it is until `create`.
+        If the result reports damage, the file is left unchanged, and accepts no records until `create` is
+        called.
         """
         try:
             data = self._read()
@@ -73,9 +78,10 @@ class WriteAheadLog:
         return found
 
     def _write_again(self, data: bytes, payloads: list[bytes]) -> None:
-        """Restore both copies of each record, and all stamps.
+        """Rewrite the recovered records, and any free page whose stamp is damaged.
 
-        Also, after a failed write, the page cache may have records that the disk does not have.
+        This repairs a record of which only one copy is intact. It also makes the records durable: after a
+        failed write of the previous process, they may have been only in the page cache.
         """
         numbered = enumerate(payloads, self._checkpoint + 1)
         if blocks := b"".join([self._pages.block(number, payload) for number, payload in numbered]):
@@ -108,7 +114,7 @@ class WriteAheadLog:
         self.size = size
 
     def begin_checkpoint(self) -> int:
-        """Return the number that LMDB must store with its next commit, which `end_checkpoint` follows."""
+        """Prepare a checkpoint, and return its number. Commit that to LMDB, then call `end_checkpoint`."""
         if self.size:
             is_busy = self._at > self._end // 2 > 0
             if is_busy and self.size < LAST_BYTES and free_bytes(self.path) > 16 * LAST_BYTES:
@@ -140,10 +146,10 @@ class WriteAheadLog:
         self._at += len(block)
 
     def async_writer(self) -> AsyncWriter | None:
-        """Open the file for asynchronous writes. Return None if it has no free page.
+        """Open the file for asynchronous writes, and return the writer, or None if the file has no free page.
 
-        Raises OSError if the file system does not support them. Some report that only at the first write, so
-        one goes to the next free page.
+        Raises OSError if the file system does not support such writes. Some file systems report that only at
+        the first write, so this makes a test write to a free page.
         """
         if self._at >= self.size:
             return None

@@ -1,23 +1,26 @@
-"""Format of the write-ahead log: encodes its pages, and distinguishes a torn last write from damage.
+"""The format of the write-ahead log, which can tell an interrupted last write from corruption.
 
     file    = header, block, block …, free pages      pages of 4 KiB
-    page    = magic u32 | id u64 | body               the stamp; "KWA1" on a record's first page, else "KWA+"
+    page    = magic u32 | id u64 | body               magic is "KWA1" on a record's first page, else "KWA+"
     block   = record, written twice                   one write for both copies; each begins on a page
     record  = crc u32 | number u64 | length u32 | payload         in the bodies of its pages (little-endian)
     header  = a block with the number of the newest checkpoint, and the payload previous u64 | size u64
 
-`id` names the journal. Each record and each *checkpoint*, which is a commit of LMDB, takes the next number.
-LMDB stores the number of its last checkpoint, so records of an earlier pass over the file are recognized.
+`id` identifies the journal. A page's magic and id together are its *stamp*. A *checkpoint* is an LMDB commit
+that takes over all records, after which the file is reused from its beginning. Records and checkpoints are
+numbered in one sequence, and LMDB stores the number of its last checkpoint. So old records from before that
+checkpoint are recognized by their lower numbers.
 
-A power cut may tear the last block. That write was not acknowledged, so it may be dropped. A record that was
-acknowledged must not be. These properties tell the two apart:
+A power cut may leave the last block half written. That write was never acknowledged, so it may be dropped.
+But an acknowledged record that has become corrupt must not be dropped silently. These properties tell the two
+cases apart:
 
-    F1  decay damages one copy of a record, and the other one is valid
-    F2  every page has a stamp, also a free one. A torn write leaves the old or the new content in each
-        sector, so it leaves all stamps. Damage that extends from one copy to the other destroys a stamp
-    F3  the header is written before its checkpoint is committed. So LMDB is at that checkpoint or at the
-        previous one, unless one of the two files is an earlier copy
-    F4  the file is at least as long as its header says
+    F1  Bit rot damages one copy of a record, and the other copy is still valid.
+    F2  Every page has a stamp, even a free page. An interrupted write leaves either the old or the new
+        content in each sector, so all stamps survive. Corruption that spans both copies destroys a stamp.
+    F3  The header is written before LMDB commits the checkpoint. So LMDB is at the header's checkpoint or at
+        the previous one, unless one of the two files was replaced by an older copy.
+    F4  The file is at least as long as its header says.
 """
 
 from __future__ import annotations
@@ -29,11 +32,11 @@ from typing import Final
 from isal.isal_zlib import crc32
 
 PAGE: Final = 4096
-"""Size of a page in bytes. No disk has larger sectors, so damage to one copy does not reach the other."""
+"""Size of a page in bytes. No disk has larger sectors, so one bad sector never hits both copies."""
 START: Final = 2 * PAGE
 """Offset of the first block after the header."""
 PAYLOAD_MAX: Final = 256 << 10
-"""Largest payload in bytes. LMDB writes large ones once, and its fixed cost matters less for them."""
+"""Maximum payload of a record in bytes. Larger writes are cheaper in LMDB, which stores only one copy."""
 _STAMP: Final = Struct("<4sQ")
 _BODY: Final = PAGE - _STAMP.size
 _CRC: Final = Struct("<I")
@@ -98,12 +101,12 @@ class Pages:
         return [at for at in range(begin, end, PAGE) if not data.startswith(stamps, at)]
 
     def are_intact(self, data: bytes, end: int, used: int) -> bool:
-        """Return whether all pages up to `end` have stamps, and their records before `used` are valid."""
+        """Return whether all pages before offset `end` have stamps, and records before `used` are valid."""
         records = [at for at in range(0, min(end, used), PAGE) if data.startswith(self._first, at)]
         return not self.unstamped(data, 0, end) and all(self._parse(data, at) for at in records)
 
     def read(self, data: bytes, checkpoint: int) -> WalContents:
-        """Return what the file `data` holds beyond the checkpoint at which LMDB is."""
+        """Parse a whole file, and return the records after `checkpoint`, together with any damage found."""
         found = WalContents()
         end = START
         while (payload := self._find(data, end, checkpoint + len(found.payloads) + 1)) is not None:

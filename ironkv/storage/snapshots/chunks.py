@@ -1,4 +1,8 @@
-"""Snapshot chunks: packs slot images into chunks of limited size, and computes a digest per slot group."""
+"""Packs the encoded data of a snapshot into *chunks* of limited size, each of which becomes one LMDB record.
+
+The data is organized in *slot groups* of eight hash slots. This module also computes the digest of each slot
+group.
+"""
 
 from __future__ import annotations
 

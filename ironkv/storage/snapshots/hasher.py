@@ -1,8 +1,9 @@
-"""State hasher: computes the digest that replicas compare with each other (`divergence.comparison`).
+"""Computes a digest of a node's whole data set, so that replicas can verify that they have the same data.
 
-A *check* encodes the whole state as a snapshot would, but keeps only the digest. Each check has its own
-capture, so a check and a snapshot can run at the same time. A busy node is taking a snapshot most of the
-time, and would miss many comparisons if a check had to wait for it.
+One such computation is called a *check*. A check encodes all data as a snapshot would, but keeps only the
+digest (`divergence.comparison`). It has its own copy-on-write view of the keyspace, so it can run at the
+same time as a snapshot. That matters because a busy node is taking a snapshot most of the time, and would
+otherwise miss many comparisons.
 """
 
 from __future__ import annotations
@@ -49,10 +50,11 @@ class StateHasher:
 
     @property
     def intervals(self) -> int:
-        """Number of comparison intervals from one check to the next, which keeps the CPU cost limited.
+        """Number of periods of `cluster.compare_every_s` between two checks, chosen to limit their CPU time.
 
-        The number is a power of two, so replicas need not agree on it. A replica that checks every fourth
-        interval does so at the same entries as the replicas that check every first or second interval.
+        A node with a lot of data checks less often. The number is a power of two, so the replicas need not
+        agree on it: a replica that checks in every fourth period still checks at the same entries as one that
+        checks in every first or second period.
         """
         count = 1
         while count * WORK_PER_INTERVAL_MS < self._work_ms:

@@ -30,17 +30,18 @@ if TYPE_CHECKING:
 MARK_BYTES: Final = 1 << 20
 """Approximate bytes between two recorded log positions."""
 WORK_FACTOR: Final = 4
-"""Time spent applying entries after which a snapshot is due, as a multiple of the last snapshot's CPU time.
+"""A snapshot is due once applying entries has taken this many times the CPU time of the last snapshot.
 
-Loading a snapshot takes a little longer than writing it. So the slowest restart takes about five times as
-long as a restart directly after a snapshot. With a lower factor, a running node would spend more of its time
-on snapshots.
+This limits the time of a restart, which must apply those entries again. Loading a snapshot takes a little
+longer than writing it, so the slowest restart takes about five times as long as a restart directly after a
+snapshot. A lower factor would make restarts faster, but a running node would spend more time on snapshots.
 """
 PAUSE_FACTOR: Final = 2
-"""Pause after a snapshot during which `WORK_FACTOR` is ignored, as a multiple of that snapshot's duration.
+"""After a snapshot, the rule of `WORK_FACTOR` is suspended for this many times the snapshot's duration.
 
-The pause matters only on a saturated node. There, a snapshot gets about 15 % of the CPU time, and lasts until
-the next one is due. The pause lowers the average to 5 to 7 %, at the price of a slower restart.
+This matters only on a node at full load. There, a snapshot gets about 15 % of the CPU time, and takes so long
+that the next one would be due immediately. The pause lowers the average cost to 5 to 7 %, at the price of a
+slower restart.
 """
 SIZE_FACTOR: Final = 2
 """Minimum growth of the journal that makes a snapshot due, as a multiple of the size of the last one."""
@@ -52,9 +53,9 @@ SHORT_RETRY_MS: Final = 2_000.0
 Each new snapshot may free disk space, because keys may have been deleted since the last one.
 """
 SPARED: Final = 4
-"""Maximum journal size that is kept for a lagging follower, as a multiple of the growth between snapshots.
+"""Limit on the log that is kept for a lagging follower, as a multiple of the log's growth per snapshot.
 
-A follower that lags even further is receiving entries more slowly than clients write them. Keeping the
+A follower that lags even further is receiving entries more slowly than clients write them. Keeping all
 entries for it would let the journal grow until the disk is full.
 """
 
@@ -114,10 +115,10 @@ class SnapshotPolicy:
 
     @property
     def _enough(self) -> int:
-        """Bytes of journal growth after which a snapshot is due.
+        """Bytes of new log entries after which a snapshot is due.
 
-        The threshold grows with the data. Otherwise rewriting a large state would cost more than the clients'
-        writes themselves.
+        The threshold grows with the size of the last snapshot. With a fixed threshold, the snapshots of a
+        large data set would cost more than the clients' writes themselves.
         """
         return self._enough_for(self._size)
 
@@ -130,10 +131,10 @@ class SnapshotPolicy:
 
     @property
     def behind(self) -> bool:
-        """Whether the journal has grown enough for the next snapshot while this one is still running.
+        """Whether so much was logged during the running snapshot that the next one is already due.
 
-        The running snapshot then gets more CPU time. The time spent applying entries is ignored here, because
-        a shorter restart is not worth slowing down a saturated node.
+        The running snapshot then gets more CPU time. Only the logged bytes count here, and not the time spent
+        applying them, because a faster restart is not worth slowing down a node at full load.
         """
         return self.bytes_since_begun >= self._enough
 
@@ -158,7 +159,7 @@ class SnapshotPolicy:
         return self._failed_at > -inf
 
     def bytes_at(self, index: int) -> int:
-        """Return the position of an applied entry in bytes. It may be up to `MARK_BYTES` too high."""
+        """Return the total bytes of the applied entries up to `index`, overstated by at most `MARK_BYTES`."""
         place = bisect_left(self.marks, index, key=lambda mark: mark.index)
         return self.marks[place].bytes if place < len(self.marks) else self.applied.bytes
 

@@ -1,8 +1,11 @@
-"""Salvage: loads the intact chunks of a corrupt snapshot, and reports which slots have lost keys.
+"""Loads what is still intact of a corrupt snapshot, and reports which hash slots have lost keys.
 
-A key is loaded with its complete value or not at all. An older image is never loaded in place of a corrupt
-one, because its stale values would look current. Only the offline tools use this module, which reads all
-records into memory.
+A snapshot stores each *slot group* of eight hash slots as an *image*, which is split into *chunks* with
+separate checksums. The file may also have older images of the same slot group, from earlier snapshots
+(`storage.snapshots.store`). An older image is never loaded in place of a corrupt one, because its stale
+values would look current. A key is loaded either with its complete value or not at all.
+
+Only the offline tools use this module, because it reads the whole file into memory.
 """
 
 from __future__ import annotations
@@ -103,9 +106,11 @@ def _images_of(records: list[Record], manifest: Manifest) -> dict[SlotGroup, Ima
 
 
 def _images_between(before: ImageId, after: ImageId, manifest: Manifest) -> Iterator[ImageId]:
-    """Yield the images that may have been in an unreadable range of records between two readable images.
+    """Yield every image of this snapshot that could have been stored between two readable images.
 
-    The range may have held a newer image of the slot group of `before`. The image `before` may then be stale.
+    The records between `before` and `after` are unreadable, so all these images count as lost. That can
+    include a newer image of the slot group of `before`, in which case `before` is stale and must not be
+    loaded.
     """
     databases = range(before[0][0], min(after[0][0] + 1, DATABASES))
     for group in product(databases, range(slot_codec.GROUPS)):
@@ -122,10 +127,10 @@ def _belongs(image: ImageId, manifest: Manifest) -> bool:
 
 
 def _verified_key(key: bytes, record: bytes) -> bytes | None:
-    """Return the LMDB key for which the record's checksum is correct, or None.
+    """Return the LMDB key with which the record's checksum is correct, or None if the record is corrupt.
 
-    If the stored key fails, all keys that differ from it in one bit are tested. A flipped bit in the key
-    would otherwise make the report name the wrong slots.
+    The checksum covers the key too. If it is wrong for the stored `key`, this tries all keys that differ in
+    one bit. Otherwise a flipped bit in the key would make the salvage report the wrong slots as lost.
     """
     if is_intact(key, record):
         return key

@@ -1,4 +1,7 @@
-"""Snapshot space: how much disk space the newest snapshot takes, and whether the next one still fits."""
+"""Tracks how much disk space the newest snapshot takes, and whether the snapshot in progress still fits.
+
+A snapshot consists of *images*, each with the encoded keys of one *slot group* of eight hash slots.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +17,10 @@ RECORD_OVERHEAD: Final = 32
 
 
 class SnapshotSpace:
-    """The sizes in bytes of one `SnapshotStore`. The disk thread updates them, and any thread may read them.
+    """Counts the bytes that the newest snapshot and the one in progress occupy on disk.
 
-    The size of the LMDB file is not the size of the newest snapshot, because the file also holds older and
-    incomplete snapshots, and free pages.
+    The size of the LMDB file cannot tell that, because the file also has older and incomplete snapshots, and
+    free pages. The thread that writes snapshots updates the counts, and any thread may read them.
     """
 
     def __init__(self, page_bytes: int) -> None:
@@ -33,11 +36,11 @@ class SnapshotSpace:
         self.refused_bytes = 0
         """Size of a snapshot when it ran out of disk space; 0 after the next complete snapshot."""
         self.scattered_bytes = 0
-        """Bytes of free pages that LMDB could not use when it last grew the file.
+        """Bytes of free pages in the file that LMDB could not reuse, so that it grew the file instead.
 
         A large record needs adjacent pages, so scattered free pages may be useless. They do not count as free
-        space until a snapshot has completed. Otherwise each retry of a failed snapshot would count on those
-        pages again, and would grow the file a little more.
+        space again until a snapshot has completed. Otherwise each retry of a failed snapshot would expect to
+        fit into those pages, and would grow the file a little more.
         """
 
     def on_disk(self, record: bytes) -> int:

@@ -55,9 +55,10 @@ TIMEOUT_MS: Final = 60_000.0
 INSTALL_MS: Final = 30_000.0
 """Time in ms that a follower which has all records may stay silent before it is offered a newer snapshot."""
 RETRY_MS: Final = 1_000.0
-"""Time in ms after which an unanswered fetch is retried.
+"""Time in ms after which a follower repeats a fetch that has got no answer.
 
-This can be short, because a connection that delivers heartbeats in time also delivers records in time.
+This can be short, because the records use the same connection as the heartbeats, which must arrive much
+faster.
 """
 LOAD_SLICE_MS: Final = 5.0
 LOAD_ROOM: Final = 96 << 20
@@ -86,9 +87,10 @@ class TransferEnv(Protocol):
     def run_later(self, ms: float, work: Callable[[], None]) -> None: ...
 
     def discard_keys(self, index: int) -> bool:
-        """If a snapshot at `index` can replace the state now, free all keys and return True.
+        """Free all keys to make room for the snapshot at `index`. Return False if that is not possible now.
 
-        After True, the caller must install that snapshot before it returns to the event loop.
+        After True, the caller must install the snapshot before it returns to the event loop, so that no
+        client sees the empty keyspace.
         """
 
 
@@ -96,8 +98,8 @@ class TransferEnv(Protocol):
 class _SnapshotOffer:
     """A snapshot that the leader has offered to a follower.
 
-    The offer survives a broken connection. It is dropped once the follower has the snapshot, or after a
-    timeout (`stays`). Until then, the leader keeps the snapshot and all log entries after it.
+    While the offer exists, the leader keeps the snapshot and all log entries after it. The offer survives a
+    broken connection. It is dropped once the follower has the snapshot, or after a timeout.
     """
 
     manifest: Manifest
@@ -324,18 +326,21 @@ class SnapshotReceiver:
         self._ask()
 
     def run_periodic(self) -> None:
-        """Retry a fetch that was not answered. Call this periodically.
+        """Repeat a fetch that has got no answer. Call this periodically.
 
-        The last fetch is also repeated while the snapshot is being loaded, which may take minutes. That tells
-        the leader to keep the log entries after the snapshot.
+        The follower also keeps repeating its last fetch while it loads the snapshot, which may take minutes.
+        Otherwise the leader would consider the transfer abandoned, and trim the log entries that the follower
+        needs next.
         """
         if self._manifest is not None and self._env.monotonic_ms() - self._asked_at > RETRY_MS:
             self._ask()
 
     def caught_up_to(self, applied: int) -> None:
-        """Abort the transfer if the node has caught up from the log, as under a new leader with a longer log.
+        """Abort the transfer if this node has reached the snapshot's index by applying log entries.
 
-        Nobody would send the remaining records, and a node takes no snapshots of its own during a transfer.
+        That can happen if a new leader still has the entries that the old leader had trimmed. Nobody would
+        send the rest of the snapshot then, and the unfinished transfer would keep this node from taking
+        snapshots of its own.
         """
         if self._manifest is not None and self._manifest.index <= applied and not self._loading:
             self.abandon()
