@@ -1,4 +1,8 @@
-"""Checks of the archives that the nodes know, or that their settings demand."""
+"""Health checks of `ironkv doctor` for the archives (continuous backups) of a cluster.
+
+They report an archive whose uploads fail or lag, one that has a gap or has lost objects, and a cluster
+without any backup.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from ironkv.system.units import duration
 LAG_S: Final = 60
 """Lag in seconds above which an archive is in trouble."""
 SHOWN_S: Final = 86_400
-"""Seconds for which a gap or a loss of objects is reported, although the uploader has begun again."""
+"""Seconds for which a gap or a loss of objects is still reported, even after uploads have resumed."""
 BACKUP_COUNTS_S: Final = 7 * 86_400
 """Seconds for which a backup file counts as a known backup."""
 
@@ -44,7 +48,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 
 def advise(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """Give one line of advice if no node of any shard knows of an archive or of a recent backup."""
+    """Advise the operator to take a backup, if no node knows of an archive or of a recent backup file."""
 
     def knows_backup(node: NodeStatus) -> bool:
         age_s = node.received_us / 1e6 - node.number("ironkv_last_backup_time")

@@ -1,4 +1,8 @@
-"""`ironkv archive`: back up a cluster continuously to an object store, and list or verify such an archive."""
+"""`ironkv archive`: backs up a cluster continuously to an object store, and manages such an archive.
+
+An archive can hold several *histories*: the log of the original cluster, and those of clusters that were
+restored from it. The *facts* of a command are the dict that --json prints.
+"""
 
 from __future__ import annotations
 
@@ -256,7 +260,7 @@ def _marks(access: Access, url: str) -> Iterator[tuple[Access, str]]:
 def _each_history(
     options: argparse.Namespace, found: Sequence[History], work: Callable[[History], dict[str, Any]]
 ) -> dict[str, Any]:
-    """Do some work for each history. Return the facts of the newest, with the problems and facts of all."""
+    """Call `work` for each history. Return the newest one's facts, plus all problems and all results."""
     results = []
     problems = []
     for history in found:
@@ -275,7 +279,7 @@ def _each_history(
 
 
 def _each_shard(history: History, work: Callable[[Archive, Catalog], dict[str, Any]]) -> dict[str, Any]:
-    """Do some work for the archive of each shard. Return the facts of the first, with those of the others."""
+    """Call `work` for each shard's folder. Return the first shard's facts, with the others in "shards"."""
     facts = work(history.archive, history.catalog)
     for name, archive, catalog in history.shards:
         facts.setdefault("shards", []).append({"shard": name, **work(archive, catalog)})

@@ -1,8 +1,9 @@
-"""`ironkv backup`: writes the state of each shard, as of one entry, to a file.
+"""`ironkv backup`: saves a consistent snapshot of a running cluster to a file, or verifies such a file.
 
-A cluster without shards is one shard, and its backup is one file. The backup of a sharded cluster is a folder
-with a file for each shard. All shards take their snapshots at the same moment. If a slot changes its owner
-just then, no file may have its keys (`modules.archive.store.restore_points`), and the backup is repeated.
+The backup of a sharded cluster is a folder with one file per shard. All shards take their snapshots at about
+the same moment. If a hash slot moves to another shard just then, its keys may be in none of the files
+(`modules.archive.store.restore_points`), and the backup is repeated. A cluster without shards is treated as a
+single shard.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ class BackupFile(NamedTuple):
     """Path, or `standard input` or `standard output`."""
     manifest: Manifest
     sharding: Sharding | None
-    """Place of the shard in its cluster; None for a cluster without shards."""
+    """The shard's name, slots and shard map; None for a cluster without shards."""
     size: int
     """Length in bytes."""
 
@@ -132,7 +133,7 @@ def _make(options: argparse.Namespace) -> int:
 
 
 def _shards_of(access: Access) -> list[ShardInfo]:
-    """Return the shards to back up. A shard whose nodes are not known yet is new, and has no slots."""
+    """Return the shards to back up. A new shard without known nodes is left out, since it has no slots."""
     status = None
     with access.connect() as client, contextlib.suppress(ErrorReply):  # the user may not be allowed to ask
         status = status_of(client)
@@ -147,9 +148,10 @@ def _file_name(shard: ShardInfo) -> str:
 
 @contextlib.contextmanager
 def _new_folder(path: Path | None, shards: Sequence[ShardInfo], *, force: bool) -> Iterator[Path]:
-    """Provide an empty folder, which takes the place of `path` once it is complete and on disk.
+    """Yield an empty temporary folder, and rename it to `path` if the block succeeds.
 
-    Both the new and the replaced folder pass through a temporary one, whose name belongs to this run alone.
+    An existing backup at `path` is deleted only after the new one is in place. The temporary names are
+    unique, so concurrent runs do not interfere.
     """
     if path is None:
         raise WrongUsage(
@@ -178,10 +180,11 @@ def _new_folder(path: Path | None, shards: Sequence[ShardInfo], *, force: bool) 
 
 
 def _check_replaceable(folder: Path, names: Collection[str], *, force: bool) -> None:
-    """Raise Refused if a backup with files of these names must not take the place of a folder.
+    """Raise Refused unless `folder` is missing, or may be replaced by a backup with the files `names`.
 
-    Even --force deletes no file without a successor. Its name or header cannot show that a file is part of an
-    earlier backup: `monday.backup` may be a shard or a whole cluster, and may be encrypted.
+    Replacing needs `force`. Even then, every file in the folder must have a replacement of the same name. Any
+    other file could be an unrelated backup: neither its name nor its header, which may be encrypted, shows
+    that it belongs to the old set.
     """
     if not folder.exists():
         return
@@ -208,7 +211,7 @@ def _fetch_all(
     *,
     only_leaders: bool,
 ) -> list[BackupFile]:
-    """Write the backup of each shard to its destination. No snapshot begins before all are connected."""
+    """Back up all shards in parallel. Connect to all first, so that the snapshots start together."""
     connected = threading.Barrier(len(shards))
     showing = threading.Lock()
 
@@ -216,7 +219,7 @@ def _fetch_all(
         is_shown = False
 
         def report_progress(doing: str, done: float | None) -> None:
-            """Show one shard until it is complete, and then another. All would overwrite each other."""
+            """Show the progress of only one shard at a time, because there is only one line for it."""
             nonlocal is_shown
             if not is_shown and showing.acquire(blocking=False):
                 is_shown = True
@@ -262,10 +265,10 @@ def _fetch_all(
 
 
 def _choose_node(access: Access, shard: ShardInfo, *, only_leader: bool) -> Access:
-    """Return the node to back up, without waiting for an election. Raises Refused.
+    """Return the node to back up, without waiting for an election. Raises Refused if there is none.
 
-    Without shards, the operator has chosen the node. Of a shard, the leader is preferred, because a follower
-    may not have applied the last move of slots.
+    Without shards, this is the node that the operator has named, or the leader with `only_leader`. For a
+    shard, the leader is always preferred, because a follower may not have applied the latest slot move.
     """
     if not (shard.name or only_leader):
         return access
@@ -292,7 +295,7 @@ def _choose_node(access: Access, shard: ShardInfo, *, only_leader: bool) -> Acce
 
 
 def _check_in_contact(client: Client, node: Access) -> None:
-    """Warn if a node's state may be of any age. Raises Refused if it will never be newer."""
+    """Warn if a node has no leader, since its data may be old. Raises Refused if it is not a member."""
     (reply,) = client.pipeline([["RAFT", "STATUS"]])
     if isinstance(reply, ErrorReply):  # the user may not be allowed to ask
         return

@@ -45,7 +45,8 @@ def refuse_folder(path: Path) -> None:
 class BackupSource(DataSource):
     """An open backup file, which may be encrypted. The constructor reads only the header.
 
-    The file stays open, so each pass reads the same data even if a newer backup takes the file's name.
+    A tool may read the backup several times. The file stays open, so it gets the same data each time, even if
+    the file is replaced by a newer backup.
     """
 
     def __init__(self, stream: BinaryIO, path: Path, key_files: Sequence[Path]) -> None:

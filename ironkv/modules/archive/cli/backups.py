@@ -95,7 +95,7 @@ def listed(location: str, keys: Keys = ()) -> list[History]:
 
 
 def named(found: Sequence[History], history_id: str) -> Archive:
-    """Return the archive of the history with an id, which may be that of a further shard. Raises Refused."""
+    """Return the folder of the history with this ID, which may be that of a single shard. Raises Refused."""
     archives = [each.archive for each in found] + [folder.archive for each in found for folder in each.shards]
     for archive in archives:
         if archive.history_id == history_id:
@@ -106,7 +106,10 @@ def named(found: Sequence[History], history_id: str) -> Archive:
 def chosen_history(
     options: argparse.Namespace, location: str, keys: Keys, index: int, time_ms: int
 ) -> History:
-    """Return the history from which to restore a point. If that is not clear, list all and raise Refused."""
+    """Return the history (the log of one cluster) that has the requested point in an archive.
+
+    If several histories qualify, list them on standard error, and raise Refused.
+    """
     found = listed(location, keys)
     for history_id in options.history:
         named(found, history_id)

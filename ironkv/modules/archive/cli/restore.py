@@ -1,8 +1,9 @@
-"""`ironkv restore`: make data directories for a new cluster from a snapshot and the entries after it.
+"""`ironkv restore`: creates the data directories of a new cluster from a backup file or an archive.
 
-The snapshot is a backup file or part of an archive. The entries come from a journal or from that archive.
-This module has the command line, and plans a new cluster from one log. `restore_shards` does that for the
-logs of all shards, and `restore_steps` does the work for both.
+The data comes from a snapshot, plus optionally the Raft log entries after it. Those entries come from the
+archive, or from the log (the *journal*) of a stopped node. This module has the command line, and plans the
+restore of a single log. `restore_shards` plans the restore of all shards of a cluster, and `restore_steps`
+does the work for both.
 """
 
 from __future__ import annotations
@@ -164,7 +165,7 @@ def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> Re
 
 
 def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
-    """Return the new cluster for one log. If it is the log of a shard, the options say what it becomes."""
+    """Return the plan for restoring one log. For a shard's log, --rejoin or --unsharded must say how."""
     if not (options.rejoin or options.unsharded or options.reset_time or _may_be_in_migration(section)):
         refuse_shard = partial(one_shard.check, options=options)
         return NewShard(options.cluster, options.into, section, None, options.joinable, refuse_shard)
@@ -182,7 +183,11 @@ def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
 
 
 def _may_be_in_migration(section: ReplaySection) -> bool:
-    """Return False for a backup without later entries whose time runs. That one need not be decoded."""
+    """Return whether the data may be from a time when the cluster was replicating from a Redis server.
+
+    If not, a backup can be copied without decoding its keys. The cluster time stands still during such a
+    migration, so a backup with a normal timestamp and no later entries is certainly not affected.
+    """
     assert callable(section.start)
     with section.start() as backup:
         return section.last > section.first or backup.header.manifest.stamp_ms <= NO_EXPIRY_MS
@@ -200,7 +205,7 @@ def _print(options: argparse.Namespace, shard: NewShard, manifest: Manifest) -> 
 
 
 def _next_step(cluster: str, nodes: Mapping[str, Path], joinable: bool) -> str:
-    """Say how to start the nodes, which refuse their directories under another id or cluster name."""
+    """Return instructions for starting the new nodes, which need the right node ID and cluster name."""
     if len(nodes) > 1 or joinable:
         return (
             f'To start the nodes, set cluster.name = "{cluster}" and node.data_dir in the settings of each.'

@@ -1,8 +1,13 @@
-"""The plan of `ironkv restore` for all shards of a cluster, from their archives, backups or data directories.
+"""`ironkv restore` for a sharded cluster: restores all shards from archives, backups or data directories.
 
-Each shard is replayed twice, so only one is in memory at a time. The first pass finds what each shard owned,
-and `modules.archive.store.restore_points` chooses a copy of every slot. The second pass writes the shards
-with one new map.
+The shards' restore points are not at exactly the same moment, so a hash slot that was moving may have a
+*copy* in two shards, or in none. The restore therefore replays each shard twice, with only one shard in
+memory at a time. The first pass finds out which slots each shard owned, and
+`modules.archive.store.restore_points` chooses one copy of every slot. The second pass writes the new data
+directories, with a new *map* of slots to shards.
+
+A *section* is a snapshot plus the log entries after it. A *history* is the log of a cluster or shard since it
+was created or last restored.
 """
 
 from __future__ import annotations
@@ -141,9 +146,10 @@ def run(options: argparse.Namespace, limit: Limit) -> int:
 
 
 def check_newest(history: History, report: Report) -> dict[str, str]:
-    """Return the folder that a restore of a history's newest point takes for each shard.
+    """Check that the newest data of all shards can be restored together, without writing anything.
 
-    Raises Refused or OutOfReach if that point cannot be restored.
+    Return the URL of the folder that a restore would use for each shard, by the shard's name. Raises Refused
+    or OutOfReach if the restore would fail.
     """
     found = _first_pass(_of_archives(history, UNLIMITED), report)
     if replaced := _replaced(found, UNLIMITED):
@@ -155,10 +161,10 @@ def check_newest(history: History, report: Report) -> dict[str, str]:
 
 
 def has_given_up_shards(history: History, report: Report) -> bool:
-    """Return whether a history's newest point follows SHARDS DISABLE, and so needs no further shard.
+    """Return whether the archived cluster has run SHARDS DISABLE, so that only its first shard matters.
 
-    That is not so if a further shard has a later map: the archive of the first one then lacks a SHARDS INIT.
-    Raises Refused or OutOfReach.
+    The result is False if another shard's folder has a newer map. The cluster has then been sharded again,
+    and the first shard's archive ends before that. Raises Refused or OutOfReach.
     """
     first, *others = _of_archives(history, UNLIMITED)
     machine, _ = replay(first.sections[-1], report)
@@ -201,7 +207,7 @@ def _of_folder(folder: Path, keys: Keys, stack: ExitStack) -> list[ShardLog]:
 
 
 def _of_archives(history: History, at_ms: int) -> list[ShardLog]:
-    """Return the log of each shard that existed at a time, from the history that it had then."""
+    """Return the archived log of each shard that existed at `at_ms`, from the history in use then."""
     by_name: dict[str, list[shard_histories.Folder]] = {}
     for name, archive, catalog in history.shards:
         if catalog.ranges:
@@ -244,7 +250,7 @@ def _of_archive(archive: Archive, catalog: Catalog, at_ms: int) -> ShardLog:
 
 
 def _survey(section: ReplaySection, report: Report) -> tuple[StateMachine, restore_points.LogExcerpt | None]:
-    """Replay a section. Return its last state, and which slots the shard has owned; None without shards."""
+    """Replay a section. Return the final state, and how the shard's slots changed (None if unsharded)."""
     excerpt: restore_points.LogExcerpt | None = None
 
     def note(machine: StateMachine) -> None:
@@ -286,7 +292,10 @@ def _first_pass(logs: list[ShardLog], report: Report) -> dict[str, SurveyedShard
 
 
 def _check_begun(found: Mapping[str, SurveyedShard], at_ms: int) -> None:
-    """Raise Refused if a state is of a history that began after a time. Its last write may precede that."""
+    """Raise Refused if a shard's data is from a history that began only after the time `at_ms`.
+
+    The timestamps of its writes do not show this, because a restored shard starts with old data.
+    """
     for name, each in found.items():
         sharding = each.excerpt.point.sharding
         history = sharding.history_of(sharding.token)
@@ -298,7 +307,10 @@ def _check_begun(found: Mapping[str, SurveyedShard], at_ms: int) -> None:
 
 
 def _replaced(found: Mapping[str, SurveyedShard], at_ms: int) -> list[str]:
-    """Name each state whose shard had a later history at a time, according to another shard."""
+    """Return a message for each shard whose data is outdated, because it was restored before `at_ms`.
+
+    The other shards' states reveal such a restore.
+    """
     states = [each.excerpt.point.sharding for each in found.values()]
     texts = []
     for state in states:
@@ -315,9 +327,10 @@ def _replaced(found: Mapping[str, SurveyedShard], at_ms: int) -> list[str]:
 
 
 def _absent(found: Mapping[str, SurveyedShard]) -> list[str]:
-    """Name each shard that has slots in the newest map, but no state.
+    """Return a message for each shard that owns slots in the newest map, but for which there is no data.
 
-    An old backup of another shard may still own these slots, and know nothing of their move.
+    Without this check, the restore could silently take those slots from an old backup of their previous
+    owner.
     """
     return [
         f"there is no data for {shard.name}, which has the slots {format_ranges(shard.slots)}"
@@ -327,7 +340,7 @@ def _absent(found: Mapping[str, SurveyedShard]) -> list[str]:
 
 
 def _choose(found: Mapping[str, SurveyedShard], report: Report) -> list[restore_points.SlotCopy]:
-    """Return a copy of every slot, and read earlier sections while that needs them. Raises Refused."""
+    """Choose a copy of every slot, reading older sections of the logs if necessary. Raises Refused."""
     excerpts = {name: each.excerpt for name, each in found.items()}
     while (choice := restore_points.choose(excerpts)).unsure:
         longer = [each for each in found.values() if each.sections_read < len(each.log.sections)]
@@ -365,7 +378,7 @@ def _new_map(
     addresses: Addresses,
     options: argparse.Namespace,
 ) -> tuple[dict[str, str], ShardMap]:
-    """Return the new names by the old ones, and a map whose id and tokens no other cluster has."""
+    """Return the shards' new names by their old names, and the new cluster's map, which has fresh IDs."""
     newest = _newest_map(found)
     first = newest.shards[0].name
     if first not in found:
@@ -462,7 +475,7 @@ def _second_pass(
 def _assemble(
     found: SurveyedShard, copies: list[restore_points.SlotCopy], report: Report
 ) -> tuple[StateMachine, int]:
-    """Return the state at a shard's restore point, with the keys of these copies and no others."""
+    """Return a shard's state and term at its restore point, with only the keys of the given `copies`."""
     point = found.excerpt.point.entry
     released = [
         record

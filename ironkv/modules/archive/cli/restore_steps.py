@@ -1,7 +1,7 @@
-"""The steps of every restore: read the log of a shard, replay it, and write new data directories.
+"""The steps that all restores share: read a shard's log, replay it, and write new data directories.
 
-A cluster without shards is one shard. `restore` plans the new cluster from one log, and `restore_shards` from
-the logs of all shards. Both describe their result as a list of `NewShard`, which `write_shards` then makes.
+A cluster without shards is treated as a single shard. The callers, `restore` and `restore_shards`, describe
+the result that they want as a list of `NewShard`, and `write_shards` creates the directories.
 """
 
 from __future__ import annotations
@@ -57,12 +57,12 @@ NEWEST: Final = Limit()
 
 
 class ReplaySection(NamedTuple):
-    """Part of a shard's log: a state, and the entries after it."""
+    """A part of a shard's log that can be replayed: a starting state, and the entries after it."""
 
     start: OpenBackup | OfflineNode
     """Where the state is: in a backup, or in the directory of a stopped node."""
     first: int = 0
-    """Entry of the state; 0 for a backup file without later entries."""
+    """Log index of the starting state; 0 for a backup file without later entries."""
     last: int = 0
     """Entry at which the section ends at the latest."""
     entries: Callable[[], Iterable[Entry]] = tuple
@@ -80,14 +80,14 @@ class ReplaySection(NamedTuple):
 
 
 def section_of_directory(node: OfflineNode) -> ReplaySection:
-    """Return all entries of a stopped node. The unconfirmed ones become committed, as in `ironkv recover`."""
+    """Return the whole log of a stopped node. As in `ironkv recover`, uncommitted entries are included."""
     node.must_be_complete()
     first, last = node.reach
     return ReplaySection(node, first, last, partial(node.entries, first + 1, last))
 
 
 def sections_of_archive(archive: Archive, catalog: Catalog, limit: Limit) -> list[ReplaySection]:
-    """Return a section for each snapshot up to a point, oldest first and without a gap. Raises OutOfReach."""
+    """Return consecutive sections, one for each snapshot, that lead up to `limit`. Raises OutOfReach."""
     newest, last = catalog.plan(*limit)
     snapshots = next(one.snapshots for one in catalog.ranges if newest in one.snapshots)
     snapshots = snapshots[: snapshots.index(newest) + 1]
@@ -109,10 +109,12 @@ def sections_of_archive(archive: Archive, catalog: Catalog, limit: Limit) -> lis
 def with_journal(
     backup: ReplaySection, header: Header, node: OfflineNode, limit: Limit, program: str
 ) -> ReplaySection:
-    """Return a backup with the entries of a stopped node that follow it, up to a limit. Raises Refused.
+    """Extend a backup with the later log entries of a stopped node, up to `limit`.
 
-    The unconfirmed entries count, as in `ironkv recover`: the commit hint lags, so after a crash they hold
-    acknowledged writes. A warning says if only the other nodes can know whether the result is complete.
+    As in `ironkv recover`, entries beyond the node's stored commit index are included. That index lags
+    behind, so after a crash those entries can hold acknowledged writes. A warning is printed if another node
+    may have a newer log. Raises Refused if the node's log does not continue the backup, or does not contain
+    `limit`.
     """
     manifest = header.manifest
     journal = node.journal
@@ -165,9 +167,10 @@ def with_journal(
 
 
 def _check_same_log(header: Header, node: OfflineNode) -> None:
-    """Raise Refused if a journal is evidently not that of the cluster which was backed up.
+    """Raise Refused if the cluster IDs show that a node's log does not continue the backup.
 
-    Names and terms do not show that: many clusters have the default name, and all begin with the same terms.
+    Comparing names and terms is not enough, because many clusters have the default name, and all begin with
+    the same terms.
     """
     manifest = header.manifest
     backup_id = header.ancestry.cluster_id
@@ -196,9 +199,9 @@ def replay(
     last: int = UNLIMITED,
     on_state: Callable[[StateMachine], None] = lambda machine: None,
 ) -> tuple[StateMachine, int]:
-    """Return the state at the end of a section or at entry `last`, and its term. Raises FatalError, OSError.
+    """Replay a section to its end, or to entry `last`. Return the state, and the term of its last entry.
 
-    `on_state` sees the first state, and the state after each entry.
+    `on_state` is called with the starting state, and again after each entry. Raises FatalError or OSError.
     """
     if isinstance(section.start, OfflineNode):
         machine = section.start.state(section.first, report)
@@ -221,9 +224,10 @@ def replay(
 
 
 def end_migration(keyspace: Keyspace, program: str) -> None:
-    """Stop a migration that a restored state is in, with a warning. Raises Refused if keys are missing.
+    """If the restored data was replicating from a Redis server, end that migration and print a warning.
 
-    The new cluster would connect to the source, and replace the restored keys by what that server has now.
+    Otherwise the new cluster would connect to that server, and overwrite the restored keys. Raises Refused if
+    the migration had not copied all keys yet.
     """
     migration = keyspace.upstream
     if migration is None:
@@ -254,11 +258,11 @@ class NewShard(NamedTuple):
     source: ReplaySection
     """Log from which its state comes."""
     make_state: MakeState | None = None
-    """Function that makes the state; None to take the last state of `source` as it is."""
+    """Function that builds the data to write. If None, the final state of `source` is written."""
     joinable: bool = False
     """Whether a single node is to be a cluster that other nodes can join."""
     check: Callable[[Sharding | None], None] = lambda sharding: None
-    """Function that may refuse the state, by its place in a cluster, before any directory is written."""
+    """Called with the data's sharding state before any directory is written. It may raise to refuse."""
 
 
 class WrittenShard(NamedTuple):
@@ -320,7 +324,7 @@ def _unpack(reader: Reader, path: Path, report: Report) -> Manifest:
 
 
 def _sharding_in(path: Path, manifest: Manifest) -> Sharding | None:
-    """Return the place in its cluster of the only snapshot in `path`, without loading its keys."""
+    """Return the sharding state of the snapshot in `path`, or None, without loading its keys."""
     snapshots = SnapshotStore(path, readonly=True)
     try:
         return sharding_of(path, snapshots.records(EXTRAS, manifest.index))

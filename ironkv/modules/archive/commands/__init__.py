@@ -1,1 +1,1 @@
-"""The commands of an uploader. All are LOCAL, so only their declarations are here."""
+"""Declares the commands by which the uploader talks to a node. Their handlers are in the package `node`."""

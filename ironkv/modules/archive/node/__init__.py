@@ -1,10 +1,12 @@
-"""The archive in a node. The node only hands out entries and remembers how far they are uploaded.
+"""A node's part in continuous backup: it serves log entries to the uploader, and tracks the progress.
+
+The *uploader* is the separate process that writes the Raft log to an *archive* in an object store.
 
 Reading order
-    part                  builds the features, and starts and stops the uploader
-    archives              the commands of an uploader
-    marks                 how far each archive has got, so that the journal keeps the rest
-    evidence              the proof that an archive holds this log
+    part                  connects the following components to the node
+    archives              the commands that the uploader sends
+    marks                 how far each archive is uploaded, so that the node keeps the later entries
+    evidence              the record by which the uploader recognizes this cluster's own archive
     uploader_supervisor   runs the uploader as a child process of the leader
-    metrics               for the HTTP port
+    metrics               the Prometheus metrics
 """

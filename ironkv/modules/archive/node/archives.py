@@ -1,4 +1,8 @@
-"""The commands of an uploader: it reads committed entries, and reports how far it has uploaded them."""
+"""The commands that a node serves for the *uploader*, the process that copies the Raft log to an archive.
+
+The uploader reads committed entries, and reports how far it has uploaded them. The node stores that position
+as the archive's *mark* (marks.py).
+"""
 
 from __future__ import annotations
 
@@ -33,11 +37,11 @@ REASON_MAX: Final = 500
 EVIDENCE_MAX: Final = 500
 
 FOR_UPLOADER: Final = OwnTrait("for_uploader")
-"""Whether the uploader that a node has started may send it (`modules.archive.node.archives`)."""
+"""Flag of the commands that the node's own uploader process is allowed to run."""
 
 
 class UploaderGate(Gate):
-    """Gate of the uploader that the node has started. It may read the data, but change nothing."""
+    """Limits the node's own uploader process to the commands that it needs, none of which changes keys."""
 
     survives_reset = True
 
@@ -69,9 +73,10 @@ class Archives(Feature):
         return "" if sharding is None or sharding.is_first else sharding.name
 
     def configured_name(self) -> str:
-        """Return the name of the archive that `archive.url` demands for this node's log; empty for none.
+        """Return the URL to which `archive.url` makes this node's log go, or "" if it is not archived.
 
-        An empty cluster that waits to become a shard has none. It would claim the first shard's folder.
+        A new, empty cluster that is waiting to be added as a shard is not archived yet. It would otherwise
+        claim the folder of the first shard.
         """
         if not self._url or self._unjoined.refuses:
             return ""
@@ -81,11 +86,11 @@ class Archives(Feature):
 
     @serves("IRONKV|ENTRIES")
     def entries(self, client: Client, args: Args) -> Reply:
-        """Return committed entries, about 1 MB at most: IRONKV ENTRIES first.
+        """IRONKV ENTRIES first: return up to about 1 MB of committed log entries, from index `first` on.
 
-        The reply is [cluster id, whether a majority has confirmed that this node is up to date, first index
-        of its log, applied index, entries as MessagePack]. A shard adds its name, or b"" if it is the first,
-        and the id of its map.
+        The reply is [cluster ID, 1 if a ReadIndex round has confirmed that this node is up to date or else 0,
+        first index in the node's log, applied index, the entries as MessagePack]. A shard appends two more
+        elements: its name, which is empty for the first shard, and the ID of the shard map.
         """
         first = _index(args[2])
         group = self.group
@@ -108,13 +113,14 @@ class Archives(Feature):
 
     @serves("IRONKV|ARCHIVED")
     def archived(self, client: Client, args: Args) -> Reply:
-        """Set the mark of an archive on all reachable nodes, or return it.
+        """Record or return the state of the archive `name`. Changes are sent to all reachable nodes.
 
-        IRONKV ARCHIVED name [uploaded needed | FAILED reason | LOST reason | EVIDENCE [json] | SKIPS]
-
-        With the name alone, the reply is [newest uploaded entry or 0, the cluster's ancestry as JSON]. With
-        EVIDENCE alone, the reply is the archive's `Evidence` as JSON, or nil. With SKIPS, the reply has a
-        line for each use of `ironkv skip` on this node.
+        IRONKV ARCHIVED name                   return [last uploaded index or 0, `Ancestry` as JSON]
+        IRONKV ARCHIVED name uploaded needed   set the last uploaded index, and the oldest index to keep
+        IRONKV ARCHIVED name FAILED reason     record why uploads fail
+        IRONKV ARCHIVED name LOST reason       record that objects have disappeared from the archive
+        IRONKV ARCHIVED name EVIDENCE [json]   set the archive's `Evidence`, or return it (nil if none)
+        IRONKV ARCHIVED name SKIPS             return one line for each use of `ironkv skip` on this node
         """
         name = _name(args[2])
         marks = self.marks
@@ -145,7 +151,10 @@ class Archives(Feature):
 
     @serves("IRONKV|FORGET-ARCHIVE")
     def forget(self, client: Client, args: Args) -> Reply:
-        """Remove a mark from all reachable nodes: IRONKV FORGET-ARCHIVE name. Return 1 if this one had it."""
+        """IRONKV FORGET-ARCHIVE name: make all reachable nodes stop tracking an archive.
+
+        The reply is 1 if this node had a mark for the archive, and 0 otherwise.
+        """
         name = _name(args[2])
         was_known = name in self.marks.marks
         self.marks.report(name)

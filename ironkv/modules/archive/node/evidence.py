@@ -1,8 +1,13 @@
-"""Evidence keeper: stores the evidence for each archive (`storage.archive_evidence`), and passes it on.
+"""Keeps a node's record of what the cluster has uploaded to each archive, and shares it with the peers.
 
-Like a mark, evidence is not replicated state, because each upload would then cause another entry. Unlike a
-mark, evidence must reach a node that has joined during an outage of the store, and `ironkv archive forget`
-must not remove a refusal. Evidence that is lost or stale proves less, and never proves something false.
+This record is the *evidence*. It lets the uploader verify that an archive contains this cluster's log and not
+that of a clone, even after the nodes have trimmed the archived entries (`storage.archive_evidence`).
+
+The evidence is not in the Raft log, because each upload would then cause a new entry, which would need
+another upload. The nodes send it to each other every two seconds instead, so it also reaches a node that
+joins while the object store is down. `ironkv archive forget` does not remove it, because that would lift the
+refusal of a clone. Lost or stale evidence is safe: it can fail to confirm an archive, but cannot confirm a
+wrong one.
 """
 
 from __future__ import annotations

@@ -1,15 +1,17 @@
-"""Archive marks: how far each archive has got, as its uploader last reported (DESIGN.md).
+"""Tracks how far each archive (a continuous backup) has copied the Raft log, and keeps the rest for it.
 
-A mark is like a replication slot of PostgreSQL. The journal keeps the entries after it, up to a limit, and
-the node reports the age of the oldest of them. So an uploader that has died shows in the nodes' metrics.
+The *uploader*, the process that writes an archive, reports its position every second. The node stores that
+position as the archive's *mark*, which works like a replication slot in PostgreSQL. The node keeps the
+entries after the mark, up to a limit, and reports the age of the oldest one as the archive's lag. So the
+nodes' metrics reveal an uploader that has died.
 
-Marks are not replicated state, because an entry for each upload would itself have to be uploaded. The node
-that gets a report passes it on to the others, and each keeps its marks in the file `archives`. A mark that is
-lost or stale only makes the node keep more and report a larger lag, until the next report a second later.
+Marks are not in the Raft log, because each upload would then cause a new entry, which would need another
+upload. The node that gets a report forwards it to its peers, and each node stores its marks in the file
+`archives`. A stale mark only makes a node keep more entries and report a larger lag, until the next report.
 
-An uploader also reports why it fails, and that objects were lost. A dead uploader reports nothing, and one
-that never ran has no mark. So a node also counts the time without a report, for each mark and for the
-archive that its settings name.
+An uploader also reports failures and lost objects. But a dead uploader reports nothing, and one that never
+ran has no mark. So a node also measures the time without a report, for each mark and for the archive in its
+`archive.url`.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ class ArchiveMarks:
         self._group = group
         self._configured_name = configured_name
         self._silent_s: dict[str, float] = {}
-        """Seconds without a report, by name. Only the time counts in which this node knew a leader."""
+        """Seconds since each archive's last report, not counting times in which this node had no leader."""
         self._own_failure = ""
         self._is_own_failure_lasting = False
         self._file = group.persistence.directory.path / FILE
@@ -98,14 +100,15 @@ class ArchiveMarks:
         self._tell_peers([messages.ARCHIVED, name, *progress])
 
     def report_trouble(self, name: str, reason: str, *, is_loss: bool) -> None:
-        """Record on all reachable nodes that an archive has lost objects, or else why its uploader fails."""
+        """Record on all reachable nodes why uploads fail, or with `is_loss`, that objects were lost."""
         self._set_trouble(name, is_loss, reason)
         self._tell_peers([messages.ARCHIVE_TROUBLE, name, is_loss, reason])
 
     def note_own_failure(self, reason: str, *, is_lasting: bool = False) -> None:
-        """Record why this node's own uploader fails. Unless it `is_lasting`, the next progress clears it.
+        """Record why this node's own uploader process fails.
 
-        This makes no mark, so a mistyped `archive.url` leaves nothing behind once it is corrected.
+        The next successful upload clears the reason, unless `is_lasting` is set. No mark is created, so a
+        mistyped `archive.url` leaves nothing behind once it is corrected.
         """
         self._own_failure = reason
         self._is_own_failure_lasting = is_lasting
@@ -189,7 +192,11 @@ class ArchiveMarks:
             return ()  # the node trims the entry soon, and the uploader then reports a gap
 
     def _may_trim_to(self) -> int:
-        """Return the last entry that the journal may drop. If the disk is full, archives get a gap."""
+        """Return the last log entry that may be trimmed without causing a gap in an archive.
+
+        An archive is ignored, and so gets a gap, if disk space is short or if its backlog exceeds
+        `journal.max_archive_backlog`.
+        """
         journal = self._group.persistence.journal
         disk = self._group.persistence.disk
         # After a restart, a mark before the start of the journal would look like a gap, and keep no entry.
@@ -228,9 +235,10 @@ class ArchiveMarks:
         return ArchiveStatus(name, mark.uploaded, lag_s, *times, problem, is_configured)
 
     def _first_stamp_after(self, index: int, now_ms: int) -> int:
-        """Return the timestamp of the oldest batch after entry `index` that this node has; 0 if none exists.
+        """Return the timestamp in ms of the first entry with commands after `index`, for computing the lag.
 
-        Other entries hold no writes, and have no timestamp.
+        Trimmed entries are passed over. If no such entry is left, the result is `now_ms` if some were
+        trimmed, and 0 otherwise.
         """
         is_trimmed = index + 1 < self.first_index
         index = max(index, self.first_index - 1)

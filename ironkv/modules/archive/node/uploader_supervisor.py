@@ -1,15 +1,15 @@
-"""Supervisor of the uploader: with `archive.url`, the leader runs the uploader as a child process.
+"""Runs the uploader, which copies the Raft log to `archive.url`, as a child process of the leader.
 
-The store's library, its threads and its failures stay out of the node (DESIGN.md). The child
-inherits one end of a pair of sockets, the *control socket*, which serves three purposes:
+A separate process keeps the object store's library, its threads and its failures out of the node (DESIGN.md).
+The child inherits one end of a socket pair, the *control socket*, which serves three purposes:
 
-    connections   The child makes another pair, and passes one end through it. The node serves that end as an
-                  `OwnConnection`. No port and no file leads there, so no password is needed.
+    connections   To connect, the child creates another socket pair, and passes one end to the node. The node
+                  serves that end as a client. No other process can connect this way, so it needs no password.
     heartbeats    The child sends a byte each second. The node kills a child that has stopped doing so.
-    lifetime      The child exits when the node's socket is closed, which also happens if the node is killed.
+    lifetime      The child exits when the node's end is closed, which also happens if the node is killed.
 
-A former leader keeps its child until it knows of another leader, because a node without a majority may hold
-the last copy of the newest writes. Two uploaders at once do no harm.
+A leader that steps down keeps its child until it knows of a new leader, because a node without a majority may
+have the last copy of the newest writes. Two uploaders at the same time do no harm.
 """
 
 from __future__ import annotations
@@ -39,12 +39,15 @@ LOOK_EVERY_S: Final = 0.25
 FROZEN_S: Final = 10.0
 """Seconds without a heartbeat after which the child is killed."""
 STARTING_S: Final = 60.0
-"""The same before its first heartbeat, which follows its imports."""
+"""Seconds that a new child gets for its first heartbeat, which it sends after importing its modules."""
 LAST_UPLOAD_S: Final = 5.0
 """Seconds that the child has for its last upload, after it was asked to exit."""
 RESTART_MIN_S: Final = 1.0
 RESTART_MAX_S: Final = 30.0
-"""Limits of the pause before the next start. It doubles while children exit within the maximum."""
+"""Limits of the delay in seconds before a failed child is restarted. The delay doubles with each failure.
+
+It is reset once a child has run for longer than the maximum.
+"""
 
 
 class _ChildProcess:
@@ -54,8 +57,11 @@ class _ChildProcess:
         self.name = name
         self.age_s = 0.0
         self.left_s = STARTING_S
-        """Seconds until it is killed. Only the looks of the supervisor count, so a node that stood still
-        does not blame its child."""
+        """Seconds until the child is killed, unless it sends a heartbeat.
+
+        The supervisor's periodic check counts this down, instead of a clock. So a pause of the node itself
+        does not make the child look frozen.
+        """
         self.is_ending = False
         self.was_killed = False
         self._server = server
@@ -166,14 +172,15 @@ class UploaderSupervisor:
         self._group.cron.every(LOOK_EVERY_S, self._look)
 
     def begin_stop(self) -> None:
-        """Keep the child through the hand-over, in which this node may still acknowledge writes."""
+        """Note that the node is shutting down. Keep the child, since writes may still be acknowledged."""
         self._is_stopping = True
         self._led_at_stop = self._group.leading
 
     async def finish(self) -> None:
-        """Upload the last writes, with a new child if there is none. The node must still serve that child.
+        """Upload the last writes at shutdown, and start a new child for that if necessary.
 
-        A former leader cannot leave this to the next one, which may be stopping, too.
+        Call this while the node can still answer the child's commands. A leader that has just handed over
+        cannot leave the upload to its successor, which may be shutting down too.
         """
         if not self._is_active:
             return

@@ -170,11 +170,11 @@ class Reader:
 
 
 def is_current(client: Client) -> bool:
-    """Wait until a node has applied every write that was acknowledged before. False if no majority answers.
+    """Wait until a node has applied all writes acknowledged so far. Return False if it has no majority.
 
-    That a node leads is not enough. After a restart, a new leader has not applied the end of its log until a
-    follower has caught up, and a leader that is cut off may have a successor. IRONKV ENTRIES runs a ReadIndex
-    round. Raises ErrorReply, InvalidReply, OSError.
+    Asking whether the node is the leader would not be enough. A new leader may not have applied the end of
+    its log yet, and a leader that is cut off may have been replaced. So this sends IRONKV ENTRIES, which runs
+    a ReadIndex round. Raises ErrorReply, InvalidReply or OSError.
     """
     match client.call("IRONKV", "ENTRIES", 0):  # no log has an entry 0, so none is sent
         case [bytes(), int(is_confirmed), *_]:
@@ -185,7 +185,7 @@ def is_current(client: Client) -> bool:
 
 
 def take_snapshot(node: Access, client: Client, report: Report) -> Reply:
-    """Let the node of a client take a snapshot, and return its reply for `fetch`. Raises as `fetch` does."""
+    """Make the node take a snapshot, and return its reply for `fetch`. Raises the errors of `fetch`."""
     report_share = partial(report, "waiting for the snapshot")
     report_share(0.0)
     return SnapshotWait(node, report_share).call(client, "IRONKV", "BACKUP", "WITHANCESTRY")
@@ -194,7 +194,11 @@ def take_snapshot(node: Access, client: Client, report: Report) -> Reply:
 def fetch(
     client: Client, begun: Any, out: SupportsWrite[bytes], report: Report
 ) -> tuple[Manifest, Sharding | None]:
-    """Write the snapshot of `take_snapshot` as a backup. Raises ErrorReply, InvalidReply, OSError."""
+    """Download the snapshot that `take_snapshot` has made, and write it to `out` as a backup file.
+
+    `begun` is the result of `take_snapshot`. Return the snapshot's manifest, and its sharding state, which is
+    None without shards. Raises ErrorReply, InvalidReply or OSError.
+    """
     if not isinstance(begun, list) or len(begun) != 4:
         raise InvalidReply(
             "the server may not be an IronKV node, because its answer is not a reply to IRONKV BACKUP: "
@@ -224,22 +228,23 @@ def _is_extra(record: Record) -> bool:
 
 
 def sharding_of(path: Path, extras: list[Record]) -> Sharding | None:
-    """Return the place in its cluster that a snapshot has, from its records outside the slots."""
+    """Return a snapshot's sharding state, or None. `extras` has the snapshot's records that hold no keys."""
     return table_in(
         SHARDING, b"".join(part for record in extras for part in open_record(path, *record)[1::2])
     )
 
 
 def read_sharding(reader: Reader) -> Sharding | None:
-    """Return the place in its cluster that a backup has, without loading its keys. Raises FatalError."""
+    """Return a backup's sharding state, or None, without loading its keys. Raises FatalError."""
     records = chain.from_iterable(reader.records())
     return sharding_of(Path(reader.name), [*filter(_is_extra, records)])
 
 
 def load(reader: Reader, keyspace: Keyspace, report: Report, key: bytes | None = None) -> None:
-    """Fill an empty keyspace from a backup, and check its digest. Raises FatalError.
+    """Load a backup into an empty keyspace, and verify its digest. Raises FatalError if it is corrupt.
 
-    With a `key`, the whole file is checked, but only the keys of that name and the tables are loaded.
+    With `key`, the whole file is still verified, but only that key is loaded in each database, together with
+    the state outside the keys, such as users.
     """
     manifest = reader.header.manifest
     make_loader = SlotLoader if key is None else partial(KeyLoader, key)
@@ -250,10 +255,10 @@ def load(reader: Reader, keyspace: Keyspace, report: Report, key: bytes | None =
 
 
 def load_in_parts(reader: Reader) -> Iterator[Keyspace]:
-    """Yield keyspaces that together hold a backup, so that little of it is in memory at a time.
+    """Yield a backup as a series of small keyspaces, so that the whole backup need not fit into memory.
 
-    Each keyspace is closed when the next one is requested. The last one has the tables. Raises FatalError, at
-    the latest after the last keyspace, if the backup is damaged.
+    Each keyspace is closed when the next one is requested. The last one has the state outside the keys, such
+    as users. If the backup is corrupt, FatalError is raised, possibly only after the last keyspace.
     """
     manifest = reader.header.manifest
     digests: dict[SlotGroup, bytes] = {}

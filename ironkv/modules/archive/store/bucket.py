@@ -1,8 +1,8 @@
-"""Bucket: a prefix in an object store, or a local directory, through obstore.
+"""Reads and writes objects below a URL, in an object store or a local directory, through the library obstore.
 
-Each object is written by one plain request with its length, never in parts or chunks, and no condition is
-required. So every store that is compatible with S3 will do. Credentials come from the environment, never from
-the URL.
+Each object is written by a single plain request. Multipart uploads, chunked encoding and conditional writes
+are never required, so any S3-compatible store works. Credentials come from the environment, never from the
+URL.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ RETRIES: Final = {
     "retry_timeout": timedelta(seconds=10),
     "backoff": {"init_backoff": timedelta(milliseconds=100), "max_backoff": timedelta(seconds=1), "base": 2},
 }
-"""Few, because the uploader repeats a failed request itself, after it has logged the reason."""
+"""Retries within obstore. They are few, because the uploader logs a failure and then retries it itself."""
 _find_refusal_of_conditions: Final = re.compile(
     r"status code: (400|403|405|501) (?!.*RequestTimeout)|Unable to rename file"
 ).search
@@ -126,9 +126,10 @@ class Bucket:
             self._flush(name)
 
     def create(self, name: str, data: bytes) -> None:
-        """Store a small object, and fail if it exists.
+        """Store a small object only if it does not exist yet. Raises BucketError if it exists.
 
-        A store without conditional writes either stores nothing, which is no error, or overwrites the object.
+        Not every store supports this condition. Such a store either overwrites the object, or stores nothing,
+        which raises no error here. So the caller must read the object to learn the result.
         """
         try:
             with self._explained(name), suppress(NotImplementedError):  # AWS_CONDITIONAL_PUT=disabled
@@ -156,9 +157,10 @@ class Bucket:
 
 
 def _for_display(reason: str) -> str:
-    """Return the library's text as one line, without the parts that may hold credentials.
+    """Return an error text of obstore as one line, without anything that may contain credentials.
 
-    The nodes show it in INFO. The query of a URL may have a token, and the store's XML the key's id.
+    The nodes show the text in INFO. So this removes the query of a URL, which may have a token, and most of
+    the store's XML reply, which may have the ID of the access key.
     """
     line = re.sub(r"(https?://[^\s?]+)\?\S+", r"\1", " ".join(reason.split()))
     text, is_xml, document = line.partition("<?xml")

@@ -1,16 +1,21 @@
-"""Catalog: the names of an archive's objects, and the points that can be restored from them.
+"""Works out from the names of an archive's objects which points in time can be restored.
 
-    archive.json                                          the cluster, and an entry that is known to be here
-    log/FIRST-LAST-TERM-TIME                              a segment: the entries from FIRST to LAST
-    snapshots/INDEX-TERM-TIME-KIND-TOKEN/NUMBER-of-COUNT  a part of a backup file with the state at INDEX
-    skips/INDEX-TERM-CHECKSUM-ITEM                        an empty object for each use of `ironkv skip`
-    refusals/INDEX-TERM-TIME                              an empty object: a refused cluster lacks this entry
-    claim-CLUSTER-TOKEN                                   an empty object, while a cluster takes the folder
+An *archive* is a continuous backup in an object store. It consists of snapshots, and of *segments* with the
+Raft log entries after them. The *uploader* is the process that writes it. A *point* is a position in the log,
+and a *range* is a snapshot plus the segments that continue it without a gap. These are the objects:
 
-TERM and TIME are those of the last entry. KIND is `start` if the archive began or began again there, and else
-`periodic`. TOKEN is random, so that the parts of two uploaders do not mix. Segments may overlap.
+    archive.json                                          the cluster's ID, and a recently uploaded index
+    log/FIRST-LAST-TERM-TIME                              a segment with the entries from FIRST to LAST
+    snapshots/INDEX-TERM-TIME-KIND-TOKEN/NUMBER-of-COUNT  one part of a backup file of the data at INDEX
+    skips/INDEX-TERM-CHECKSUM-ITEM                        empty; records a use of `ironkv skip`
+    refusals/INDEX-TERM-TIME                              empty; a cluster without this entry was refused
+    claim-CLUSTER-TOKEN                                   empty; a cluster is about to start a new archive
 
-The names alone tell what can be restored, so listing an archive needs no key. This module does no I/O.
+TERM and TIME are those of the last entry. KIND is `start` for the first snapshot and for the first one after
+a gap, and `periodic` otherwise. TOKEN is random, so that the parts from two uploaders do not mix. Segments
+may overlap.
+
+Because the names say all this, listing an encrypted archive needs no key. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -28,9 +33,9 @@ from ironkv.storage.skips import Skip
 
 DESCRIPTION: Final = "archive.json"
 HISTORIES: Final = "histories/"
-"""Folder with the archives of later histories (`modules.archive.store.histories`)."""
+"""Subfolder for the archives of clusters that were restored from this one (see histories.py)."""
 BRANCHES: Final = "branches/"
-"""Folder with the histories of the same cluster id that could not continue this one."""
+"""Subfolder for further archives with the same cluster ID, which could not be appended to this one."""
 CLAIM: Final = "claim-"
 SKIPS: Final = "skips/"
 REFUSALS: Final = "refusals/"
@@ -48,7 +53,7 @@ _PART: Final = re.compile(
 _NESTED: Final = re.compile(
     rf"(.+/)(?:{re.escape(DESCRIPTION)}|{_SEGMENT.pattern}|{_PART.pattern})", re.ASCII | re.DOTALL
 )
-"""Object of an archive in a folder below this one, and that folder."""
+"""Matches an object of another archive in a subfolder. The first group is that subfolder."""
 
 
 class OutOfReach(OSError):
@@ -62,26 +67,29 @@ def shown_time(time_ms: int) -> str:
 
 
 class Point(NamedTuple):
-    """Entry of the log, and the state after it."""
+    """A position in the Raft log. Restoring it gives the data as of that entry."""
 
     entry: int
     term: int
     time_ms: int
-    """Timestamp of the last batch up to this entry."""
+    """Cluster time in ms of the last timestamped entry up to this one."""
 
     def __str__(self) -> str:
         return f"entry {self.entry} ({shown_time(self.time_ms)})"
 
     def precedes(self, other: Point) -> bool:
-        """Return whether one log could have this point and, at the same index or later, the other one."""
+        """Return whether `other` could be the same or a later position in the same log."""
         return self.entry <= other.entry and self.term <= other.term and self.time_ms <= other.time_ms
 
 
 class Refusal(NamedTuple):
-    """Record that a cluster with the folder's id was refused. That cluster or the folder is of a copy."""
+    """A record that the archive has refused uploads from a cluster with the right ID, but a different log.
+
+    One of the two logs comes from a clone of the cluster's disks, and only an operator can tell which.
+    """
 
     lacked: Point
-    """End of the folder at that time, which the cluster's log did not have."""
+    """The archive's last entry at that time, which was not in the refused cluster's log."""
 
     @property
     def name(self) -> str:
@@ -140,7 +148,7 @@ class Snapshot:
 
 @dataclass(slots=True)
 class Range:
-    """Points that can be restored, without a gap: a snapshot, the segments after it, and later snapshots."""
+    """A stretch of the log in which every point can be restored: snapshots, and segments without a gap."""
 
     snapshots: list[Snapshot]
     segments: list[Segment]
@@ -174,16 +182,20 @@ class Catalog:
     """Objects of an archive at one moment."""
 
     def __init__(self, sizes: Mapping[str, int], known: int = 0) -> None:
-        """`sizes` has the bytes of each object. `known` is an entry that the archive is known to have had."""
+        """Parse a listing, in which `sizes` maps each object's name to its size in bytes.
+
+        `known` is the index of an entry that was uploaded earlier. If the archive ends before it, objects
+        were lost.
+        """
         folders = {tuple(name.split("/")[1:3]) for name in sizes if _OF_SHARD.match(name)}
         if SHARDS + DESCRIPTION in sizes:  # another archive lives there, and these are its later histories
             folders = {each for each in folders if f"{each[0]}/" != HISTORIES}
         self.shards = sorted(folders)
-        """Name and cluster id of each further shard. Their objects count nowhere else here."""
+        """(name, cluster ID) of each shard that has a subfolder here. Its objects are not in this catalog."""
         self.histories = sorted({found[1] for name in sizes if (found := _OF_HISTORY.match(name))})
-        """Cluster id of each later history. The same holds for their objects."""
+        """Cluster ID of each restored cluster that has a subfolder here."""
         self.branches = sorted({found[1] for name in sizes if (found := _OF_BRANCH.match(name))})
-        """Id of each branch. The same holds for their objects."""
+        """ID of each subfolder below `BRANCHES`."""
         sizes = _own(sizes)
         self.size = sum(sizes.values())
         self.objects = len(sizes)
@@ -191,7 +203,7 @@ class Catalog:
         self.snapshots: list[Snapshot] = []
         """All snapshots, including those that lack parts."""
         self.skips: list[Skip] = []
-        """What the cluster has removed from its log. The segments may still have it."""
+        """Writes that `ironkv skip` has removed from the cluster's log, but that segments may still have."""
         self.refusals: list[Refusal] = []
         self.foreign: list[str] = []
         """Names that no uploader writes."""
@@ -237,7 +249,7 @@ class Catalog:
         return parts + [segment.name for segment in self.segments]
 
     def chain(self, after: int) -> list[Segment]:
-        """Return the fewest segments that continue the log after an entry, as far as it has no gap."""
+        """Return the fewest segments that cover the log from the entry after `after` up to the next gap."""
         found: list[Segment] = []
         best: Segment | None = None
         for segment in self.segments:
@@ -252,7 +264,7 @@ class Catalog:
         return found if best is None else [*found, best]
 
     def within(self, first: int, last: int) -> list[Segment]:
-        """Return the segments that hold only a part of the entries from `first` to `last`, and no others."""
+        """Return the segments that a single segment with the entries `first` to `last` makes redundant."""
         low, high = (bisect_left(self.segments, at, key=lambda each: each.first) for at in (first, last + 1))
         return [
             each
@@ -263,13 +275,13 @@ class Catalog:
     # -- what is missing
 
     def gaps(self) -> Iterator[tuple[Point, Point]]:
-        """Yield the points on both sides of each gap after which the uploader began again."""
+        """Yield the points before and after each gap, which is a part of the log that was never uploaded."""
         for before, after in zip(self.ranges, self.ranges[1:], strict=False):
             if after.snapshots[0].is_start:
                 yield before.end, after.begin
 
     def problems(self) -> list[str]:
-        """Name the objects that the archive once had and should still have, and those that do not belong."""
+        """Return a message for each object that has been lost, and for each that does not belong here."""
         found = [
             f"the object {name} was not written by an uploader, and does not belong to an archive"
             for name in self.foreign
@@ -288,7 +300,7 @@ class Catalog:
         return found + [loss for each in self.ranges if (loss := self._loss_after(each))]
 
     def _loss_after(self, one: Range) -> str:
-        """Name the entries after a range that were uploaded and are missing now, if there are any."""
+        """Return a message if uploaded entries after the range `one` have been lost, or else ""."""
         end = one.end.entry
         later = next((each for each in self.ranges if each.begin.entry > end), None)
         if later.snapshots[0].is_start if later else end >= self._known:
@@ -304,9 +316,11 @@ class Catalog:
     # -- choosing a point
 
     def plan(self, index: int = UNLIMITED, time_ms: int = UNLIMITED) -> tuple[Snapshot, int]:
-        """Return the snapshot for an entry, a time or the newest point, and the last entry to replay at most.
+        """Choose how to restore the data as of log entry `index`, the time `time_ms`, or the newest point.
 
-        Raises FatalError if objects are missing for that, and otherwise OutOfReach.
+        Return the snapshot to load, and the index of the last entry that may have to be replayed. Raises
+        FatalError if the point cannot be restored because objects were lost, and OutOfReach if the archive
+        does not cover the point.
         """
         if not self.ranges:
             if problems := self.problems():

@@ -1,8 +1,8 @@
-"""The uploader as a child process of a node.
+"""The main program of the uploader that a leader runs as a child process, to back up its log continuously.
 
-`modules.archive.node.uploader_supervisor` starts it, and explains the socket.
-
-It archives only the log of its own node. With shards, the leader of each shard has such a child.
+`modules.archive.node.uploader_supervisor` starts this process, and describes the socket through which it
+reaches the node. The child archives only the log of that node. In a sharded cluster, the leader of each shard
+has its own child.
 """
 
 from __future__ import annotations

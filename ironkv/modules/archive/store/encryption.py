@@ -66,7 +66,7 @@ def encrypt(data: bytes, keys: Keys) -> bytes:
 
 
 def decrypt(data: bytes, keys: Keys, name: str) -> bytes:
-    """Raise PermissionError without a fitting key, and FatalError for damage. `name` is for messages."""
+    """Decrypt `data`. Raises PermissionError if no key matches, and FatalError if the data is corrupt."""
     with _decryption(keys, name) as age:
         plain: bytes = age.decrypt(data, list(keys))
     return plain
@@ -126,9 +126,11 @@ def decrypting(stream: BinaryIO, keys: Keys, name: str) -> Iterator[SupportsRead
 
 @contextmanager
 def _pipe(work: Callable[[BinaryIO], object], mode: str) -> Iterator[BinaryIO]:
-    """Yield one end of a pipe, while `work` uses the other in a thread: pyrage wants to drive both streams.
+    """Run `work` in a thread with one end of a pipe, and yield the other end, opened in `mode`.
 
-    An error of `work` replaces the one that it causes at this end.
+    pyrage can only copy a whole input stream to an output stream in one call. The pipe turns that call into a
+    stream that the caller can read or write piece by piece. If `work` fails, its exception is raised instead
+    of the resulting error at the caller's end.
     """
     reading, writing = os.pipe()
     ends: list[BinaryIO] = [open(reading, "rb"), open(writing, "wb")]  # noqa: SIM115

@@ -1,16 +1,20 @@
-"""Histories of a cluster in one archive: where each is written, and which one a restore takes.
+"""Keeps the logs of different clusters apart in one archive, and chooses the one to restore.
 
-    URL/                        the history with which the archive began
+A cluster that is restored from an archive (a continuous backup) gets a new ID, and may keep uploading to the
+same URL. The log of each such cluster is called a *history*, and has a folder of its own:
+
+    URL/                        the first history
     URL/histories/CLUSTER-ID/   each later one: a cluster that was restored or recovered from an earlier one
-    URL/shards/NAME/CLUSTER-ID/ further shards. The id of its map says to which history a folder belongs
-    any of these/branches/ID/   a history with the same cluster id, which could not continue that folder
+    URL/shards/NAME/CLUSTER-ID/ a *further* shard, which is any shard but the first
+    any of these/branches/ID/   a *branch*: a log with the same cluster ID that could not be appended
 
-Each folder is a complete archive of one log, and only the uploaders of that log ever write or delete there.
-So histories cannot mix, and retention cannot touch the points of another history (DESIGN.md).
+Each folder is a complete archive of one log, and only that log's uploaders write or delete in it. So
+histories cannot mix, and deleting old objects of one history never harms another (DESIGN.md).
 
-A folder, its branches and the sides of a mixture (`mixtures`) all have one cluster id. Nothing tells which of
-them is the original and which a copy, so a restore never chooses among them by itself (DESIGN.md).
-For the same reason, a restore takes a folder that has refused a cluster with that id only if it is named.
+A clone of the nodes' disks has the same cluster ID as the original. It can cause a branch, a record that one
+of the two was refused, or a folder with two *sides* to which both have written (mixtures.py). The archive
+cannot tell the original from the clone. So in these cases a restore never chooses by itself, and the operator
+must name the history.
 """
 
 from __future__ import annotations
@@ -57,7 +61,7 @@ class History:
 
     @property
     def id(self) -> str:
-        """Id by which an operator names it; empty if archive.json is lost and no object was read yet."""
+        """ID for the option --history. It is empty if archive.json is lost, until an object has been read."""
         return self.archive.history_id
 
     @property
@@ -81,9 +85,10 @@ class History:
         return max(filter(None, ends), key=lambda each: each.time_ms, default=None)
 
     def ran_beside(self, later: History) -> bool:
-        """Return whether this history was still in use after a later one had begun.
+        """Return whether this history's cluster was still running after the `later` one had started.
 
-        An idle cluster has no write to show that. But its uploader notes the histories that it has seen.
+        A write after that start proves it. An idle cluster has no such write, so its uploader also records in
+        archive.json which other histories it has seen.
         """
         described = self.archive.description
         has_seen = described is not None and later.archive.cluster_id in described.seen
@@ -132,7 +137,7 @@ def read_histories(root: Bucket, identities: Keys = ()) -> list[History]:
 
 
 def _histories_in(folder: Archive, listing: Catalog) -> Iterator[tuple[Archive, Catalog]]:
-    """Yield the histories in the folder of one log: the folder and its branches, or else their sides."""
+    """Yield the histories in a folder and its branches. A folder with several sides yields each side."""
     branches = [(archive, archive.catalog()) for archive in map(folder.of_branch, listing.branches)]
     branches.sort(key=lambda each: each[1].end.time_ms if each[1].end else 0)
     for archive, catalog in [(folder, listing), *branches]:
@@ -145,7 +150,7 @@ def _histories_in(folder: Archive, listing: Catalog) -> Iterator[tuple[Archive, 
 
 
 def of_same_log(among: Sequence[Listed], archive: Archive) -> list[Listed]:
-    """Return those that have the cluster id of an archive, including that archive's own."""
+    """Return the items that have the same cluster ID as `archive`: itself, its branches and its sides."""
     return [each for each in among if each.archive.log_url == archive.log_url]
 
 
@@ -155,9 +160,11 @@ def of_same_log(among: Sequence[Listed], archive: Archive) -> list[Listed]:
 def folder_for(
     root: Bucket, cluster_id: str, origins: tuple[Origin, ...], recipients: Keys
 ) -> tuple[Bucket, tuple[Origin, ...]]:
-    """Return the folder of a cluster's history, and the origins to record there.
+    """Return the folder to which a cluster must upload, and the origins to record in its archive.json.
 
-    Raises WrongCluster if the cluster may not write to this archive, and BucketError, FatalError.
+    `origins` says which earlier clusters this one was restored from. A cluster without a folder gets one only
+    if the archive is empty, or has the history of one of those clusters. Raises WrongCluster otherwise, and
+    may raise BucketError or FatalError.
     """
     histories = read_histories(root)
     for each in histories:
@@ -186,9 +193,12 @@ def folder_for(
 
 
 def admit_shard(root: Bucket, map_id: str, origins: Sequence[Origin], recipients: Keys) -> None:
-    """Check that a further shard without a folder may get one. Raises WrongCluster, BucketError, FatalError.
+    """Check that a shard which has no folder yet belongs to this archive. Raises WrongCluster if not.
 
-    This does not wait for the first shard, which may be down, unless nothing else can tell.
+    The shard belongs here if the archive has the ID of its sharded cluster (`map_id`), or a cluster that the
+    shard was restored from. So the check normally works while the first shard is down. If the archive has no
+    such ID yet, this raises Unavailable until the first shard has uploaded one. May also raise BucketError or
+    FatalError.
     """
     histories = read_histories(root)
     if not histories or not map_id:
@@ -221,10 +231,11 @@ def not_encrypting(url: str) -> WrongCluster:
 
 
 def deletions(histories: Sequence[History], doomed: Archive) -> Iterator[tuple[Archive, str]]:
-    """Yield the objects of one history, and none that another one or an archive below its prefix needs.
+    """Yield (folder, object name) for each object that must be deleted to remove the history `doomed`.
 
-    `doomed` is the archive of one of `histories`, or of one of their shards. The description of the first
-    shard comes last, so an interrupted deletion can be repeated.
+    `doomed` is the `archive` of one of `histories`, or of one of their shards. Objects that another history
+    also needs, and other archives in subfolders, are left out. The first shard's archive.json comes last, so
+    that an interrupted deletion can be run again.
     """
     kept = [each for each in histories if each.archive is not doomed]
     needed = [each.archive for each in kept]
@@ -249,9 +260,11 @@ def deletions(histories: Sequence[History], doomed: Archive) -> Iterator[tuple[A
 def choose(
     histories: Sequence[History], named: Collection[str], index: int = UNLIMITED, time_ms: int = UNLIMITED
 ) -> History:
-    """Return the history to restore, with one history for each log of its shards. Raises ChoiceNeeded.
+    """Return the history to restore, with only one folder left for each cluster ID of its shards.
 
-    `named` are the ids that the operator has given, of histories of the cluster or of further shards.
+    `named` has the IDs that the operator has given with --history, for the cluster or for single shards.
+    Without a matching ID, this takes the history that contains entry `index`, that was in use at `time_ms`,
+    or that was in use last. Raises ChoiceNeeded if that is ambiguous.
     """
     candidates = [each for each in histories if each.id in named]
     if not candidates:
@@ -279,7 +292,7 @@ def _only(candidates: Sequence[Listed], named: Collection[str], owner: str) -> L
 
 
 def _in_use(histories: Sequence[History], index: int, time_ms: int) -> History:
-    """Return the history that has an entry, or was in use at a time or last. Raises ChoiceNeeded."""
+    """Return the history that has entry `index`, or that was in use at `time_ms`. Raises ChoiceNeeded."""
     if index < UNLIMITED:
         having = [each for each in histories if each.has_entry(index)]
         if len(having) > 1:

@@ -1,11 +1,12 @@
-"""Maintenance of an archive. It runs in a thread beside the uploader, so that it never delays an entry.
+"""Housekeeping for an archive (a continuous backup), in a thread of its own so that it delays no upload.
 
-Once a minute, the thread lists the archive. It notices lost objects, joins small segments, takes a snapshot
-if one is due, and deletes what the retention policy no longer needs. Each task is safe if the process is
-killed, or if another uploader does the same.
+Once a minute, the thread lists the archive. It reports lost objects, merges small *segments* of log entries,
+uploads a snapshot if one is due, and deletes the objects that have expired. Each task is safe if the process
+is killed, or if another uploader does the same task.
 
-The thread changes a folder only once the uploader has proven that the folder's end is in the nodes' log.
-Otherwise a copy of the disks could add its snapshot to the original's history, or delete objects there.
+The thread changes a folder only after the uploader has verified that the folder's last entry is in this
+cluster's log, which is called the *proof*. Otherwise a clone of the cluster could add its snapshots to the
+original's archive, or delete objects there.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ log = logging.getLogger(__name__)
 
 EVERY_S: Final = 60.0
 PROBE_EVERY_S: Final = 5.0
-"""Interval in which archive.json is read. An idle cluster would not notice an empty or absent bucket."""
+"""Seconds between reads of archive.json, so that a deleted bucket is noticed even without any uploads."""
 RETRY_S: Final = 1.0
 COMPLAIN_EVERY: Final = 30
 """Failed attempts between two lines in the log."""
@@ -37,7 +38,7 @@ MINUTE_MS: Final = 60_000
 HOUR_MS: Final = 60 * MINUTE_MS
 DAY_MS: Final = 24 * HOUR_MS
 LOG_BYTES_MIN: Final = 64 << 20
-"""Bytes of segments below which their size makes no snapshot due."""
+"""Minimum bytes of segments after the last snapshot before their size alone causes a new snapshot."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,15 +47,16 @@ class RetentionPolicy:
 
     snapshot_every_s: float = 86_400.0
     keep_days: int = 0
-    """Days for which every point can be restored; 0: for ever.
+    """Number of days for which every point in time stays restorable. 0 means that nothing is deleted.
 
-    Every uploader of an archive deletes by its own number, so the smallest one wins. With any other default,
-    one run by hand would delete the points that the regular uploader is told to keep.
+    Each uploader deletes according to its own value, so the smallest value wins. That is why the default is
+    0: otherwise one manual run of `ironkv archive` could delete data that the regular uploader is configured
+    to keep.
     """
 
 
 class Proof(NamedTuple):
-    """A folder, and its newest point that the uploader has written or has found in the nodes' log."""
+    """A folder of the archive, and the position up to which it is known to hold this cluster's log."""
 
     archive: Archive
     point: Point
@@ -85,11 +87,11 @@ class ArchiveMaintenance:
         self._policy = policy
         self._stopping = stopping
         self.proof: Proof | None = None
-        """The folder to maintain. The uploader sets it; None while no folder is known to be the nodes'."""
+        """The folder to maintain, as set by the uploader; None until the uploader has verified a folder."""
         self.in_doubt = threading.Event()
-        """Set if the archive may not be as the uploader has left it. The uploader then looks at it again."""
+        """Set when somebody else may have changed the archive, to make the uploader list it again."""
         self.wait_for_entries: Callable[[], object] = self._pause
-        """Lets `proof` advance. Without the thread, this calls the uploader's `upload`."""
+        """Called while waiting for `proof` to advance. It sleeps, or uploads if there is no thread."""
         self._damaged: set[Segment | Snapshot] = set()
         self._whole: Snapshot | None = None
         """Last snapshot that was read without a fault."""
@@ -107,7 +109,7 @@ class ArchiveMaintenance:
         self.source.close()
 
     def raise_error(self) -> None:
-        """Raise the error that has stopped the thread. The process must not go on as if all were well."""
+        """Raise the exception that has stopped the thread, if any, so that the failure is not overlooked."""
         if self._error is not None:
             raise self._error
 
@@ -140,7 +142,7 @@ class ArchiveMaintenance:
             self.in_doubt.set()
 
     def _wait_for_proof(self, archive: Archive, entry: int) -> bool:
-        """Wait until a folder is proven up to an entry. Return False if the uploader leaves the folder."""
+        """Wait until the proof for `archive` reaches `entry`. Return False if the folder is abandoned."""
         while (proof := self.proof) is not None and proof.archive is archive:
             if proof.point.entry >= entry:
                 return True
@@ -148,7 +150,7 @@ class ArchiveMaintenance:
         return False
 
     def do_chores(self, now_ms: int) -> list[Exception]:
-        """Do all that is due at this Unix time. Return the errors of the bucket and of the nodes."""
+        """Run the tasks that are due at the Unix time `now_ms`. Return any errors of the store and nodes."""
         if (proof := self.proof) is None:
             return []
         archive, proven = proof
@@ -239,7 +241,7 @@ class ArchiveMaintenance:
                 yield run
 
     def _frames_of(self, archive: Archive, run: list[Segment]) -> list[Frame]:
-        """Return the frames of adjacent segments without needless ones; none if a segment cannot be read."""
+        """Return the frames that a merge of these segments needs, or [] if one segment cannot be read."""
         frames: list[Frame] = []
         reached = 0
         for segment in run:
@@ -289,10 +291,11 @@ class ArchiveMaintenance:
     # -- retention
 
     def _delete_old(self, archive: Archive, catalog: Catalog, now_ms: int) -> None:
-        """Delete all that precedes the newest snapshot from which every point of the kept days follows.
+        """Delete everything before the newest snapshot that is at least `keep_days` old.
 
-        The days end with the newest entry at the latest, so a clock that jumps ahead deletes nothing. After
-        a refusal, the old objects may be all that the original has in the archive.
+        The age counts from the newest archived entry if that is earlier than `now_ms`, so a clock that jumps
+        ahead deletes nothing. Nothing is deleted either while the archive records that it has refused a
+        cluster. That cluster may be the original, and the old objects may be its only backup.
         """
         if not self._policy.keep_days or catalog.refusals:
             return
@@ -313,7 +316,7 @@ class ArchiveMaintenance:
             log.info("deleted %d expired objects: the archive now begins with %s", len(names), old[-1].point)
 
     def _is_whole(self, archive: Archive, snapshot: Snapshot) -> bool:
-        """Read a snapshot, because the objects before it are the only other way to its points."""
+        """Download a snapshot and return whether it is intact, before the older objects are deleted."""
         if snapshot == self._whole:  # a store that denies deletions must not send it every minute
             return True
         try:

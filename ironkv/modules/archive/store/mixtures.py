@@ -1,14 +1,16 @@
-"""Mixtures: a folder that holds objects of diverged copies of one cluster, and its *sides*.
+"""Separates the objects of a folder to which both a cluster and a clone of its disks have uploaded.
 
-A mixture arises if the uploaders of a cluster and of a copy of its disks continue the same point at the
-same moment. Each side is the part of the folder that belongs to one log:
+Such a folder is called a *mixture*. It can arise if both clusters append to the archive at the same moment.
+The objects that belong to one of the logs form a *side*. In this example, the numbers are log indexes, and
+each range is one *segment* of entries:
 
     snapshot 1 ── 2-100 ── 101-200 ── 201-300     the original; entry 300 was written at 12:05
-    snapshot 5000 ── 5001-5100                    the copy; entry 5000 was written at 12:03
+    snapshot 5000 ── 5001-5100                    the clone; entry 5000 was written at 12:03
 
-Two objects *conflict* if they cannot be of one log: the later entry has the earlier time or term, as above,
-or both hold different entries at the same index. The second test needs the private key of an
-encrypted archive. A copy that only wrote after the original's last upload looks like an ordinary gap.
+Two objects *conflict* if they cannot come from the same log: either the later entry has the earlier time or
+term, as above, or they have different entries at the same index. In an encrypted archive, the second test
+needs the private key. A clone that has only written after the original's last upload is not detected, and
+looks like an ordinary gap.
 """
 
 from __future__ import annotations
@@ -25,13 +27,13 @@ from ironkv.modules.archive.store.objects import Archive
 from ironkv.raft.messages import Entry
 
 Link: TypeAlias = Segment | Snapshot
-"""An object whose end an uploader has continued: a segment, or a snapshot with which a range began."""
+"""A segment, or a snapshot that no segment leads to. These objects form the chain of one log."""
 
 
 def sides(archive: Archive, catalog: Catalog) -> list[frozenset[str]]:
-    """Return the names of the objects of each side, or nothing if there is no mixture. Raises BucketError.
+    """Return one set of object names for each side, or an empty list if the folder is not a mixture.
 
-    The objects from before the copy was made may belong to several sides.
+    Objects from before the clone was made may be in several sets. Raises BucketError.
     """
     folder = _Folder(archive, catalog)
     if not folder.has_conflict(folder.links):
@@ -58,7 +60,7 @@ def _end(link: Link) -> Point:
 
 
 def _sides_of(snapshot: Snapshot, found: list[set[Link]]) -> list[int]:
-    """Return the numbers of the sides to which a periodic snapshot belongs; none if that is in doubt."""
+    """Return the positions in `found` of the sides that a snapshot belongs to, or [] if that is unclear."""
     point = snapshot.point
     holders: dict[int, Segment] = {}
     for number, side in enumerate(found):

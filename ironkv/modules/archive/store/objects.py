@@ -1,10 +1,17 @@
-"""Objects of an archive: their format, and how they are written, checked and read.
+r"""Writes, verifies and reads the objects of an archive, which is a continuous backup in an object store.
 
-    object  = "IRONKV ARCHIVE 1\\n" | (length u32 | crc32 u32 | msgpack(Frame)) …        (big-endian)
+An object is either a *segment*, which has consecutive Raft log entries, or one part of a snapshot. It
+consists of one or more *frames* with separate checksums:
+
+    object  = "IRONKV ARCHIVE 1\n" | (length u32 | crc32 u32 | msgpack(Frame)) …        (big-endian)
     data    = zstd(msgpack([[index, term, kind, data], …]))       in a segment
               a piece of a backup file                            in a part of a snapshot
 
-Only `Frame.data` is encrypted. So an uploader can check objects and join segments with no private key.
+Only `Frame.data` is encrypted, so the uploader can verify objects and merge segments without the private key.
+
+Each cluster's log, called a *history*, has its own folder below the archive's URL. A *branch* is a subfolder
+for a second log with the same cluster ID (histories.py). If a cluster and a clone of it have both written to
+one folder, the objects of each form one *side* of that folder (mixtures.py).
 """
 
 from __future__ import annotations
@@ -57,13 +64,13 @@ class Description(msgspec.Struct):
     cluster_id: str
     encrypted: bool
     has_entry: int = 0
-    """An entry that the archive has, at most a minute behind the newest. It reveals a lost end of the log."""
+    """Index of an uploaded entry, updated once a minute. If the archive ends earlier, objects were lost."""
     map_id: str = ""
-    """Id of the map of a sharded cluster. It tells whose archive this is while the first shard is down."""
+    """ID of the sharded cluster, by which other shards recognize their archive if the first shard is down."""
     origins: tuple[Origin, ...] = ()
-    """Point from which the cluster was restored, and those from which its ancestors were."""
+    """The log positions from which this cluster and its predecessors were restored, the latest first."""
     seen: tuple[str, ...] = ()
-    """Ids of the other histories that the archive had while this cluster ran."""
+    """IDs of the other clusters that had folders in this archive while this cluster was running."""
 
 
 class Frame(msgspec.Struct, array_like=True):
@@ -71,7 +78,11 @@ class Frame(msgspec.Struct, array_like=True):
     place: tuple[int, int] | str
     """First and last entry in a segment; the object's own name in a snapshot."""
     after_ms: int
-    """Timestamp of the entry before the first; 0 if unknown. It tells apart the logs of diverged copies."""
+    """Timestamp of the entry before the first one, or 0 if unknown.
+
+    A clone of the cluster has the same indexes and terms, so only this time shows that the frame continues
+    another log.
+    """
     encrypted: bool
     data: bytes
 
@@ -92,9 +103,11 @@ def end_of(after: Point, entries: Sequence[Entry]) -> Point:
 
 
 class Archive:
-    """Archive in a bucket.
+    """Access to the objects of one folder of an archive.
 
-    Methods raise BucketError, and FatalError with the name of an object that is wrong.
+    Methods raise BucketError if a request to the store fails, and FatalError if an object is corrupt or comes
+    from another cluster. `recipients` are the public keys for writing, and `identities` the private keys for
+    reading.
     """
 
     def __init__(self, bucket: Bucket, *, recipients: Keys = (), identities: Keys = ()) -> None:
@@ -105,7 +118,7 @@ class Archive:
         self.recipients = recipients
         self._identities = identities
         self._token = secrets.token_hex(4)
-        """Suffix of this writer's claim. Another uploader of the cluster must not withdraw that."""
+        """Random suffix of the object that `_claim` writes, so that no other uploader deletes it."""
         self.cluster_id = ""
         """Id of the cluster, from archive.json or else from the first object that is read."""
         self.origins: tuple[Origin, ...] = ()
@@ -118,9 +131,10 @@ class Archive:
         self._side_number = 0
 
     def entered(self, folder: Bucket, cluster_id: str, origins: tuple[Origin, ...], branch: str) -> Archive:
-        """Return a writer for the folder of a cluster's log, or for a branch there. Call its `catalog` next.
+        """Return a copy of this object that writes to `folder`, or to a `branch` of it.
 
-        This archive keeps its folder, because the thread of the maintenance may be using it.
+        Call `catalog` on the copy before anything else. This object is not changed, because the maintenance
+        thread may still be using it.
         """
         other = copy.copy(self)
         other.bucket = Bucket(f"{folder.url}/{BRANCHES}{branch}", create=True) if branch else folder
@@ -137,7 +151,7 @@ class Archive:
 
     @property
     def history_id(self) -> str:
-        """Id of the history that this archive reads: that of the cluster or the branch, and the side."""
+        """ID for the option --history: the cluster's or the branch's ID, plus the number of the side."""
         folder_id = self.branch or self.cluster_id
         return f"{folder_id}-{self._side_number}" if self._side_number else folder_id
 
@@ -193,7 +207,10 @@ class Archive:
     # -- writing
 
     def describe(self, has_entry: int, map_id: str = "", seen: Sequence[str] = ()) -> None:
-        """Write archive.json, if that changes it. Without `map_id` or `seen`, the recorded ones stay."""
+        """Write archive.json if its content would change. An empty `map_id` or `seen` keeps the old value.
+
+        Raises Unavailable if another cluster has taken the folder first.
+        """
         if (before := self.description) is not None:
             map_id = map_id or before.map_id
             seen = seen or before.seen
@@ -218,12 +235,13 @@ class Archive:
         self.description = description
 
     def _claim(self, data: bytes) -> Description | None:
-        """Write archive.json unless it exists, and return what it holds then; None if it is damaged.
+        """Create archive.json unless another cluster is faster. Return its content, or None if corrupt.
 
-        Some stores refuse or ignore the condition of a write. So a cluster first writes a claim and then
-        lists the folder, as in Dekker's algorithm: of two clusters, at least one sees the other's claim and
-        backs off. The claim stays until archive.json exists. It also stays after an error, because a write
-        that has timed out may still arrive.
+        Two clusters may find the same folder empty, and not every store supports conditional writes. So each
+        cluster first writes an empty object as a claim, and then lists the folder. As in Dekker's algorithm,
+        at least one of them sees the other's claim, and backs off by raising Unavailable. The claim is
+        removed once archive.json exists. It is not removed after an error, because a write that has timed out
+        may still arrive.
         """
         bucket = self.bucket
         ours = f"{CLAIM}{self.cluster_id}-"
@@ -270,14 +288,14 @@ class Archive:
         return segment.end
 
     def put_skips(self, skips: Sequence[Skip]) -> None:
-        """Note the skips of the cluster that the folder lacks, so that `entries` repeats them."""
+        """Record the cluster's uses of `ironkv skip`, so that `entries` leaves out the same writes."""
         known = self.catalog().skips if skips else []
         for skip in skips:
             if skip not in known:
                 self.bucket.put(SKIPS + skip.name, b"")
 
     def put_refusal(self, lacked: Point) -> None:
-        """Record that a cluster was refused. A refused uploader keeps trying, and one record is enough."""
+        """Record that a cluster was refused because it lacks the entry `lacked`, unless a record exists."""
         if not self.catalog().refusals:
             self.bucket.put(Refusal(lacked).name, b"")
 
@@ -286,7 +304,11 @@ class Archive:
         self._put(Segment(run[0].first, run[-1].end).name, frames)
 
     def snapshot_parts(self, point: Point, file: IO[bytes], *, is_start: bool) -> list[Callable[[], None]]:
-        """Return functions that write a backup file's parts. Call them in order; each may be repeated."""
+        """Return one function for each part of a backup file, which uploads that part.
+
+        Call the functions in order. Each can be retried. `is_start` marks the first snapshot of the archive,
+        or the first after a gap.
+        """
         count = -(-file.seek(0, os.SEEK_END) // OBJECT_BYTES)
         snapshot = Snapshot(point, is_start, secrets.token_hex(4), count)
 
@@ -382,7 +404,10 @@ class Archive:
         return backup_file.Reader(Joined(parts), self.bucket.where(snapshot.name))
 
     def entries(self, catalog: Catalog, after: int, last: int) -> Iterator[Entry]:
-        """Yield the entries after the index `after`, up to `last`, without what the cluster has skipped."""
+        """Yield the log entries from `after + 1` to `last`, without the writes that were skipped.
+
+        Raises FatalError if a segment is missing or corrupt, or belongs to the log of a clone.
+        """
         previous: Entry | None = None
         relisted_at = -1
         starts = [each.point for each in catalog.snapshots if each.is_start and not each.missing]
@@ -406,7 +431,7 @@ class Archive:
                 relisted_at = after
 
     def readable_entries(self, segment: Segment) -> dict[int, Entry]:
-        """Return the entries of a segment by index, without those for which there is no private key."""
+        """Return a segment's entries by index, except those that cannot be decrypted with the given keys."""
         entries: list[Entry] = []
         for frame in self.segment_frames(segment):
             with suppress(PermissionError):
@@ -414,7 +439,7 @@ class Archive:
         return {entry.index: entry for entry in entries}
 
     def _entries_of(self, frame: Frame, segment: Segment, after: int, previous: Entry | None) -> list[Entry]:
-        """Return the entries of a frame that follow the index `after`, whose entry may be known."""
+        """Return a frame's entries after index `after`. Check that they follow `previous`, if given."""
         assert not isinstance(frame.place, str)
         (first, last), where = frame.place, self.bucket.where(segment.name)
         if last <= after:
@@ -434,9 +459,11 @@ class Archive:
 
 
 def _continues_start(frame: Frame, after: int, starts: Sequence[Point]) -> bool:
-    """Return False if a range begins at entry `after`, and the frame follows another entry with that index.
+    """Return whether a frame can belong to the same log as the snapshot at index `after`.
 
-    No replay leads to the snapshot with which a range begins, so only its time ties it to the log behind it.
+    `starts` has the snapshots that no segment leads to: the first one, and those after gaps. For such a
+    snapshot, there is no previous entry to compare with, so the frame's `after_ms` must match the snapshot's
+    time instead. In all other cases the result is True.
     """
     times = [each.time_ms for each in starts if each.entry == after]
     return not times or frame.place[0] != after + 1 or frame.after_ms in (0, *times)

@@ -1,13 +1,14 @@
-"""Restore points: which shard's copy of each slot a restore takes.
+"""Decides from which shard a restore of a sharded cluster takes the keys of each hash slot.
 
-Each shard is restored to a point in its own log, and these points are not at exactly the same moment. A slot
-may have moved in between. Then both shards have its keys. Or neither has: the source has released the slot,
-and the target's point precedes the import. A restore takes the newest complete copy. If a shard has released
-the slot, that may be the copy which it had just before. A frozen slot takes no write, so this copy is the one
-that the target was to receive.
+Each shard is restored to a point in its own log, and these points are not at exactly the same moment. If a
+slot has moved in between, both shards may have its keys. Or neither has them, because the source has already
+*released* the slot, while the target's point is before the import. So a restore takes the newest complete
+*copy* of each slot. That can be the copy which the source had just before it released the slot. A slot is
+*frozen* during a move and accepts no writes, so this copy is exactly what the target was to receive.
 
-The chosen copy is the slot's true state at some moment between the first and the last point. If the known
-states cannot prove that, the slot is *unsure*, and the restore is refused. This module does no I/O.
+The chosen copy is the slot's true content at some moment between the earliest and the latest of the points.
+If the available logs cannot prove that, the slot is *unsure*, and the restore is refused. The *map* is the
+versioned assignment of slots to shards. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from ironkv.state.slot_ranges import ALL_SLOTS, bits_of
 
 
 class ShardState(NamedTuple):
-    """Place of a shard in its cluster after an entry of its log."""
+    """A shard's sharding state, which includes its map and its slots, as of one entry of its log."""
 
     entry: int
     sharding: Sharding
@@ -30,12 +31,12 @@ class ShardState(NamedTuple):
 
 @dataclass(slots=True)
 class LogExcerpt:
-    """What is known of one shard's log, without a gap from `earliest` to the restore `point`."""
+    """How a shard's slots changed in a part of its log, from the state `earliest` to the restore `point`."""
 
     earliest: Sharding
     point: ShardState
     releases: list[tuple[ShardState, int]] = field(default_factory=list)
-    """Last state before each loss of slots, with these slots."""
+    """Each release of slots: the shard's last state before it, and the released slots as a bit set."""
 
     def extend(self, entry: int, sharding: Sharding) -> None:
         """Move the restore point to the next entry."""
@@ -71,7 +72,7 @@ class ChosenCopies(NamedTuple):
 
 
 def choose(excerpts: Mapping[str, LogExcerpt]) -> ChosenCopies:
-    """Return the newest copy of each slot. The excerpts are of one cluster, by the names of the shards."""
+    """Choose the newest copy of each slot. `excerpts` has the shards of one cluster, by name."""
     copies = [copy for excerpt in excerpts.values() for copy in _copies(excerpt)]
     imported = [each.move for each in copies if each.move is not None and each.move.target == each.shard]
     chosen: list[SlotCopy] = []
@@ -92,10 +93,11 @@ def choose(excerpts: Mapping[str, LogExcerpt]) -> ChosenCopies:
 
 
 def rank(known: ShardMap, excerpts: Mapping[str, LogExcerpt]) -> tuple[bool, int]:
-    """Return a key by which newer maps sort later.
+    """Return a sort key for maps, by which newer maps sort later.
 
-    If the first shard was set back, it has counted some versions twice. No shard has followed it from a map
-    that it had lost, so such a map is the newer one, whatever the versions say.
+    Normally that is the version. But if the first shard, which issues the maps, was restored to older data,
+    it has issued some version numbers twice. A map that the first shard has lost in that way counts as newer
+    than all others, because the shards that have it never accept a map from the restored first shard.
     """
     states = (each.point.sharding for each in excerpts.values())
     first = next((each for each in states if each.is_first), None)
@@ -114,7 +116,11 @@ def _copies(excerpt: LogExcerpt) -> Iterator[SlotCopy]:
 
 
 def _is_newest(copy: SlotCopy, excerpts: Mapping[str, LogExcerpt]) -> bool:
-    """Return False if the other shard of a move may have served the slots before its excerpt begins."""
+    """Return whether a copy of moving slots is certain to have all their writes.
+
+    It is not certain if the other shard of the move could have served the slots before its own excerpt
+    begins.
+    """
     move = copy.move
     known = copy.state.sharding.map
     if move is None:

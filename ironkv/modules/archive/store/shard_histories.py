@@ -1,7 +1,9 @@
-"""Histories of one shard in an archive: which of its folders was in use at a given time.
+"""Chooses which of a shard's folders in an archive to restore for a given time.
 
-The time of a folder's last write says nothing about that, because a restore sets it back. The state in the
-folder's snapshots says where its history stands (ironkv/modules/shards/DESIGN.md).
+Each time a shard is restored or recovered, it begins a new Raft log, called a *history*, with a new folder in
+the archive. The time of a folder's last write does not show the order of the histories, because a restore
+goes back to older data. Instead, the order is read from the sharding state in each folder's snapshots
+(ironkv/modules/shards/DESIGN.md).
 """
 
 from __future__ import annotations
@@ -26,19 +28,20 @@ class _Standing(NamedTuple):
     """Place of a folder among the folders with the same shard name."""
 
     place: int
-    """Version of the map with which its history has begun, or a later one that it has had."""
+    """Version of the shard map when this history began, or a later version from during the history."""
     seen_ms: int
     """Earliest time at which the history is known to have been in use."""
     is_beginning: bool
-    """Whether the history has begun at that time. Otherwise the objects before it were deleted."""
+    """Whether `seen_ms` is the start of the history. If not, the earlier objects have been deleted."""
     map_id: bytes
     folder: Folder
 
 
 def in_use(folders: Sequence[Folder], at_ms: int) -> Folder:
-    """Return the folder of the history that a shard had at a time, or else that of its earliest history.
+    """Return the folder of the history that was in use at `at_ms`, or the first one for an earlier time.
 
-    Raises FatalError, OutOfReach, BucketError.
+    Raises OutOfReach if the folders belong to different clusters, and FatalError or BucketError if a snapshot
+    cannot be read.
     """
     if len(folders) == 1:
         return folders[0]

@@ -1,12 +1,13 @@
-"""Archive of a sharded cluster: one archive for each shard, and an uploader for each of them.
+"""Runs one uploader for each shard of a cluster, so that all shards are archived below one URL.
 
-    URL/, URL/histories/ID/     the first shard, so the archive goes on when a cluster gets its first shards
-    URL/shards/NAME/CLUSTER-ID/ each further shard
+    URL/, URL/histories/ID/     the first shard, so that an archive continues when its cluster becomes sharded
+    URL/shards/NAME/CLUSTER-ID/ each *further* shard, which is any shard but the first
 
-A shard that was recovered, or removed and added again, has a new log and so a new folder.
+A shard that was recovered, or removed and added again, has a new Raft log with a new cluster ID, and so gets
+a new folder.
 
-No shard's uploads depend on another shard. Any node of any shard can supply the map, and each shard has its
-own thread and connections.
+No shard's uploads depend on another shard. Any node of any shard can supply the *map*, which lists the shards
+and their nodes, and each shard has its own thread and connections.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ log = logging.getLogger(__name__)
 LOOK_EVERY_S: Final = 1.0
 """Interval in which the map is read, and in which a shard that cannot be archived is retried."""
 FIRST_SHARD_S: Final = 0.5
-"""Maximum seconds that the other shards wait at the start, until the first has checked the archive."""
+"""Maximum seconds that the other shards wait at startup for the first shard to validate the archive."""
 
 MakeSource: TypeAlias = Callable[[Sequence[Access], str], Source]
 """Makes a source from seeds and the name of a shard, which is empty for the first."""
@@ -46,7 +47,10 @@ T = TypeVar("T")
 
 
 def open_shard_folder(root: Bucket, name: str, source: Source, recipients: Keys) -> Bucket:
-    """Return the folder of a further shard, whose node `source` has read. Raises as `admit_shard` does."""
+    """Return the folder of a further shard, and create it if necessary. Raises as `admit_shard` does.
+
+    `source` must have read from the shard already, so that it knows the cluster ID.
+    """
     url = folder_of(root.url, name, source.cluster_id)
     if (name, source.cluster_id) not in Catalog(root.sizes()).shards:
         _, origins = source.ask_about(url)
@@ -64,7 +68,7 @@ class ShardNodes(NamedTuple):
 
 
 class ShardFinder:
-    """Reader of the map. It asks the seeds first, and later any node of any shard that it has learned of."""
+    """Discovers the shards by reading the map, first from the seed nodes and later from any known node."""
 
     def __init__(self, seeds: Sequence[Access], make_source: MakeSource) -> None:
         self._seeds = seeds
@@ -101,7 +105,10 @@ class ShardFinder:
 
 
 def log_of(source: Source, history: str = "") -> str:
-    """Return the cluster id of the nodes that have a leader, and `history` if given. Raises NodeError."""
+    """Return the cluster ID of a shard, from the first of its nodes that is up to date. Raises NodeError.
+
+    If `history` is not empty, only a node with that cluster ID is accepted.
+    """
 
     def ask() -> None:
         source.cluster_id = ""  # a surviving node of a replaced shard has another one
@@ -217,7 +224,7 @@ class Uploaders:
         return Uploader(Archive(bucket, recipients=first.recipients), make_source, self._policy)
 
     def _thread(self, name: str, work: Callable[[], None]) -> threading.Thread:
-        """Start a thread. An error in the thread stops all uploaders, or the process would look healthy."""
+        """Start a thread. If it fails, all uploaders stop, so that the process does not look healthy."""
 
         def guarded() -> None:
             try:
@@ -231,7 +238,7 @@ class Uploaders:
         return thread
 
     def _wait_for_first_shard(self) -> None:
-        """Let a first shard that works refuse a foreign archive before the others write to it."""
+        """Wait briefly, so that the first shard can reject a wrong URL before the others write to it."""
         until = time.monotonic() + FIRST_SHARD_S
         while not self._first.has_resumed and time.monotonic() < until:
             if self.stopping.wait(0.01):
@@ -239,7 +246,7 @@ class Uploaders:
 
     @property
     def _may_have_shards(self) -> bool:
-        """Whether to ask for the map. Without shards, the user need not be allowed to."""
+        """Whether the map must be read. An unsharded cluster's user may lack the permission for that."""
         source = self._first.source
         return source.is_shard or not source.cluster_id
 
@@ -283,7 +290,7 @@ class Uploaders:
 
 
 class _Worker:
-    """Thread's work for one further shard: an uploader for each log that the shard has in turn."""
+    """Archives one further shard, and starts a new uploader whenever the shard gets a new cluster ID."""
 
     def __init__(
         self,

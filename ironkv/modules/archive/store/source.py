@@ -1,8 +1,10 @@
-"""Source: the nodes of a cluster, of which the uploader reads one at a time.
+"""The uploader's connection to a cluster, from which it reads log entries and snapshots for the archive.
 
-A frozen node accepts connections and never answers, and a slow node may need seconds. A timeout cannot tell
-them apart within the two seconds that an archive promises. So the source greets the next nodes as well when
-one is silent, and uses whichever answers first, as in "Happy Eyeballs" (RFC 8305).
+A `Source` reads from one node at a time, and switches to another one if that node fails. A frozen node
+accepts connections and never answers, while a slow node may just need a few seconds. No timeout can tell the
+two apart within the two seconds that an archive may lag. So when a node is silent, the source also opens
+connections to the other nodes, which is called *greeting* them, and uses whichever node answers first. That
+is the method of "Happy Eyeballs" (RFC 8305).
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ SILENT_S: Final = 0.3
 HEAD_START_S: Final = 0.2
 """Seconds that a node has for a greeting before the next one is greeted, too."""
 SNAPSHOT_HEAD_START_S: Final = 2.0
-"""The same during a snapshot, which another node would have to begin again."""
+"""Replaces `HEAD_START_S` during a snapshot. It is longer, because another node would have to start over."""
 LOG_EVERY_S: Final = 30.0
 """Seconds between two lines about the progress of a snapshot."""
 
@@ -68,7 +70,7 @@ class ForeignNode(NodeError):
         super().__init__(message)
         self.node = node
         self.is_last = is_last
-        """Whether the same has been found at all other known addresses."""
+        """Whether all other known addresses have also been found to belong to another cluster."""
 
 
 class OtherCluster(WrongCluster):
@@ -81,7 +83,7 @@ class OtherCluster(WrongCluster):
 
 @dataclass(frozen=True, slots=True)
 class ParentNode(Access):
-    """The node that has started this process. It leads to no other member (`uploader_supervisor`)."""
+    """Access to the node that has started this process, through an inherited socket."""
 
     control: socket.socket | None = None
 
@@ -97,7 +99,7 @@ class EntriesReply(NamedTuple):
     """Reply to IRONKV ENTRIES."""
 
     is_current: bool
-    """Whether a majority has confirmed that the node has applied all that was committed before."""
+    """Whether a ReadIndex round has confirmed that the node is up to date."""
     first_index: int
     applied: int
     entries: list[Entry]
@@ -145,7 +147,10 @@ def _hang_up(greeting: Future[_Greeted]) -> None:
 def _first_to_answer(
     nodes: Sequence[Access], context: ssl.SSLContext | None, head_start_s: float
 ) -> _Greeted:
-    """Greet the first node, and while it is silent also the others. Raises the error of the first node."""
+    """Connect to the first node, and try one more node after each `head_start_s` without an answer.
+
+    Return the first connection that succeeds. If the first node fails before that, its error is raised.
+    """
     waiting = deque(nodes)
     preferred = _greet(waiting.popleft(), context)
     greetings = [preferred]
@@ -173,16 +178,17 @@ class Source:
         tls: Callable[[], ssl.SSLContext | None] = lambda: None,
         shard: str = "",
     ) -> None:
-        """`seeds` are the nodes that the operator has named. The other members are learned from them.
+        """Read from the nodes `seeds`, and from the other members that those nodes name.
 
-        `tls` makes the context for each connection anew, because certificates are renewed meanwhile. `shard`
-        names a further shard. Without it, seeds of any shard lead to the first one.
+        `tls` returns the TLS context, and is called for each connection, so that renewed certificates are
+        used. `shard` is the name of the shard to read. If it is empty, the source reads the first shard, and
+        finds it through seeds of any shard.
         """
         self._seeds = seeds
         self._tls = tls
         self._shard = shard
         self.is_shard = False
-        """Whether a node has reported that its cluster is a shard, and no current one has since denied it."""
+        """Whether the cluster is sharded, according to the latest reliable reply."""
         self.nodes = deque(seeds)
         """Known nodes, the current one first."""
         self._own_nodes = seeds
@@ -229,7 +235,11 @@ class Source:
         self.nodes = deque([known.get(here, current), *(known[at] for at in order)])
 
     def _watch(self, client: Client, interval_s: float, head_start_s: float, limit_s: float) -> None:
-        """Let a client wait for replies up to `limit_s`, but not for a node that has stopped running."""
+        """Make `client` wait up to `limit_s` for a reply, but give up early if another node is faster.
+
+        After each `interval_s` of silence, the nodes are greeted, to check that the current one is still
+        running.
+        """
 
         def keeps_waiting(silent_s: float) -> bool:
             if silent_s >= limit_s:
@@ -257,7 +267,7 @@ class Source:
             raise self._failed(error) from None
 
     def ask_about(self, archive: str) -> tuple[int, tuple[Origin, ...]]:
-        """Return the newest entry that the node takes for uploaded to an archive, and its origins."""
+        """Return the last index that the node has recorded as uploaded, and the cluster's `Origin`s."""
         try:
             match self._connected().call("IRONKV", "ARCHIVED", archive):
                 case [int(uploaded), bytes(packed)]:
@@ -270,7 +280,7 @@ class Source:
             raise self._failed(error) from None
 
     def evidence(self, archive: str) -> Evidence | None:
-        """Return the node's evidence for an archive; None if it has none."""
+        """Return the node's record of its uploads to an archive, or None if it has no record."""
         try:
             match self._connected().call("IRONKV", "ARCHIVED", archive, "EVIDENCE"):
                 case bytes(packed):
@@ -336,7 +346,10 @@ class Source:
         return ForeignNode(text, node, is_last=is_last)
 
     def _check_shard(self, reported: Sequence[Reply]) -> None:
-        """Raise NodeError if the node is of another shard. The first shard's nodes are tried next."""
+        """Raise NodeError if the node belongs to another shard than the one to read.
+
+        If the first shard is wanted, its nodes are looked up first, so that the next attempt finds them.
+        """
         self.is_shard |= bool(reported)
         if (reported or [b""])[0] == self._shard.encode():
             if len(reported) > 1 and isinstance(reported[1], bytes):
@@ -353,10 +366,11 @@ class Source:
         raise error
 
     def snapshot(self) -> tuple[Point, IO[bytes]]:
-        """Return a backup of the node as its point and a temporary file, which the caller closes.
+        """Download a backup from the node to a temporary file. Return its log position and the open file.
 
-        A local file takes it quickly. So the node never has to keep a snapshot for a slow bucket. Raises
-        BucketError if the file does not fit, because no other node would help.
+        The caller must close the file. Uploading directly would force the node to keep the snapshot for as
+        long as a slow store needs. If the local disk is full, this raises BucketError instead of NodeError,
+        because trying another node would not help.
         """
         file = TemporaryFile(prefix="ironkv-archive-")  # noqa: SIM115
         try:

@@ -1,14 +1,17 @@
-"""Uploader: each second, it copies the newly committed entries from any node to the archive.
+"""The uploader, which copies newly committed Raft log entries from a cluster to its archive every second.
 
-It keeps no state of its own: the bucket tells where to continue, and the nodes keep the entries after that
-point (`modules.archive.node.marks`). If they no longer have them, the archive begins again with a snapshot.
+The archive is a folder in an object store, with snapshots and with *segments* of log entries. The uploader
+keeps no state of its own. The names of the objects tell it where to continue, and the nodes keep all later
+entries for it (`modules.archive.node.marks`). If the nodes had to trim those entries, the archive gets a gap,
+and continues with a new snapshot.
 
-A copy of the nodes' disks has the same cluster id. So the uploader continues a folder only with proof that
-the folder's last entry is in the nodes' log (DESIGN.md):
+A clone of the nodes' disks has the same cluster ID, but soon has a different log. So before the uploader
+appends to a folder, it verifies that the folder's last entry is in the nodes' log. If the nodes have trimmed
+that entry, it uses their *evidence*, a record of what they have uploaded before (DESIGN.md):
 
-    the node has that entry, or its evidence names it      continue
-    the node has another entry there, or had one before    refuse, and record that in the folder
-    neither is known, or a copy has written to the folder  begin a new history, in a branch of the folder
+    the node has that entry, or its evidence names it       continue
+    the node has or had a different entry at that index     refuse to upload, and record that in the folder
+    neither is known, or a clone has written to the folder  start over in a new subfolder, called a *branch*
 """
 
 from __future__ import annotations
@@ -51,15 +54,21 @@ COMPLAIN_EVERY_S: Final = 30.0
 TELL_AFTER_S: Final = 5.0
 """Seconds for which the bucket may be unavailable before the nodes report that as an error."""
 REPLACED_AFTER_S: Final = 30.0
-"""Seconds without the known cluster after which another one at some of its addresses counts as its successor.
-An election or a restart of all nodes takes less."""
+"""Seconds after which the uploader accepts that another cluster has replaced the one that it knows.
+
+This applies if the known cluster cannot be reached, and another one answers at some of its addresses. An
+election or a restart of all nodes takes less time.
+"""
 TRUSTED_S: Final = 3.0
-"""Seconds without an upload after which the folder is listed before the next one. A copy can only continue an
-end that is older than the copy itself, so that takes a pause."""
+"""Seconds without an upload after which the uploader lists the folder again before it writes.
+
+A clone of the cluster may have appended to the folder in that pause. It cannot do so while uploads continue,
+because its log does not have the newly uploaded entries.
+"""
 LOOK_BACK: Final = 100
 """Maximum entries before the archive's end among which the last batch is searched."""
 FINISH_S: Final = 5.0
-"""Seconds after the request to stop in which further objects are begun, if the archive lacks entries."""
+"""Seconds after a request to stop during which the uploader still starts uploads of remaining entries."""
 
 
 def on_termination(stop: Callable[[], None]) -> None:
@@ -70,7 +79,7 @@ def on_termination(stop: Callable[[], None]) -> None:
 
 
 class Uploader:
-    """Uploader for one archive. The constructor raises BucketError, so that a wrong URL shows at once."""
+    """Uploads one cluster's log to one archive. The constructor raises BucketError for an unusable URL."""
 
     def __init__(self, archive: Archive, make_source: Callable[[], Source], policy: RetentionPolicy) -> None:
         self.archive = archive
@@ -80,7 +89,7 @@ class Uploader:
         self.position: Point | None = None
         """Newest point of the archive; None if it has none."""
         self.has_resumed = False
-        """Whether the folder of the nodes' history was found. Otherwise the next round looks for it."""
+        """Whether the uploader knows its folder and position. If not, the next upload lists the archive."""
         self._name = archive.root.url
         """Name of the archive's mark on the nodes."""
         archive.catalog()
@@ -91,7 +100,7 @@ class Uploader:
         self._trusted_until = 0.0
         """Monotonic time at which `TRUSTED_S` expires."""
         self._checked = 0
-        """Number of the last connection whose node was found to have the archive's log."""
+        """Value of `source.connections` when the node's log was last found to match the archive."""
 
     @property
     def _uploaded(self) -> int:
@@ -170,9 +179,10 @@ class Uploader:
         self.maintenance.close()
 
     def upload(self) -> bool:
-        """Upload one segment, or the snapshot with which the archive begins. Return False if more waits.
+        """Upload one segment, or the archive's first snapshot. Return whether the archive is up to date.
 
-        Raises BucketError, WrongCluster, Stopped, and NodeError if no node can serve.
+        Raises BucketError if the store fails, NodeError if no node can be read, WrongCluster if the archive
+        refuses this cluster, and Stopped after a request to stop.
         """
         try:
             return self._upload()
@@ -219,7 +229,7 @@ class Uploader:
         return self._begin() if is_ours else self._leave(self.position)
 
     def _resume(self) -> None:
-        """Continue from the end of the nodes' history in the archive, or prepare a folder for it."""
+        """Find this cluster's folder in the archive, or create it, and set `position` to its last entry."""
         source = self.source
         source.read(UNLIMITED)
         # The node is asked before the bucket is listed, because another uploader may advance both.
@@ -271,7 +281,7 @@ class Uploader:
         return self.archive.catalog()
 
     def _update_description(self) -> None:
-        """Record whether the objects are encrypted, and the map of a cluster that has become a shard."""
+        """Update archive.json, in case encryption was turned on or the cluster has become sharded."""
         if (described := self.archive.description) is not None:
             self.archive.describe(described.has_entry, self.source.map_id)
 
@@ -281,9 +291,10 @@ class Uploader:
         self._trusted_until = time.monotonic() + TRUSTED_S
 
     def _copy_entries(self, position: Point) -> bool | None:
-        """Upload the entries after `position`, as `upload` does.
+        """Upload the entries after `position` as one segment. Return whether the archive is up to date.
 
-        Return None if the node has trimmed them, or does not know whether `position` is in its log.
+        Return None if this node cannot supply them: it has trimmed them, or cannot tell whether `position` is
+        in its log.
         """
         source = self.source
         reading = source.read(position.entry + 1)
@@ -333,7 +344,7 @@ class Uploader:
         return position.entry >= reading.applied
 
     def _has(self, point: Point) -> bool | None:
-        """Return whether a point of the folder is in the nodes' log; None if the node cannot tell."""
+        """Return whether an archived point is in the node's log, or None if the node cannot tell."""
         if (is_same := self._compare(point)) is not None:
             return is_same
         evidence = self.source.evidence(self._name)
@@ -346,9 +357,10 @@ class Uploader:
         return True if is_proven else None
 
     def _compare(self, point: Point) -> bool | None:
-        """Return whether the node's entries show a point of the folder; None if they do not decide that.
+        """Return whether the node's log entries match an archived point, or None if they cannot tell.
 
-        Copies count the same indexes and terms. Only the timestamp of the last batch tells their logs apart.
+        A clone of the cluster has the same indexes and terms, so the timestamps must match too. Not every
+        entry has a timestamp, so this searches backward from the point for the last one that does.
         """
         for index in range(point.entry, point.entry - LOOK_BACK, -1):
             if index == 0:  # the log has no batch
@@ -370,7 +382,11 @@ class Uploader:
         self.source.note(self._name, Evidence(self.archive.branch, reached, offered))
 
     def _leave(self, end: Point) -> bool:
-        """Leave a folder whose end is not in the nodes' log. Raises WrongCluster unless a branch begins."""
+        """Stop appending to a folder whose last entry, `end`, is not in the nodes' log.
+
+        If this cluster has written there before and a clone has interfered, start a branch. Otherwise record
+        the refusal, and raise WrongCluster.
+        """
         proof = self.maintenance.proof
         if proof is not None and self._has(proof.point):  # this cluster was there first
             return self._begin_branch(f"a copy of this cluster has written to it, up to {end}")
@@ -385,7 +401,7 @@ class Uploader:
         )
 
     def _begin_branch(self, reason: str) -> bool:
-        """Let the next round begin a new history beside the present one. Return False, as `upload` does."""
+        """Make the next upload start a new branch. Return False, since the archive is not up to date."""
         source = self.source
         url = self.archive.bucket.url
         if not source.read(UNLIMITED).is_current:
@@ -435,7 +451,7 @@ class Uploader:
         return False
 
     def _write_part(self, write: Callable[[], None], needed: int) -> None:
-        """Write a part of the first snapshot. That may take long, so the nodes hear how it goes."""
+        """Upload one part of a snapshot, and report to the nodes, which would otherwise miss the uploader."""
         try:
             write()
         except BucketError as error:

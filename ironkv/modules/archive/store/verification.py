@@ -1,7 +1,7 @@
-"""Verification: reads every object of an archive, and replays its log from each snapshot to the next.
+"""Verifies an archive by reading every object, and by replaying its log from each snapshot to the next.
 
-A snapshot has the digest that the cluster itself computed. So a replay that arrives at the same digest has
-rebuilt exactly the cluster's state.
+Each snapshot has a digest of the data, which the cluster itself has computed. If a replay ends with the same
+digest, it has rebuilt exactly the cluster's data.
 """
 
 from __future__ import annotations
@@ -39,9 +39,10 @@ class Verdict:
 
 
 def verify(archive: Archive, catalog: Catalog, report: Report, *, latest: bool = False) -> Verdict:
-    """Check all that precedes the newest snapshot, or with `latest` only the replay that leads to it.
+    """Verify an archive up to its newest snapshot, and return the problems found.
 
-    The caller checks the rest by restoring the newest point.
+    With `latest`, start at the second newest snapshot instead of the first. The newest snapshot and the
+    entries after it are not replayed here. The caller checks those by restoring the newest point.
     """
     verdict = Verdict(catalog.problems())
     if archive.description is None:
