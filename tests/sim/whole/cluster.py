@@ -262,7 +262,9 @@ class Cluster:
             self.knobs.settings["server.users"] = f"{FIRST_USER.decode()} on >secret %R~k +get"
         self.secret = b""
         """The cluster secret, if the nodes have one. New nodes then join with RAFT JOIN."""
-        if seed not in seeds.WITHOUT_SECRET and self.knobs.chance("secret").random() < 0.5:
+        # The serial oracle recognizes each IRONKV FOLLOW by its password, which a secret would encrypt.
+        may_have_secret = not self.is_serial and seed not in seeds.WITHOUT_SECRET
+        if may_have_secret and self.knobs.chance("secret").random() < 0.5:
             self.secret = b"the secret of the nodes"
             self.knobs.settings["cluster.secret"] = self.secret.decode()
         may_decay = seed not in seeds.WITHOUT_DECAY and not self.planting
