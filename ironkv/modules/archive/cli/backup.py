@@ -180,11 +180,11 @@ def _new_folder(path: Path | None, shards: Sequence[ShardInfo], *, force: bool) 
 
 
 def _check_replaceable(folder: Path, names: Collection[str], *, force: bool) -> None:
-    """Raise Refused unless `folder` is missing, or may be replaced by a backup with the files `names`.
+    """Raise Refused if `folder` exists and may not be replaced by a new backup with the file names `names`.
 
-    Replacing needs `force`. Even then, every file in the folder must have a replacement of the same name. Any
-    other file could be an unrelated backup: neither its name nor its header, which may be encrypted, shows
-    that it belongs to the old set.
+    An existing folder is replaced only with `force`, and only if all its files are in `names`. A file with
+    another name could be an unrelated backup, which must not be deleted. Its header cannot be used to find
+    out, because the header may be encrypted.
     """
     if not folder.exists():
         return
@@ -265,10 +265,11 @@ def _fetch_all(
 
 
 def _choose_node(access: Access, shard: ShardInfo, *, only_leader: bool) -> Access:
-    """Return the node to back up, without waiting for an election. Raises Refused if there is none.
+    """Return the node of `shard` to back up, without waiting for an election. Raises Refused if none fits.
 
-    Without shards, this is the node that the operator has named, or the leader with `only_leader`. For a
-    shard, the leader is always preferred, because a follower may not have applied the latest slot move.
+    In a cluster without shards, this is normally `access`, the node that the operator has named. In a sharded
+    cluster, the shard's leader is preferred, because a follower may not have applied the latest slot move.
+    `only_leader` asks for the leader in both cases.
     """
     if not (shard.name or only_leader):
         return access

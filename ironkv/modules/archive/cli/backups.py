@@ -106,9 +106,12 @@ def named(found: Sequence[History], history_id: str) -> Archive:
 def chosen_history(
     options: argparse.Namespace, location: str, keys: Keys, index: int, time_ms: int
 ) -> History:
-    """Return the history (the log of one cluster) that has the requested point in an archive.
+    """Return the history to restore from the archive at the URL `location`.
 
-    If several histories qualify, list them on standard error, and raise Refused.
+    An archive has one *history*, or Raft log, for the original cluster and for each cluster that was restored
+    from it. The operator can name one with --history. Without that option, the choice follows from the log
+    entry `index` or the time `time_ms` to restore. If the choice is ambiguous, this lists the histories on
+    standard error, and raises Refused.
     """
     found = listed(location, keys)
     for history_id in options.history:

@@ -183,10 +183,11 @@ def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
 
 
 def _may_be_in_migration(section: ReplaySection) -> bool:
-    """Return whether the data may be from a time when the cluster was replicating from a Redis server.
+    """Return whether the data to restore may be from a time when the cluster was migrating from Redis.
 
-    If not, a backup can be copied without decoding its keys. The cluster time stands still during such a
-    migration, so a backup with a normal timestamp and no later entries is certainly not affected.
+    `section` is a backup plus any later log entries. During a migration, the data's timestamp is fixed at
+    `NO_EXPIRY_MS`. So the result is False for a backup that has a real timestamp and no later entries. The
+    caller can then copy the backup without decoding its keys.
     """
     assert callable(section.start)
     with section.start() as backup:

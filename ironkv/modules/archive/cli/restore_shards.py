@@ -4,10 +4,11 @@ The shards' restore points are not at exactly the same moment, so a hash slot th
 *copy* in two shards, or in none. The restore therefore replays each shard twice, with only one shard in
 memory at a time. The first pass finds out which slots each shard owned, and
 `modules.archive.store.restore_points` chooses one copy of every slot. The second pass writes the new data
-directories, with a new *map* of slots to shards.
+directories, with a new *map* of slots to shards. Maps have version numbers, and are issued by the *first
+shard*, with which the cluster began.
 
 A *section* is a snapshot plus the log entries after it. A *history* is the log of a cluster or shard since it
-was created or last restored.
+was created or last restored. An archive (a continuous backup) has a folder for each history of each shard.
 """
 
 from __future__ import annotations
@@ -161,10 +162,11 @@ def check_newest(history: History, report: Report) -> dict[str, str]:
 
 
 def has_given_up_shards(history: History, report: Report) -> bool:
-    """Return whether the archived cluster has run SHARDS DISABLE, so that only its first shard matters.
+    """Return whether the archived cluster has run SHARDS DISABLE, so that only its first shard is needed.
 
-    The result is False if another shard's folder has a newer map. The cluster has then been sharded again,
-    and the first shard's archive ends before that. Raises Refused or OutOfReach.
+    The cluster may have been sharded again after the last archived entry of the first shard. Another shard's
+    folder then has a map that is newer than the last map before SHARDS DISABLE, and the result is False.
+    Raises Refused or OutOfReach.
     """
     first, *others = _of_archives(history, UNLIMITED)
     machine, _ = replay(first.sections[-1], report)
@@ -292,9 +294,11 @@ def _first_pass(logs: list[ShardLog], report: Report) -> dict[str, SurveyedShard
 
 
 def _check_begun(found: Mapping[str, SurveyedShard], at_ms: int) -> None:
-    """Raise Refused if a shard's data is from a history that began only after the time `at_ms`.
+    """Raise Refused if the data found for a shard comes from a restore that happened after `at_ms`.
 
-    The timestamps of its writes do not show this, because a restored shard starts with old data.
+    Suppose that a shard was restored at 12:00 from a backup of 9:00, and that `at_ms` is 10:00. The last
+    write in the restored data is from 9:00, so the data seems to fit. But it is missing what the original
+    shard wrote between 9:00 and 10:00.
     """
     for name, each in found.items():
         sharding = each.excerpt.point.sharding
@@ -307,9 +311,11 @@ def _check_begun(found: Mapping[str, SurveyedShard], at_ms: int) -> None:
 
 
 def _replaced(found: Mapping[str, SurveyedShard], at_ms: int) -> list[str]:
-    """Return a message for each shard whose data is outdated, because it was restored before `at_ms`.
+    """Return a message for each shard whose data in `found` had been replaced by a restore by `at_ms`.
 
-    The other shards' states reveal such a restore.
+    Suppose that a shard was restored at 12:00, that `at_ms` is 13:00, and that the only data found for the
+    shard is from its old nodes. That data does not show that it is outdated. But every shard keeps a record
+    of the other shards' restores, so this looks at those records.
     """
     states = [each.excerpt.point.sharding for each in found.values()]
     texts = []

@@ -2,6 +2,8 @@
 
 A cluster without shards is treated as a single shard. The callers, `restore` and `restore_shards`, describe
 the result that they want as a list of `NewShard`, and `write_shards` creates the directories.
+
+A *section* (`ReplaySection`) is a starting state, such as a backup, plus the Raft log entries after it.
 """
 
 from __future__ import annotations
@@ -109,12 +111,13 @@ def sections_of_archive(archive: Archive, catalog: Catalog, limit: Limit) -> lis
 def with_journal(
     backup: ReplaySection, header: Header, node: OfflineNode, limit: Limit, program: str
 ) -> ReplaySection:
-    """Extend a backup with the later log entries of a stopped node, up to `limit`.
+    """Return the section `backup`, extended by the later log entries of a stopped node.
 
-    As in `ironkv recover`, entries beyond the node's stored commit index are included. That index lags
-    behind, so after a crash those entries can hold acknowledged writes. A warning is printed if another node
-    may have a newer log. Raises Refused if the node's log does not continue the backup, or does not contain
-    `limit`.
+    `limit` is the last log index or time to restore. Entries beyond the node's stored commit index are
+    included, as in `ironkv recover`. The stored index lags behind the real one, so after a crash those
+    entries can hold acknowledged writes. If another node may have a newer log, a warning is printed, with
+    `program` as its prefix. Raises Refused if the node's log does not continue the backup, or if `limit` is
+    before the backup or after the end of that log.
     """
     manifest = header.manifest
     journal = node.journal
@@ -169,8 +172,8 @@ def with_journal(
 def _check_same_log(header: Header, node: OfflineNode) -> None:
     """Raise Refused if the cluster IDs show that a node's log does not continue the backup.
 
-    Comparing names and terms is not enough, because many clusters have the default name, and all begin with
-    the same terms.
+    Comparing the cluster's name and the Raft term of the backup's last entry is not enough. Many clusters
+    have the default name, and the terms of all clusters count up from the same start.
     """
     manifest = header.manifest
     backup_id = header.ancestry.cluster_id
@@ -199,9 +202,10 @@ def replay(
     last: int = UNLIMITED,
     on_state: Callable[[StateMachine], None] = lambda machine: None,
 ) -> tuple[StateMachine, int]:
-    """Replay a section to its end, or to entry `last`. Return the state, and the term of its last entry.
+    """Replay a section to its end, or to entry `last`. Return the state machine and last term.
 
-    `on_state` is called with the starting state, and again after each entry. Raises FatalError or OSError.
+    `on_state` is called with the state machine before the first entry, and again after each entry. Raises
+    FatalError or OSError.
     """
     if isinstance(section.start, OfflineNode):
         machine = section.start.state(section.first, report)

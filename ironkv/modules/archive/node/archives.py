@@ -1,7 +1,8 @@
 """The commands that a node serves for the *uploader*, the process that copies the Raft log to an archive.
 
 The uploader reads committed entries, and reports how far it has uploaded them. The node stores that position
-as the archive's *mark* (marks.py).
+as the archive's *mark* (marks.py). An *archive* is a continuous backup in an object store, and is named by
+its URL.
 """
 
 from __future__ import annotations
@@ -73,10 +74,11 @@ class Archives(Feature):
         return "" if sharding is None or sharding.is_first else sharding.name
 
     def configured_name(self) -> str:
-        """Return the URL to which `archive.url` makes this node's log go, or "" if it is not archived.
+        """Return the URL of this node's archive according to the setting `archive.url`, or "" for none.
 
-        A new, empty cluster that is waiting to be added as a shard is not archived yet. It would otherwise
-        claim the folder of the first shard.
+        In a sharded cluster, the first shard uses `archive.url` itself, and each other shard uses a
+        subfolder. The result is "" for an empty cluster that is waiting to be added as a shard, because that
+        cluster has no subfolder yet, and would upload to the first shard's folder.
         """
         if not self._url or self._unjoined.refuses:
             return ""
@@ -115,12 +117,16 @@ class Archives(Feature):
     def archived(self, client: Client, args: Args) -> Reply:
         """Record or return the state of the archive `name`. Changes are sent to all reachable nodes.
 
-        IRONKV ARCHIVED name                   return [last uploaded index or 0, `Ancestry` as JSON]
-        IRONKV ARCHIVED name uploaded needed   set the last uploaded index, and the oldest index to keep
-        IRONKV ARCHIVED name FAILED reason     record why uploads fail
-        IRONKV ARCHIVED name LOST reason       record that objects have disappeared from the archive
-        IRONKV ARCHIVED name EVIDENCE [json]   set the archive's `Evidence`, or return it (nil if none)
-        IRONKV ARCHIVED name SKIPS             return one line for each use of `ironkv skip` on this node
+            IRONKV ARCHIVED name                   return [last uploaded index or 0, ancestry as JSON]
+            IRONKV ARCHIVED name uploaded needed   set the last uploaded index, and the oldest index to keep
+            IRONKV ARCHIVED name FAILED reason     record why uploads fail
+            IRONKV ARCHIVED name LOST reason       record that objects have disappeared from the archive
+            IRONKV ARCHIVED name EVIDENCE [json]   set the evidence, or return it (nil if none)
+            IRONKV ARCHIVED name SKIPS             return one line for each use of `ironkv skip` on this node
+
+        The *ancestry* has the cluster's ID, and the clusters from which it was restored. The *evidence* is
+        the record of past uploads by which the uploader tells this cluster from a clone of its disks. `ironkv
+        skip` is the tool that removes a write from the log.
         """
         name = _name(args[2])
         marks = self.marks

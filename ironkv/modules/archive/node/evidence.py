@@ -5,9 +5,9 @@ that of a clone, even after the nodes have trimmed the archived entries (`storag
 
 The evidence is not in the Raft log, because each upload would then cause a new entry, which would need
 another upload. The nodes send it to each other every two seconds instead, so it also reaches a node that
-joins while the object store is down. `ironkv archive forget` does not remove it, because that would lift the
-refusal of a clone. Lost or stale evidence is safe: it can fail to confirm an archive, but cannot confirm a
-wrong one.
+joins while the object store is down. `ironkv archive forget` does not remove it, because a clone that the
+archive has refused could then upload again. Lost or stale evidence is safe: it can fail to confirm an
+archive, but cannot confirm a wrong one.
 """
 
 from __future__ import annotations

@@ -235,10 +235,11 @@ class ArchiveMarks:
         return ArchiveStatus(name, mark.uploaded, lag_s, *times, problem, is_configured)
 
     def _first_stamp_after(self, index: int, now_ms: int) -> int:
-        """Return the timestamp in ms of the first entry with commands after `index`, for computing the lag.
+        """Return the time in ms of the first write after log entry `index`, from which the lag is measured.
 
-        Trimmed entries are passed over. If no such entry is left, the result is `now_ms` if some were
-        trimmed, and 0 otherwise.
+        Only entries that are still in the log are searched. If none of them has a write, the result is
+        normally 0. It is `now_ms` instead if entries after `index` have been trimmed, because those may have
+        had writes.
         """
         is_trimmed = index + 1 < self.first_index
         index = max(index, self.first_index - 1)

@@ -1,10 +1,13 @@
-"""Backup file format: the records of one snapshot. A reader rejects an incomplete or damaged file.
+r"""Backup file format: the records of one snapshot. A reader rejects an incomplete or damaged file.
 
-file    = "IRONKV BACKUP 1\\n" | frame …
-frame   = length u32 | crc32 u32 | body                    (big-endian; the crc covers the body)
-bodies  = msgpack {manifest, cluster, version, made_ms, ancestry}    first body
-          msgpack [key, record, key, record, …]            any number, with the records of the images table
-          msgpack {records, sha256}                        last body: record count, hash of all bodies before
+A snapshot stores its data as *records* under binary keys. Its *manifest* describes it, with the log index and
+a digest of the data.
+
+    file    = "IRONKV BACKUP 1\n" | frame …
+    frame   = length u32 | crc32 u32 | body                    (big-endian; the crc covers the body)
+    bodies  = msgpack {manifest, cluster, version, made_ms, ancestry}   first body
+              msgpack [key, record, key, record, …]       any number, with the snapshot's records
+              msgpack {records, sha256}                   last body: record count, hash of all bodies before
 """
 
 from __future__ import annotations
@@ -243,8 +246,8 @@ def read_sharding(reader: Reader) -> Sharding | None:
 def load(reader: Reader, keyspace: Keyspace, report: Report, key: bytes | None = None) -> None:
     """Load a backup into an empty keyspace, and verify its digest. Raises FatalError if it is corrupt.
 
-    With `key`, the whole file is still verified, but only that key is loaded in each database, together with
-    the state outside the keys, such as users.
+    If `key` is given, only the Redis key with that name is loaded, in each database that has one. Data that
+    belongs to no key, such as ACL users, is still loaded, and the whole file is still verified.
     """
     manifest = reader.header.manifest
     make_loader = SlotLoader if key is None else partial(KeyLoader, key)
@@ -257,8 +260,8 @@ def load(reader: Reader, keyspace: Keyspace, report: Report, key: bytes | None =
 def load_in_parts(reader: Reader) -> Iterator[Keyspace]:
     """Yield a backup as a series of small keyspaces, so that the whole backup need not fit into memory.
 
-    Each keyspace is closed when the next one is requested. The last one has the state outside the keys, such
-    as users. If the backup is corrupt, FatalError is raised, possibly only after the last keyspace.
+    Each keyspace is closed when the next one is requested. The last one has the data that belongs to no key,
+    such as ACL users. If the backup is corrupt, FatalError is raised, possibly only after the last keyspace.
     """
     manifest = reader.header.manifest
     digests: dict[SlotGroup, bytes] = {}

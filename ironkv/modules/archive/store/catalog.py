@@ -13,7 +13,7 @@ and a *range* is a snapshot plus the segments that continue it without a gap. Th
 
 TERM and TIME are those of the last entry. KIND is `start` for the first snapshot and for the first one after
 a gap, and `periodic` otherwise. TOKEN is random, so that the parts from two uploaders do not mix. Segments
-may overlap.
+may overlap. `ironkv skip` is the tool that removes a write from a log entry.
 
 Because the names say all this, listing an encrypted archive needs no key. This module does no I/O.
 """
@@ -85,7 +85,8 @@ class Point(NamedTuple):
 class Refusal(NamedTuple):
     """A record that the archive has refused uploads from a cluster with the right ID, but a different log.
 
-    One of the two logs comes from a clone of the cluster's disks, and only an operator can tell which.
+    This happens if a cluster's disks were cloned, so that two clusters with one ID use the archive. Only an
+    operator can tell whether the archived cluster or the refused cluster is the original.
     """
 
     lacked: Point

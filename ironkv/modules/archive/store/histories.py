@@ -8,8 +8,10 @@ same URL. The log of each such cluster is called a *history*, and has a folder o
     URL/shards/NAME/CLUSTER-ID/ a *further* shard, which is any shard but the first
     any of these/branches/ID/   a *branch*: a log with the same cluster ID that could not be appended
 
-Each folder is a complete archive of one log, and only that log's uploaders write or delete in it. So
-histories cannot mix, and deleting old objects of one history never harms another (DESIGN.md).
+In a sharded cluster, the *first shard* is the one with which the cluster began, and uses the same folder as a
+cluster without shards. Each folder is a complete archive of one log, and describes itself in the file
+archive.json. Only that log's *uploaders*, the processes that copy it to the archive, write or delete in the
+folder. So histories cannot mix, and deleting old objects of one history never harms another (DESIGN.md).
 
 A clone of the nodes' disks has the same cluster ID as the original. It can cause a branch, a record that one
 of the two was refused, or a folder with two *sides* to which both have written (mixtures.py). The archive
@@ -85,10 +87,11 @@ class History:
         return max(filter(None, ends), key=lambda each: each.time_ms, default=None)
 
     def ran_beside(self, later: History) -> bool:
-        """Return whether this history's cluster was still running after the `later` one had started.
+        """Return whether this history's cluster was still running after the cluster of `later` had started.
 
-        A write after that start proves it. An idle cluster has no such write, so its uploader also records in
-        archive.json which other histories it has seen.
+        Either of two facts proves it: this history has a write from after that start, or its archive.json
+        lists `later` among the histories that its uploader has seen. The list is needed for an idle cluster,
+        which has no writes.
         """
         described = self.archive.description
         has_seen = described is not None and later.archive.cluster_id in described.seen
@@ -162,9 +165,10 @@ def folder_for(
 ) -> tuple[Bucket, tuple[Origin, ...]]:
     """Return the folder to which a cluster must upload, and the origins to record in its archive.json.
 
-    `origins` says which earlier clusters this one was restored from. A cluster without a folder gets one only
-    if the archive is empty, or has the history of one of those clusters. Raises WrongCluster otherwise, and
-    may raise BucketError or FatalError.
+    `root` is the archive's top folder, and `origins` lists the earlier clusters from which this cluster was
+    restored. A cluster that has no folder yet gets one only if the archive is empty, or has the history of a
+    cluster in `origins`. Raises WrongCluster otherwise, and may raise BucketError or FatalError. `recipients`
+    are the public keys for encryption, which an encrypted archive requires.
     """
     histories = read_histories(root)
     for each in histories:
@@ -195,10 +199,12 @@ def folder_for(
 def admit_shard(root: Bucket, map_id: str, origins: Sequence[Origin], recipients: Keys) -> None:
     """Check that a shard which has no folder yet belongs to this archive. Raises WrongCluster if not.
 
-    The shard belongs here if the archive has the ID of its sharded cluster (`map_id`), or a cluster that the
-    shard was restored from. So the check normally works while the first shard is down. If the archive has no
-    such ID yet, this raises Unavailable until the first shard has uploaded one. May also raise BucketError or
-    FatalError.
+    `map_id` is the ID that all shards of one cluster have in common. The shard belongs here if a history in
+    the archive has that ID, or if the archive has the log of a cluster in `origins`, from which the shard was
+    restored. Only the archive is read, so the check normally works while the first shard is down.
+
+    If neither applies, but some history has no map ID, the first shard may not have uploaded the ID yet. This
+    then raises Unavailable, so that the caller can retry. May also raise BucketError or FatalError.
     """
     histories = read_histories(root)
     if not histories or not map_id:
@@ -231,11 +237,12 @@ def not_encrypting(url: str) -> WrongCluster:
 
 
 def deletions(histories: Sequence[History], doomed: Archive) -> Iterator[tuple[Archive, str]]:
-    """Yield (folder, object name) for each object that must be deleted to remove the history `doomed`.
+    """Yield (folder, object name) for each object that must be deleted to remove one history.
 
-    `doomed` is the `archive` of one of `histories`, or of one of their shards. Objects that another history
-    also needs, and other archives in subfolders, are left out. The first shard's archive.json comes last, so
-    that an interrupted deletion can be run again.
+    `doomed` is the folder to remove. It is either the main folder of one of `histories`, which is removed
+    with the folders of its further shards, or the folder of a single further shard. Objects that another
+    history also needs, and other histories in subfolders, are not yielded. The archive.json of `doomed` comes
+    last, so that an interrupted deletion can be run again.
     """
     kept = [each for each in histories if each.archive is not doomed]
     needed = [each.archive for each in kept]
@@ -260,11 +267,13 @@ def deletions(histories: Sequence[History], doomed: Archive) -> Iterator[tuple[A
 def choose(
     histories: Sequence[History], named: Collection[str], index: int = UNLIMITED, time_ms: int = UNLIMITED
 ) -> History:
-    """Return the history to restore, with only one folder left for each cluster ID of its shards.
+    """Return the history to restore. Raises ChoiceNeeded if the operator must choose.
 
-    `named` has the IDs that the operator has given with --history, for the cluster or for single shards.
-    Without a matching ID, this takes the history that contains entry `index`, that was in use at `time_ms`,
-    or that was in use last. Raises ChoiceNeeded if that is ambiguous.
+    `named` has the IDs that the operator has given with --history. If none of them names one of `histories`,
+    this takes the history that contains entry `index`, that was in use at `time_ms`, or that was in use last.
+
+    A further shard can have several folders with the same cluster ID, such as a branch. `named` chooses among
+    those folders too, and the result contains only the chosen one.
     """
     candidates = [each for each in histories if each.id in named]
     if not candidates:

@@ -2,7 +2,7 @@
 
 Once a minute, the thread lists the archive. It reports lost objects, merges small *segments* of log entries,
 uploads a snapshot if one is due, and deletes the objects that have expired. Each task is safe if the process
-is killed, or if another uploader does the same task.
+is killed, or if another *uploader*, a process that writes the archive, does the same task.
 
 The thread changes a folder only after the uploader has verified that the folder's last entry is in this
 cluster's log, which is called the *proof*. Otherwise a clone of the cluster could add its snapshots to the
@@ -291,11 +291,14 @@ class ArchiveMaintenance:
     # -- retention
 
     def _delete_old(self, archive: Archive, catalog: Catalog, now_ms: int) -> None:
-        """Delete everything before the newest snapshot that is at least `keep_days` old.
+        """Delete the expired objects: all before the newest snapshot that is at least `keep_days` old.
 
-        The age counts from the newest archived entry if that is earlier than `now_ms`, so a clock that jumps
-        ahead deletes nothing. Nothing is deleted either while the archive records that it has refused a
-        cluster. That cluster may be the original, and the old objects may be its only backup.
+        A snapshot's age is measured at `now_ms`, or at the time of the newest archived entry if that is
+        earlier. So a clock that jumps ahead makes nothing expire.
+
+        Nothing is deleted while the archive records that it has refused uploads from a second cluster with
+        the same ID. The refused cluster may be the original and this one its clone, and the old objects may
+        then be the original's only backup.
         """
         if not self._policy.keep_days or catalog.refusals:
             return

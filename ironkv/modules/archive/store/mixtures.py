@@ -8,9 +8,9 @@ each range is one *segment* of entries:
     snapshot 5000 ── 5001-5100                    the clone; entry 5000 was written at 12:03
 
 Two objects *conflict* if they cannot come from the same log: either the later entry has the earlier time or
-term, as above, or they have different entries at the same index. In an encrypted archive, the second test
-needs the private key. A clone that has only written after the original's last upload is not detected, and
-looks like an ordinary gap.
+term, as above, or they have different entries at the same index. In an encrypted archive, comparing the
+entries needs the private key. A clone that has only written after the original's last upload is not detected,
+and looks like an ordinary gap.
 """
 
 from __future__ import annotations

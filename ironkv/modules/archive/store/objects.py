@@ -7,11 +7,13 @@ consists of one or more *frames* with separate checksums:
     data    = zstd(msgpack([[index, term, kind, data], …]))       in a segment
               a piece of a backup file                            in a part of a snapshot
 
-Only `Frame.data` is encrypted, so the uploader can verify objects and merge segments without the private key.
+Only `Frame.data` is encrypted, so the process that writes the archive can verify objects and merge segments
+without the private key.
 
-Each cluster's log, called a *history*, has its own folder below the archive's URL. A *branch* is a subfolder
-for a second log with the same cluster ID (histories.py). If a cluster and a clone of it have both written to
-one folder, the objects of each form one *side* of that folder (mixtures.py).
+Each cluster's log, called a *history*, has its own folder below the archive's URL. The file archive.json in
+that folder names the cluster, and a `Catalog` is the parsed listing of the folder's objects. A *branch* is a
+subfolder for a second log with the same cluster ID (histories.py). If a cluster and a clone of it have both
+written to one folder, the objects of each form one *side* of that folder (mixtures.py).
 """
 
 from __future__ import annotations
@@ -131,10 +133,11 @@ class Archive:
         self._side_number = 0
 
     def entered(self, folder: Bucket, cluster_id: str, origins: tuple[Origin, ...], branch: str) -> Archive:
-        """Return a copy of this object that writes to `folder`, or to a `branch` of it.
+        """Return a copy of this object that writes to `folder`, or to a `branch` of it if one is named.
 
-        Call `catalog` on the copy before anything else. This object is not changed, because the maintenance
-        thread may still be using it.
+        `cluster_id` is the cluster that will write there, and `origins` lists the clusters from which it was
+        restored. Call `catalog` on the copy before anything else. This object is not changed, because the
+        thread that merges and deletes old objects may still be using it.
         """
         other = copy.copy(self)
         other.bucket = Bucket(f"{folder.url}/{BRANCHES}{branch}", create=True) if branch else folder
@@ -207,9 +210,14 @@ class Archive:
     # -- writing
 
     def describe(self, has_entry: int, map_id: str = "", seen: Sequence[str] = ()) -> None:
-        """Write archive.json if its content would change. An empty `map_id` or `seen` keeps the old value.
+        """Write the folder's archive.json, if its content would change.
 
-        Raises Unavailable if another cluster has taken the folder first.
+        - `has_entry` is the index of an uploaded entry, by which a reader can detect lost objects.
+        - `map_id` is the ID that all shards of a sharded cluster have in common.
+        - `seen` has the IDs of the other clusters that had folders in the archive while this one was running.
+
+        An empty `map_id` or `seen` keeps the old value. Raises Unavailable if another cluster has taken the
+        folder first.
         """
         if (before := self.description) is not None:
             map_id = map_id or before.map_id
@@ -404,9 +412,10 @@ class Archive:
         return backup_file.Reader(Joined(parts), self.bucket.where(snapshot.name))
 
     def entries(self, catalog: Catalog, after: int, last: int) -> Iterator[Entry]:
-        """Yield the log entries from `after + 1` to `last`, without the writes that were skipped.
+        """Yield the log entries from `after + 1` to `last`.
 
-        Raises FatalError if a segment is missing or corrupt, or belongs to the log of a clone.
+        Writes that an operator has removed with `ironkv skip` are left out. Raises FatalError if a segment is
+        missing or corrupt, or belongs to the log of a clone.
         """
         previous: Entry | None = None
         relisted_at = -1
@@ -459,11 +468,13 @@ class Archive:
 
 
 def _continues_start(frame: Frame, after: int, starts: Sequence[Point]) -> bool:
-    """Return whether a frame can belong to the same log as the snapshot at index `after`.
+    """Return False if `frame` directly follows the snapshot at index `after`, but is from a clone's log.
 
-    `starts` has the snapshots that no segment leads to: the first one, and those after gaps. For such a
-    snapshot, there is no previous entry to compare with, so the frame's `after_ms` must match the snapshot's
-    time instead. In all other cases the result is True.
+    A clone has the same indexes and terms as the original, so only timestamps tell the two apart.
+    `frame.after_ms` is the timestamp of the entry before the frame, and must equal the snapshot's time. This
+    is checked only for the snapshots in `starts`, before which the archive has no entry to compare with: the
+    first snapshot, and those after gaps in the log. In all other cases, or if `after_ms` is 0 (unknown), the
+    result is True.
     """
     times = [each.time_ms for each in starts if each.entry == after]
     return not times or frame.place[0] != after + 1 or frame.after_ms in (0, *times)

@@ -7,8 +7,11 @@ slot has moved in between, both shards may have its keys. Or neither has them, b
 *frozen* during a move and accepts no writes, so this copy is exactly what the target was to receive.
 
 The chosen copy is the slot's true content at some moment between the earliest and the latest of the points.
-If the available logs cannot prove that, the slot is *unsure*, and the restore is refused. The *map* is the
-versioned assignment of slots to shards. This module does no I/O.
+If the available logs cannot prove that, the slot is *unsure*, and the restore is refused.
+
+The *map* is the versioned assignment of slots to shards. All maps are issued by one shard, the *first shard*.
+An *excerpt* says how a shard's slots changed in the range of its log that the restore has read, which ends at
+the shard's point. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -93,11 +96,12 @@ def choose(excerpts: Mapping[str, LogExcerpt]) -> ChosenCopies:
 
 
 def rank(known: ShardMap, excerpts: Mapping[str, LogExcerpt]) -> tuple[bool, int]:
-    """Return a sort key for maps, by which newer maps sort later.
+    """Return a sort key for the map `known`, by which newer maps sort later.
 
-    Normally that is the version. But if the first shard, which issues the maps, was restored to older data,
-    it has issued some version numbers twice. A map that the first shard has lost in that way counts as newer
-    than all others, because the shards that have it never accept a map from the restored first shard.
+    Maps normally sort by version. But suppose that the first shard had issued version 9, was restored to
+    version 7, and has then issued a different version 8. A shard that has the old version 9 never accepts a
+    map from the restored first shard. So a map that is missing from the first shard's record of its maps
+    sorts after all others.
     """
     states = (each.point.sharding for each in excerpts.values())
     first = next((each for each in states if each.is_first), None)
@@ -116,10 +120,11 @@ def _copies(excerpt: LogExcerpt) -> Iterator[SlotCopy]:
 
 
 def _is_newest(copy: SlotCopy, excerpts: Mapping[str, LogExcerpt]) -> bool:
-    """Return whether a copy of moving slots is certain to have all their writes.
+    """Return whether `copy` is certain to have all writes to its slots.
 
-    It is not certain if the other shard of the move could have served the slots before its own excerpt
-    begins.
+    Only a copy of slots that were moving is in doubt. Suppose that shard A has frozen the slots for a move to
+    B, and that B's excerpt begins after that move has ended. B may then have accepted writes to the slots and
+    passed the slots on, without its excerpt showing it. The result is False unless B's map rules that out.
     """
     move = copy.move
     known = copy.state.sharding.map

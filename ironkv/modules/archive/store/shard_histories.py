@@ -38,10 +38,10 @@ class _Standing(NamedTuple):
 
 
 def in_use(folders: Sequence[Folder], at_ms: int) -> Folder:
-    """Return the folder of the history that was in use at `at_ms`, or the first one for an earlier time.
+    """Return the folder of the history that the shard was using at `at_ms`.
 
-    Raises OutOfReach if the folders belong to different clusters, and FatalError or BucketError if a snapshot
-    cannot be read.
+    If `at_ms` is before all histories, return the folder of the oldest. Raises OutOfReach if the folders
+    belong to different sharded clusters, and FatalError or BucketError if a snapshot cannot be read.
     """
     if len(folders) == 1:
         return folders[0]

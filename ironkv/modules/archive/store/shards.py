@@ -3,6 +3,10 @@
     URL/, URL/histories/ID/     the first shard, so that an archive continues when its cluster becomes sharded
     URL/shards/NAME/CLUSTER-ID/ each *further* shard, which is any shard but the first
 
+An *uploader* copies the Raft log of one shard to an *archive*, a continuous backup in an object store. It
+reads the log through a `Source`, its connection to the shard's nodes. The *first shard* is the one with which
+the cluster began.
+
 A shard that was recovered, or removed and added again, has a new Raft log with a new cluster ID, and so gets
 a new folder.
 
@@ -47,9 +51,10 @@ T = TypeVar("T")
 
 
 def open_shard_folder(root: Bucket, name: str, source: Source, recipients: Keys) -> Bucket:
-    """Return the folder of a further shard, and create it if necessary. Raises as `admit_shard` does.
+    """Return the folder of the further shard `name` below `root`, and create the folder if necessary.
 
-    `source` must have read from the shard already, so that it knows the cluster ID.
+    `source` must have read from the shard already, so that it knows the cluster ID. Raises WrongCluster if
+    the archive belongs to another cluster, and Unavailable if that cannot be told yet (`admit_shard`).
     """
     url = folder_of(root.url, name, source.cluster_id)
     if (name, source.cluster_id) not in Catalog(root.sizes()).shards:
@@ -105,9 +110,10 @@ class ShardFinder:
 
 
 def log_of(source: Source, history: str = "") -> str:
-    """Return the cluster ID of a shard, from the first of its nodes that is up to date. Raises NodeError.
+    """Return the Raft cluster ID of the shard that `source` reads, from a node that is up to date.
 
-    If `history` is not empty, only a node with that cluster ID is accepted.
+    The old nodes of a restored shard may still be running, with the old ID. To ignore them, pass the expected
+    ID as `history`. Raises NodeError if no node qualifies.
     """
 
     def ask() -> None:

@@ -147,9 +147,10 @@ def _hang_up(greeting: Future[_Greeted]) -> None:
 def _first_to_answer(
     nodes: Sequence[Access], context: ssl.SSLContext | None, head_start_s: float
 ) -> _Greeted:
-    """Connect to the first node, and try one more node after each `head_start_s` without an answer.
+    """Connect to `nodes[0]`, and also to the next node after each `head_start_s` without an answer.
 
-    Return the first connection that succeeds. If the first node fails before that, its error is raised.
+    Return the first connection that succeeds. If `nodes[0]` fails before any node has answered, its error is
+    raised. Errors of the other nodes are ignored.
     """
     waiting = deque(nodes)
     preferred = _greet(waiting.popleft(), context)
@@ -181,8 +182,8 @@ class Source:
         """Read from the nodes `seeds`, and from the other members that those nodes name.
 
         `tls` returns the TLS context, and is called for each connection, so that renewed certificates are
-        used. `shard` is the name of the shard to read. If it is empty, the source reads the first shard, and
-        finds it through seeds of any shard.
+        used. `shard` is the name of the shard to read. If it is empty, the source reads the shard with which
+        the cluster began, and `seeds` may then be nodes of any shard.
         """
         self._seeds = seeds
         self._tls = tls
@@ -235,10 +236,10 @@ class Source:
         self.nodes = deque([known.get(here, current), *(known[at] for at in order)])
 
     def _watch(self, client: Client, interval_s: float, head_start_s: float, limit_s: float) -> None:
-        """Make `client` wait up to `limit_s` for a reply, but give up early if another node is faster.
+        """Make `client` wait up to `limit_s` for a reply, but give up early if its node seems to be frozen.
 
-        After each `interval_s` of silence, the nodes are greeted, to check that the current one is still
-        running.
+        After each `interval_s` of silence, the client's node is greeted, and `head_start_s` later the other
+        nodes follow one by one. The wait ends if one of the other nodes answers its greeting first.
         """
 
         def keeps_waiting(silent_s: float) -> bool:
@@ -346,9 +347,12 @@ class Source:
         return ForeignNode(text, node, is_last=is_last)
 
     def _check_shard(self, reported: Sequence[Reply]) -> None:
-        """Raise NodeError if the node belongs to another shard than the one to read.
+        """Raise NodeError if the connected node is not in the shard that this source must read.
 
-        If the first shard is wanted, its nodes are looked up first, so that the next attempt finds them.
+        `reported` is what the node has said about itself: its shard's name and the ID of the slot map, or
+        nothing without shards. A source without a shard name must read the shard with which the cluster
+        began. Before it raises the error, that source asks the node for that shard's addresses, and uses them
+        for the next attempt.
         """
         self.is_shard |= bool(reported)
         if (reported or [b""])[0] == self._shard.encode():

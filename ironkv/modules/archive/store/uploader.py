@@ -1,9 +1,9 @@
 """The uploader, which copies newly committed Raft log entries from a cluster to its archive every second.
 
 The archive is a folder in an object store, with snapshots and with *segments* of log entries. The uploader
-keeps no state of its own. The names of the objects tell it where to continue, and the nodes keep all later
-entries for it (`modules.archive.node.marks`). If the nodes had to trim those entries, the archive gets a gap,
-and continues with a new snapshot.
+keeps no state of its own. The names of the objects tell it where to continue (a *point*: an entry's index,
+term and timestamp), and the nodes keep all later entries for it (`modules.archive.node.marks`). If the nodes
+had to trim those entries, the archive gets a gap, and continues with a new snapshot.
 
 A clone of the nodes' disks has the same cluster ID, but soon has a different log. So before the uploader
 appends to a folder, it verifies that the folder's last entry is in the nodes' log. If the nodes have trimmed
@@ -384,8 +384,10 @@ class Uploader:
     def _leave(self, end: Point) -> bool:
         """Stop appending to a folder whose last entry, `end`, is not in the nodes' log.
 
-        If this cluster has written there before and a clone has interfered, start a branch. Otherwise record
-        the refusal, and raise WrongCluster.
+        If the uploader has verified earlier that the folder held this cluster's log, a clone must have
+        appended to it since, and the uploader starts a branch. Without that earlier check, this cluster may
+        itself be the clone. The uploader then records in the folder that it was refused, and raises
+        WrongCluster.
         """
         proof = self.maintenance.proof
         if proof is not None and self._has(proof.point):  # this cluster was there first
