@@ -134,8 +134,8 @@ def layout_after(layout: Layout, items: Sequence[bytes], present: BloomFilter | 
     """Return the layout that a filter may need after adding `items`, including any new layers.
 
     `present` is the existing filter with this layout, or None if the filter is yet to be created. Items that
-    it already contains are not counted. Otherwise, repeating a known item on a full filter would require
-    memory for a new layer each time. Raises CommandError if the filter would exceed the size limits.
+    `present` already contains are not counted. If they were, adding a known item to a full filter would seem
+    to need memory for a new layer. Raises CommandError if the filter would exceed the size limits.
     """
     if not layout.scales or len(items) <= layout.layers[-1].room:
         return layout

@@ -175,11 +175,13 @@ def changefeed_create(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _check_slot(ownership: SlotOwnership, rule: FeedRule) -> None:
-    """Raise CommandError if the rule's hash slot is about to move to another shard.
+    """Raise CommandError if the hash slot of the rule's stream is part of a move to another shard.
 
-    A move copies only the keys that commands name. No command names the feed's stream when a record is
-    appended, so the move would lose records. The check must run when the entry is applied, because the entry
-    that starts the move may still be in flight when the leader accepts the CREATE.
+    While a slot is being copied, a changed key is sent again only if a write command has named that key. No
+    command names the feed's stream when a record is appended, so the move would lose records.
+
+    This check runs when the CREATE is applied. When the leader accepts the CREATE, the log entry that starts
+    the move may not have been applied yet.
     """
     if (move_id := ownership.move_of(rule.slot)) is not None:
         raise CommandError(f"TRYAGAIN slot {rule.slot} is part of move {move_id}: wait, or cancel it")

@@ -60,13 +60,13 @@ def _cost(records: int, size: int, fields: int) -> Cost:
 def needs_room(command: Command, size: int) -> bool:
     """Return whether a write must be rejected if its record, with `size` bytes, does not fit into memory.
 
-    This is true for most writes, even for those that add no data themselves. For example, each EXPIRE may
-    copy the key's value into the stream, and each HDEL of one field may copy the 64 kB that remain. Repeating
-    such commands could take a full node far beyond `maxmemory`.
+    This is true for most writes, even for those that add no data themselves. For example, an HDEL of one
+    field may copy the rest of a 64 kB hash into its record. Repeating such commands could take a full node
+    far beyond `maxmemory`.
 
-    But users must be able to free memory on a full node. So there are two exceptions: deleting commands such
-    as LPOP whose record is at most `SMALL_RECORD` bytes, and DEL and UNLINK, whose record only replaces the
-    deleted key.
+    But users must be able to free memory on a full node. So the result is False for a deleting command such
+    as LPOP if `size` is at most `SMALL_RECORD`. It is always False for DEL and UNLINK, because deleting the
+    key frees about as much memory as its record takes.
     """
     if command.adds_data or not command.deletes:
         return True
@@ -124,11 +124,12 @@ def _fields_max(command: Command) -> int:
 def costs_on_draft(draft: Keyspace, effects: Sequence[Any]) -> Iterator[Cost]:
     """Yield the cost of each record that some writes will cause, given the values they have left on `draft`.
 
-    `effects` lists the writes, and an integer in the list selects the database for the writes after it.
-    Deleted keys are skipped, and so are records that are allowed even if memory is full (`needs_room`).
+    `effects` lists the write commands, and an integer in the list selects the database for the commands after
+    it. Nothing is yielded for a deleted key, or for a record that is allowed even if memory is full
+    (`needs_room`).
 
     This is more exact than `bound_of_records`. For many small values, that bound can be a thousand times too
-    high, and the leader would evict that much data.
+    high, and the leader would evict far more keys than necessary to make space for the records.
     """
     feeds = FEEDS.of(draft)
     # By database and key: a write of that key, if possible one whose records always need free memory.

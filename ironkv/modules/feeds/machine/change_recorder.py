@@ -225,9 +225,10 @@ class ChangeRecorder(Recorder, Observer):
 def _append(feed: ChangeFeed, pending: _PendingRecords) -> None:
     """Add the pending records to the stream of a feed, and trim the stream to the feed's MAXLEN.
 
-    Some records may never reach the stream: there are more than MAXLEN, or the stream's key holds another
-    type. Such records still use up ids. The field `prev` of the next stored record then names an id that no
-    reader has seen, which tells the readers that they have missed something.
+    A record is dropped if one log entry has made more than MAXLEN records, or if the stream's key holds
+    another type. Each stored record has the id of its predecessor in the field `prev`, and dropped records
+    still use up ids. So after a drop, `prev` names an id that no reader has seen, which tells the readers
+    that they have missed something.
     """
     database = pending.database
     name = feed.rule.stream

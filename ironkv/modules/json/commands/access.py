@@ -62,8 +62,9 @@ def json_write(
 ) -> Callable[[F], F]:
     """Return a decorator that registers a JSON write command. `check` validates the arguments in advance.
 
-    No JSON write is marked with `+deletes`, the flag for commands that only free memory. Even removing a part
-    of a document stores a new document.
+    `keys` has the first key, last key and step, as in Redis's COMMAND. `flags` must not include `+deletes`,
+    which marks commands that only free memory: even JSON.DEL of one member allocates a new text for the whole
+    document.
     """
     flags = f"write @write @json +counts_changes {flags}"
     return command(name, arity, Route.WRITE, flags, keys=keys, check=check)
@@ -184,15 +185,15 @@ def change_matches(
     elements: Sequence[bytes] = (),
     suffix: bytes = b"",
 ) -> tuple[list[Reply], dict[int, Location]]:
-    """Apply `change` to each value that a path matches, and store the resulting document.
+    """Apply `change` to each value that a path matches, store the document, and publish `event`.
 
-    `kinds` has the first bytes of the JSON types to change, such as `b"["` for arrays. Matches of other types
-    are skipped. If the change adds array `elements` or a string `suffix`, pass those too, so that the size
-    and depth limits are checked first.
+    `kinds` selects the JSON types to change by the first character of their text, such as `b"["` for arrays.
+    If the change adds array `elements` or a string `suffix`, pass those too, so that the size and depth
+    limits are checked first.
 
-    Returns two things: a list with one reply for each match, which is None for a skipped match; and a dict
-    that maps the list index of each match that was not skipped to its location. Raises CommandError, and the
-    document then stays unchanged.
+    Returns the reply for each match, and the locations of the matches of the right type by their index in the
+    replies. If `$.*` matches a number `a` and an array `b`, JSON.ARRAPPEND might get `([None, 3], {1:
+    ("b",)})`. Raises CommandError, and the document then stays unchanged.
     """
     editor = DocumentEditor(db, key, existing_document(db, key))
     matches = path.find(editor)
@@ -222,9 +223,11 @@ def change_matches(
 
 
 def all_or_last(path: JsonPath, changed: tuple[list[Reply], dict[int, Location]], problem: str) -> Reply:
-    """Turn the result of `change_matches` into a reply: all replies, or for a legacy path the last one.
+    """Return the reply of a write that has changed the matches of `path`.
 
-    If a legacy path has no match of the right type, this raises CommandError with the text `problem`.
+    `changed` is the result of `change_matches`, and has one reply for each match. A path with `$` gets all
+    these replies. A legacy path gets only the reply for the last match that has the JSON type which the
+    command needs. If there is no such match, this raises CommandError with the text `problem`.
     """
     replies, suitable = changed
     if not path.is_legacy:

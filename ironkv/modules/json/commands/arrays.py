@@ -60,8 +60,9 @@ def _all_or_outermost(path: JsonPath, changed: tuple[list[Reply], dict[int, Loca
     """Build the reply of JSON.ARRINSERT, ARRPOP or ARRTRIM from the results for all matching arrays.
 
     A path with `$` gets all results. A legacy path, which has no `$`, gets only the result for the array that
-    Redis would change last. For these commands, Redis changes inner arrays before outer ones, and visits
-    siblings by ascending name or by descending index.
+    Redis would change last. For these commands, Redis changes an inner array before the array that contains
+    it. It visits the members of an object in ascending order of their names, and the elements of an array
+    from last to first.
     """
     replies, suitable = changed
 

@@ -112,8 +112,8 @@ def _shortest(number: float, tag: int) -> float | None:
     the CBOR tag of the float type. Infinity and NaN give None.
 
     The function tries more and more digits. To keep RESTORE fast, it starts at the number of digits that the
-    type always preserves, such as 6 for a 32-bit float. That misses no shorter result, because rounding to 6
-    digits gives 0.300000, which equals 0.3.
+    type always preserves, such as 6 for a 32-bit float. A shorter result is still found, because it only
+    gains trailing zeros: 0.300000 is the same number as 0.3.
     """
     if not math.isfinite(number):
         return None

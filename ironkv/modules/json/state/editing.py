@@ -77,8 +77,9 @@ def _visit(
 ) -> Node | None:
     """Return `node` after applying all changes at and below it. This is the recursive part of `edited`.
 
-    It is not a nested function, because a recursive closure forms a reference cycle, which would keep the
-    written value in memory until the next garbage collection.
+    `node` is the value of `member`, a name or index in its container, and `siblings[member]` has the changes
+    for it. This is not a function nested in `edited`, because a recursive closure forms a reference cycle,
+    which would keep the written value in memory until the next garbage collection.
     """
     branch = siblings[member]
     visit_below = partial(_visit, change, effort, outer_first, branch.below)

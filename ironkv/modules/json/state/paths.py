@@ -135,8 +135,9 @@ class JsonPath(Struct, frozen=True):
         """Return the matching values in a document that is already decoded to Python objects.
 
         This is faster than `find` if many paths are evaluated on one small document. `effort` is the budget
-        for CPU time and memory, and defaults to the budget of an empty document. Raises the same errors as
-        `find`.
+        for CPU time and memory. Budgets grow with the size of the document, and the default is the smallest
+        one. Raises TooMuchEffort if the budget is exceeded, and CommandError if a regular expression in a
+        filter is too large.
         """
         value = root
         for step in self.steps:

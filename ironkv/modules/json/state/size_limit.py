@@ -29,9 +29,9 @@ Clients write blanks and escapes. Without this margin, they could not even store
 def check_growth(present: Value | None, size: int, limits: WriteLimits, *, is_sent: bool = False) -> None:
     """Raise LimitExceeded if a client may not store `size` bytes of JSON in a key whose value is `present`.
 
-    `is_sent` means that `size` is the length of the text in the request, before normalization. If the key
-    already holds an oversized document, that text may be up to twice the document's size, to allow for
-    whitespace and escapes.
+    If `present` is a document that already exceeds the limit, `size` may be up to that document's size. With
+    `is_sent`, it may be twice that size: `size` is then the length of the text in the request, which can have
+    whitespace and escapes that the stored form does not have.
     """
     if size <= limits.json_document_bytes:
         return
