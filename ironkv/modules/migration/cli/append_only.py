@@ -141,6 +141,8 @@ class AppendOnlyReading:
 
         IronKV cannot read index definitions from RDB data, so the import leaves those indexes out and warns
         about them. A later FT.ALTER or FT.DROPINDEX on such an index would fail.
+
+        `command` has the command's arguments, and `row` is its definition in the command table.
         """
         if not self.indexes.number or row.name == "FT.CREATE":
             return False

@@ -145,10 +145,11 @@ class Skipped:
 
 @contextlib.contextmanager
 def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> Iterator[Contents]:
-    """Open the input file, and provide a reader for its format: RDB, append-only or IronKV backup.
+    """Context manager that opens the input, and yields a reader for its format: RDB, AOF or IronKV backup.
 
-    The checksum of a regular file is verified first. For a pipe, it is verified while reading. Raises
-    Corrupt, or FatalError for a damaged backup.
+    The checksum of an RDB file is verified first, or while reading if the input is a pipe. With
+    --skip-unknown, keys of unsupported types are added to `skipped`. Raises Corrupt, or FatalError for a
+    damaged backup.
     """
     on_unsupported = skipped.add if options.skip_unknown else None
     path: Path | None = options.file
@@ -229,8 +230,8 @@ def _with_saved_aliases(catalog: IndexCatalog, contents: Contents) -> IndexCatal
     """Return the indexes in `catalog` with the aliases that the RDB file has for them.
 
     `--indexes-from` reads the definitions with FT.INFO, which does not show aliases, so those must come from
-    the file. For an append-only file, `catalog` is returned unchanged, because later commands may have
-    changed the aliases in its RDB preamble.
+    the file. For an append-only file, `catalog` is returned unchanged. Its RDB preamble has aliases too, but
+    the commands after the preamble may have changed them.
     """
     if not isinstance(contents, file.RdbReader):
         return catalog
@@ -285,10 +286,11 @@ def _into_cluster(options: argparse.Namespace) -> int:
 
 
 def _confirm_later_entries(cluster: ClusterClient, index: int, options: argparse.Namespace) -> None:
-    """Ask for confirmation before importing an undo file that is older than the cluster's log.
+    """Ask for confirmation before importing an undo file, if the cluster's log has grown since the export.
 
-    An undo file comes from `ironkv export --without`, and has the data as of log entry `index`. Importing it
-    would overwrite any later writes. Raises Refused if the user declines.
+    An *undo file* reverts a mistaken command. `ironkv export --without` makes it by replaying the log up to
+    entry `index` without that command. Importing the file would overwrite any writes after `index`. Raises
+    Refused if the user declines.
     """
     last = max(node.number("ironkv_journal_last_index") for node in read_status(cluster.access))
     if last > index:

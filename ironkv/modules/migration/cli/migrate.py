@@ -3,6 +3,9 @@
 The Redis server is called the *source*. Normally the cluster replicates from it by itself
 (`ironkv.modules.migration.node`), and the tool only starts, finishes or aborts that (`migration_steps`). If
 the source does not allow replicas, the tool copies the keys itself (`scan_source`).
+
+When a migration finishes, the tool makes the source reject writes, and the cluster records that it has taken
+over. A cluster with that record refuses to start another migration.
 """
 
 from __future__ import annotations
@@ -262,8 +265,8 @@ def _release(target: ClusterClient, source: MigrationSource, *, force: bool) -> 
     """Implement `--release-source`: let the source's primaries and replicas accept writes again.
 
     This also deletes the cluster's record that it has taken over from the source. With `force`, the record is
-    deleted even if the source is unreachable. Otherwise a cluster that was used for a trial migration could
-    never migrate from another source.
+    deleted even if the source is unreachable. That is needed after a rehearsal with a test server that no
+    longer exists, because the record would block the real migration forever.
     """
     failures: list[OSError] = []
     try:

@@ -4,10 +4,11 @@ The lock is a connection with a special CLIENT SETNAME, so it is released automa
 exits. A process names its connection, and then looks for other such names in CLIENT LIST. If two processes
 start together, at least one sees the other.
 
-The Redis server (the *source*) is locked because a failed cutover lifts the CLIENT PAUSE there, on which a
-concurrent cutover would still rely. The IronKV nodes are locked because `--abort` deletes the cluster's keys,
-and must work even if the source is gone. A managed Redis service may not allow CLIENT LIST, so only the lock
-on the nodes is mandatory.
+Both the Redis server (the *source*) and the IronKV nodes are locked. A cutover stops the source's writes with
+CLIENT PAUSE, and lifts the pause if it fails. Without a lock on the source, that could lift the pause of
+another process's cutover. The nodes need their own lock because `--abort` deletes the cluster's keys, and
+must work even if the source is gone. A managed Redis service may not allow CLIENT LIST, so only the lock on
+the nodes is mandatory.
 """
 
 from __future__ import annotations

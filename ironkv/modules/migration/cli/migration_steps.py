@@ -103,9 +103,10 @@ def has_several_shards(cluster: ClusterClient) -> bool:
 
 @contextlib.contextmanager
 def _targets(cluster: ClusterClient) -> Iterator[list[TargetShard]]:
-    """Wait until no slots are moving between the shards, and provide the shards in the order of the map.
+    """Context manager that yields the IronKV shards, each with a client for its leader.
 
-    Raises Refused or OSError.
+    It first waits until no slots are moving between the shards. The shards are in the order of the cluster's
+    slot map. Raises Refused or OSError.
     """
     if not has_several_shards(cluster):
         yield [TargetShard(shard_status.ONLY_SHARD.name, shard_status.ONLY_SHARD.slots, cluster)]
@@ -331,12 +332,14 @@ def _follow(target: TargetShard, source: MigrationSource, product: str) -> None:
 
 
 def _check_same_source(status: Fields, new: Access) -> None:
-    """Raise Refused if the operator names a new source address that clearly belongs to other data.
+    """Raise Refused if `new`, the source's new address according to the operator, clearly has other data.
 
-    Following that server would replace all keys copied so far. The address is accepted if the server has the
-    replication id that the cluster follows. An unknown id alone proves nothing, because Redis remembers only
-    its last two ids, and there may have been several failovers. So the address is rejected only if the old
-    server is also still a primary, and is still replicating to the cluster.
+    Following that server would replace all keys copied so far. `status` has the fields of the cluster's `INFO
+    migration`. The address is accepted if its server has the replication id that the cluster follows.
+
+    A different id alone proves nothing, because Redis remembers only its last two ids, and there may have
+    been several failovers. So the address is rejected only if there has been no failover: the server at the
+    old address is still a primary, and is still replicating to the cluster.
     """
     replid = status["migration_replid"]
     with new.connect() as client:
@@ -437,9 +440,13 @@ def finish(
 ) -> None:
     """Perform the switch: make Redis reject writes, and make the cluster accept them.
 
-    `source_of` turns a shard's INFO migration into the address and login of its source. `force` is the option
-    --force. `accepts_access` allows the switch even if the cluster's users or passwords differ from the
-    source's. Raises Refused, OSError or ErrorReply.
+    - `source_of` takes the fields of a shard's `INFO migration`, and returns the address and login of that
+      shard's source.
+    - `force` switches even if the source cannot be fenced or a proxy relays to another source, and does not
+      wait for Sentinels or search indexes.
+    - `accepts_access` allows the switch even if the cluster's users or passwords differ from the source's.
+
+    Raises Refused, OSError or ErrorReply.
     """
     with _targets(cluster) as found, contextlib.ExitStack() as stack:
         is_sharded = len(found) > 1
@@ -519,10 +526,11 @@ def _has_switched(found: Sequence[TargetShard]) -> bool:
 
 
 def _was_switched(target: TargetShard, primary: Client) -> bool:
-    """Return whether a shard that is not following its primary was switched by an interrupted `--finish`.
+    """Return whether an earlier, interrupted `--finish` has already switched the shard `target`.
 
-    That requires the primary to be fenced. But the fence alone is no proof, because `--abort` may have
-    emptied the shard since. So the shard must also have keys, unless the primary has none either.
+    Call this for a shard that is not following its Redis `primary`. After a switch, the primary is fenced.
+    But the fence alone is no proof, because the shard may have stopped following through `--abort`, which
+    deletes its keys. So the shard must also have keys, unless the primary has none either.
     """
     return is_fenced(primary) and bool(target.leader.call("DBSIZE") or not primary.call("DBSIZE"))
 
@@ -659,11 +667,12 @@ def _wait_until_equal(followers: Sequence[_FollowingShard]) -> None:
 def without_switch(
     cluster: ClusterClient, owner: str, sources: Sequence[Client], *, force: bool
 ) -> Iterator[None]:
-    """Context manager for `--release-source`: ensure that the cluster has not taken over, and cannot.
+    """Context manager for `--release-source`, inside which the Redis `sources` may safely accept writes.
 
-    Inside the block, it is safe to let the Redis servers in `sources` accept writes again. Raises Refused if
-    the switch has already happened, if the cluster does not answer, or if another cluster may have fenced the
-    servers. With `force`, none of these stops the block, and a completed switch is revoked.
+    It ensures that the switch has not happened, and locks the cluster's nodes in the name of `owner`, so that
+    no other process can perform it. Raises Refused if the switch has already happened, if the cluster does
+    not answer, or if another cluster may have fenced the sources. With `force`, the block runs in those three
+    cases too, and the cluster's record of a completed switch is deleted.
     """
     with contextlib.ExitStack() as stack:
         try:
@@ -743,8 +752,10 @@ def _lock_reachable(
 ) -> list[tuple[MigrationSource, bool]]:
     """Lock the reachable sources against other `ironkv migrate` processes, for `--abort`.
 
-    Returns each of them, with whether it is fenced. Other sources are skipped, because an abort must also
-    work if Redis is gone or its password is unknown. Raises MigrationLocked.
+    `statuses` has each shard's `INFO migration`, and `source_of` finds the shard's source in it. The locks
+    are held in the name of `owner` until `stack` is closed. Returns a pair (source, whether it is fenced) for
+    each locked source. Unreachable sources are left out, because an abort must also work if Redis is gone or
+    its password is unknown. Raises MigrationLocked.
     """
     sources = []
     for status in statuses:

@@ -217,10 +217,10 @@ class ScanCopy:
                 return
 
     def catch_up(self, *, to_the_end: bool = False) -> None:
-        """Copy the changed keys again until at most `NEAR_KEYS` are left, or with `to_the_end` until none is.
+        """Copy the keys that have changed at the source, until at most `NEAR_KEYS` are left to copy.
 
-        Raises OSError if keys change faster than they can be copied, or if any JSON document so far has
-        exceeded the cluster's size limit.
+        With `to_the_end`, continue until none is left. Raises OSError if keys change faster than they can be
+        copied, or if any JSON document so far has exceeded the cluster's size limit.
         """
         give_up = time.monotonic() + CATCH_UP_S
         self._changes.receive()

@@ -84,11 +84,11 @@ class SentinelSet(NamedTuple):
         return newest(self._views(1))
 
     def doubt(self, followed: str) -> str:
-        """Return why `followed` may not be the primary or may be about to fail over; empty if it is stable.
+        """Return a reason to doubt that `followed` is the primary and will remain so, or "" if there is none.
 
-        `followed` is the address from which the cluster replicates. A failover needs the votes of a majority
-        of the Sentinels, so none is under way if a majority reports that this primary is up. Raises Refused
-        if fewer than a majority answer.
+        `followed` is the address of the Redis server from which the IronKV cluster replicates. A failover
+        needs the votes of a majority of the Sentinels, so no failover is under way if a majority reports that
+        this server is the primary and is up. Raises Refused if fewer than a majority answer.
         """
         majority = majority_of(len(self.members))
         views = self._views(majority)
@@ -139,7 +139,8 @@ class SentinelSet(NamedTuple):
         """Return this set, extended by all other Sentinels that its members know for the same master.
 
         The migration can then continue if the Sentinels on the command line go away. Sentinels that are down
-        are included too. Otherwise a single partitioned Sentinel would count as a majority.
+        are included too. If they were left out, a Sentinel that is cut off from all others would be the only
+        one in the set, and would count as a majority.
         """
         named = {(member.host, member.port) for member in self.members}
         ids = {reply.decode() for reply in self._replies("MYID") if isinstance(reply, bytes)}

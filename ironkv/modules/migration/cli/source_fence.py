@@ -167,12 +167,13 @@ class SourceFence:
 
 @contextlib.contextmanager
 def raised(fences: Sequence[SourceFence], catch_up: Callable[[], None] = lambda: None) -> Iterator[None]:
-    """Context manager that pauses writes at the sources for the block, and fences the sources at its end.
+    """Context manager that pauses writes at the sources during the block, and fences the sources after it.
 
-    After fencing, it calls `catch_up`, which must copy everything that the cluster is still missing. That is
-    needed because any client may have lifted the pause during the block. It raises OSError if a source may
-    have accepted a write even after that, or if the pause has expired. On any exception, the pause and the
-    fences are undone. After success, call `switch_log.commit`.
+    Any client may have lifted the pause during the block, and written more. So after fencing, this calls
+    `catch_up`, which must copy everything that the cluster is still missing. Raises OSError if a source may
+    have accepted a write that `catch_up` has not copied, or if the pause has expired. On any exception, the
+    pause and the fences are undone. After success, call `switch_log.commit` to make the cluster accept
+    writes.
     """
     began = time.monotonic()
     try:

@@ -6,6 +6,9 @@ before the tool relies on the outcome, it logs a CANCEL. After that entry, no ea
 the reply says whether one already has.
 
 Before the switch, the Redis server (the *source*) is *fenced*, which makes it reject writes (`source_fence`).
+
+Each shard has its own log, so the functions take `attempts`, with one `Attempt` for each shard. It has the
+attempt's number, and says whether the shard was still migrating or had switched when the attempt began.
 """
 
 from __future__ import annotations
@@ -48,10 +51,11 @@ def prepare(leader: ClusterClient) -> Attempt:
 def check_no_switch(attempts: Sequence[Attempt]) -> None:
     """Raise Refused if the cluster has already completed a migration, so that a new one must not start.
 
-    A new migration would overwrite the cluster's own writes. This applies even if the cluster is empty: its
-    clients may have drained a job queue, and copying from Redis again would bring the jobs back. It also
-    applies to any source, because one server can have several addresses. The check passes if some shards are
-    still migrating after an interrupted switch.
+    A new migration would overwrite the cluster's own writes. It is refused even if the cluster is empty: the
+    cluster's clients may have drained a job queue, and copying from Redis again would bring the jobs back. It
+    is also refused if the source has another address than before, because that may still be the same server.
+
+    Nothing is raised after an interrupted switch that has left some shards still migrating.
     """
     standings = {attempt.standing for attempt in attempts}
     if Standing.SWITCHED in standings and Standing.MIGRATING not in standings:
@@ -71,13 +75,16 @@ def _next_attempt(leader: ClusterClient, step: str) -> Attempt:
 def commit(
     attempts: Sequence[Attempt], fences: Sequence[SourceFence], replicas: Sequence[Access], scanned: str = ""
 ) -> None:
-    """Make all shards accept writes, after the source has been fenced.
+    """Make all shards accept writes, after the source and its `replicas` have been fenced.
 
-    `scanned` is the source's address for `--mode scan`. If a COMMIT fails or is interrupted, the cluster is
-    asked what has happened. The fences are removed only if no shard has switched, and Refused or
-    KeyboardInterrupt is then raised. If the outcome is unknown or differs between shards, the source stays
-    fenced, and Refused is raised. Refused is also raised if the source may have accepted a write during the
-    switch.
+    `scanned` is the source's address if the keys were copied with `--mode scan`, and empty otherwise. If a
+    COMMIT fails or is interrupted, the shards are asked whether they have switched:
+
+    - If all have, the call continues as after a success.
+    - If none has, the fences are removed, and Refused or the KeyboardInterrupt is raised.
+    - If only some have, or if the outcome is unknown, the source stays fenced, and Refused is raised.
+
+    Refused is also raised if the source may have accepted a write during the switch.
     """
     address = [scanned] if scanned else []
     try:
@@ -132,8 +139,9 @@ def _reject_delayed(fences: Sequence[SourceFence]) -> None:
 def revoke(attempts: Sequence[Attempt], *, force: bool) -> None:
     """Delete the cluster's record of the switch, before the source is allowed to accept writes again.
 
-    Without the record, proxies with `--relay-to` stop sending requests to the cluster, so the two sides do
-    not both receive writes. Raises Refused if the cluster already accepts writes, unless `force` is set.
+    A proxy with `--relay-to` sends its clients' requests to the cluster only while that record exists. So
+    deleting the record keeps the cluster and the source from both receiving writes. Raises Refused if the
+    cluster already accepts writes, unless `force` is set.
     """
     standings = {attempt.standing for attempt in attempts}
     if not force and standings & {Standing.SWITCHED, Standing.IN_USE}:

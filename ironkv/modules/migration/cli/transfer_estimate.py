@@ -57,9 +57,9 @@ class BufferLimit(NamedTuple):
 def describe(source: Access, measured_s: float | None = None) -> Iterator[str]:
     """Yield lines for the operator on how long copying a primary will take, and on its buffer limit.
 
-    Nothing is yielded if the copy takes less than `BRIEF_S`. `measured_s` is the total duration at the
-    measured throughput (`measured_seconds`). If it is given, lines are yielded only if the first estimate was
-    far too low. Raises OSError or ErrorReply.
+    Nothing is yielded if the copy takes less than `BRIEF_S`. For the first estimate, omit `measured_s`. Once
+    the sync is running, pass the total duration that its real throughput predicts. Lines are then yielded
+    only if the first estimate was far too low. Raises OSError or ErrorReply.
     """
     with source.connect() as client:
         before = info(client.call("INFO"))

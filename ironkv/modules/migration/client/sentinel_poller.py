@@ -82,10 +82,11 @@ class SentinelPoller:
     def primary(self, known_epoch: int) -> SentinelView | None:
         """Return the view that names the primary to follow, or None to stay with the known primary.
 
-        A view is accepted if its epoch is higher than `known_epoch`. Any other view may come from a Sentinel
-        that has missed a failover, and following it would replace the data with that of the old primary. But
-        epochs restart at 0 when an operator rebuilds the Sentinels, so a view is also accepted if all
-        Sentinels agree on its address.
+        The view with the highest epoch is accepted if that epoch is above `known_epoch`, the epoch of the
+        known primary. A view with a lower or equal epoch may come from a Sentinel that has missed a failover,
+        and following it would replace the cluster's data with that of a former primary. But epochs restart at
+        0 when an operator rebuilds the Sentinels, so the view is accepted whatever its epoch if all Sentinels
+        agree on its address.
         """
         views = self.views()
         if not views:

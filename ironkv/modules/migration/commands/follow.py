@@ -316,9 +316,12 @@ def _check_empty(keyspace: Keyspace) -> None:
 
 
 def _take_step(keyspace: Keyspace, wanted: Following, now_ms: int) -> Reply:
-    """Apply IRONKV FOLLOW NO ONE with CANCEL, PREPARE, COMMIT or RELEASE.
+    """Apply one step of the switch: IRONKV FOLLOW NO ONE with CANCEL, PREPARE, COMMIT or RELEASE.
 
-    CANCEL and PREPARE return a new attempt number, and COMMIT and RELEASE succeed only with the latest
+    PREPARE begins an attempt to switch, and COMMIT performs the switch. CANCEL abandons all earlier attempts,
+    and RELEASE deletes the cluster's record that it has switched.
+
+    PREPARE and CANCEL return a new attempt number, and COMMIT and RELEASE succeed only with the latest
     number. This protects against a delayed COMMIT, for example one in the log of a leader that has lost its
     majority. Without the number, that COMMIT could take effect after the operator has given up and made the
     source writable again, and then both sides would accept writes.
@@ -404,8 +407,9 @@ def has_own_libraries(keyspace: Keyspace) -> bool:
 def read_only(migration: Migration, find_handler: FindHandler, items: Sequence[Any]) -> FindHandler:
     """Return a replacement for `find_handler` that answers the writes of clients with READONLY.
 
-    It is used to apply log entries during a migration. Rejecting writes when they arrive would not be enough,
-    because a write may already be on its way through the log when the migration begins.
+    `find_handler` looks up the function that applies a logged command, and the replacement is used for all
+    log entries during a migration. Rejecting writes when they arrive would not be enough, because a write may
+    already be on its way through the log when the migration begins.
     """
 
     def find(name: bytes) -> Handler | None:

@@ -93,7 +93,8 @@ def normalized(command: Command, args: Args) -> Args:
     """Validate a replicated command, and return it in the form in which IronKV logs it.
 
     Arguments that only Redis's replication produces are rewritten to equivalent ones. Raises CommandError if
-    the command is still invalid. Call this only if `is_write` or `loads_library` is true for the command.
+    the command is still invalid. Call this only for a command that changes data (`is_write`) or loads
+    function libraries (`loads_library`).
     """
     args[0] = command.wire_name
     try:
@@ -159,8 +160,8 @@ def _msetex(args: Args) -> Args:
 def _each_once(options: Args) -> Args:
     """Return a command's options without duplicates, and with at most one expiry option.
 
-    If there are several, such as `EX 10 PXAT 1700000000000`, the last one is kept. That is the one which the
-    source has converted to an absolute time.
+    Of several expiry options, as in `EX 10 PXAT 1700000000000`, only the last is kept, because the source
+    converts only the last to an absolute time.
     """
     flags: dict[bytes, None] = {}
     expiry: Args = []
@@ -249,10 +250,11 @@ def _hsetex(args: Args) -> Args:
 
 
 def _hpexpireat(args: Args) -> Args:
-    """Repair an HPEXPIREAT from Valkey, which allows later expiry times and combined conditions.
+    """Repair an HPEXPIREAT from Valkey, which allows larger expiry times and two conditions at once.
 
     The time is clamped to IronKV's maximum. `XX GT` becomes GT, which means the same, because GT never
-    applies to a field without a TTL. `XX LT` has no equivalent, so both words are kept for `_expire_fields`.
+    applies to a field without a TTL. `XX LT` has no equivalent single condition, so it is kept, and
+    `_expire_fields` implements it when the command is applied.
     """
     options, fields = _split_at_fields(args)
     head = [*args[:2], _in_range(args[2])]

@@ -220,10 +220,11 @@ class RedisImporter(Feature, ReplyReceiver):
         return link
 
     def _is_in_contact(self, state: Migration, now: float) -> bool:
-        """Return whether the link is delivering current data, or is making progress with a transfer.
+        """Return whether the cluster counts as being in contact with the source.
 
-        There is one exception. If the cluster still holds a complete but old copy while the source prepares a
-        new transfer, the result is False, because clients would be reading keys that grow ever more stale.
+        It does while the link receives the stream of writes, or makes progress with a transfer. But if the
+        source is only preparing a new transfer, and the cluster still serves the keys of an earlier one, the
+        result is False, because those keys grow ever more stale.
         """
         link = self._link_of(state)
         if link is None or not link.is_alive(now):
@@ -255,12 +256,13 @@ class RedisImporter(Feature, ReplyReceiver):
     # -- Sentinels
 
     def _follow_sentinels(self, state: Migration, now: float) -> bool:
-        """Ask the source's Sentinels for the current primary, and log it if that has changed.
+        """Ask the source's Sentinels for the current primary, and log its address if that has changed.
 
-        Returns whether the leader may connect to the address in `state`: True without Sentinels, and False
-        while their first answers or a logged change are pending. A new leader must not connect before that.
-        The stored address may be a former primary that has restarted, and a full sync from it would replace
-        the keys with older ones. Raises _CannotConnect.
+        Returns whether the leader may connect to the source's address in `state`, which it always may without
+        Sentinels. With Sentinels, the result is False until they have been asked once, and while a change of
+        the address is waiting to be applied. A new leader must ask first, because the stored address may be
+        that of a former primary that has restarted. A full sync from that server would replace the keys with
+        older ones. Raises _CannotConnect.
         """
         sentinels = state.sentinels
         wanted = sentinels, state.address, state.tls
@@ -491,15 +493,18 @@ class RedisImporter(Feature, ReplyReceiver):
         return True
 
     def _memory_of(self, link: SourceLink, received: Received) -> int | None:
-        """Check that a part fits in the machine's free memory, and return how many bytes it may add.
+        """Return how many bytes of memory the part `received` may add, or None if it must not be logged now.
 
-        A part that exhausted the memory after it was logged would crash every replica. A single write cannot
-        be rejected either, because Redis has already acknowledged it. So if the part does not fit, or has a
-        JSON document above the size limit, this stops the whole migration and returns None.
+        The part must fit in the machine's free memory, or applying it would crash every replica. A cheap
+        upper bound is tried first. If that bound does not fit, or if the cost depends on existing data, the
+        part is measured by running it on a private copy of the keyspace.
 
-        A cheap upper bound is tried first. If that bound is too high, or if the cost depends on existing
-        data, the part is run on a private copy of the keyspace to measure it. That requires all earlier parts
-        to be applied and no script to be running. Until then the result is also None, and the part must wait.
+        The result is None in two cases:
+
+        - The part must wait. It can only be measured once all earlier parts are applied and no script is
+          running.
+        - The part does not fit, or has a JSON document above the size limit. This stops the whole migration,
+          because a write that Redis has already acknowledged cannot be rejected.
         """
         admission = self.server.admission
         state = MIGRATION.of(self.keyspace)

@@ -1,5 +1,7 @@
 """Rejects reads during a migration from Redis, while the keys are incomplete or may be out of date.
 
+`MigrationReadGate` is a *gate*: a check that every request must pass before it runs.
+
 - During a full sync, reads get LOADING, because a key that has not arrived yet would look deleted.
 - If the Redis server is unreachable or the migration has stopped, reads get MASTERDOWN, unless the client has
   accepted stale reads with READONLY.
@@ -36,11 +38,12 @@ class MigrationReadGate(Gate, Observer):
     """Gate in front of all clients, for as long as there is a migration."""
 
     def __init__(self, server: Server, transfer_begins: Callable[[], bool]) -> None:
-        """Create the gate, which is active whenever the state has a migration.
+        """Create the gate, which is active whenever the cluster is migrating.
 
-        `transfer_begins` returns whether this node is about to start a full sync, which deletes all keys.
-        Reads are rejected from that moment on, before the deletion is applied. A script, or a read that is
-        pipelined after a write, runs some time after this check, and could otherwise find the keys gone.
+        `transfer_begins` returns whether this node is about to start a full sync, which first deletes all
+        keys. Reads are rejected from that moment on, even before the deletion is applied. That is because a
+        script, or a read that is pipelined after a write, runs some time after it has passed the gate, and
+        might by then find the keys gone.
         """
         self._clients = server.clients
         self._reads = server.reads
@@ -61,10 +64,11 @@ class MigrationReadGate(Gate, Observer):
         return command
 
     def _refuse(self, client: Client, command: Command, args: Args) -> bool:
-        """Reject a read, but only after confirming that this node's state is current.
+        """Reject a read, but only after confirming that this node has applied all committed entries.
 
-        A lagging follower may not know yet that the migration has finished. It must not reject a client that
-        connects after that. Returns False if the request must wait, and is then checked again.
+        A lagging follower may not know yet that the migration has finished, and would reject a read that the
+        client has sent after the migration. Returns True once the read is rejected. Returns False if the read
+        must wait, and it then passes the gate again.
         """
         if client.pending:
             return False

@@ -109,10 +109,12 @@ class RelayLeases(Feature):
         """IRONKV RELAY names: tell a proxy whether it may relay requests to its Redis server.
 
         `names` are the addresses by which the proxy knows that server, separated by spaces. The reply is
-        `[RelayState, lease in milliseconds or 0, reason if refused]`.
+        `[state, lease in milliseconds or 0, reason if refused]`, where the state is a `RelayState` such as
+        `following` or `switched`.
 
-        Proxies have no credentials, so anybody may send this command. That is why the reply reveals no
-        address, and why a lease cannot delay the switch for long.
+        Proxies have no credentials, so anybody may send this command. The reply therefore reveals no address.
+        And a stranger cannot hold up the switch, because leases are short and are not renewed while a switch
+        is waiting.
         """
         driver = self.group.driver
         if not self.group.leading or driver.applied_term != driver.core.term:

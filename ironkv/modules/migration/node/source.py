@@ -598,7 +598,7 @@ def _index_commands(indexes: SourceIndexes, saved: SavedIndexes) -> list[Args]:
     `indexes` is what the source has reported through FT.INFO, and `saved` is what its RDB file contains. The
     aliases are only available from the file. If the file has a different number of indexes, one was created
     or dropped around the start of the transfer, and IndexesChanged is raised. Raises IndexesRefused if the
-    file has indexes that the source would not list.
+    file has indexes, but the source has rejected the commands that list them.
     """
     if saved.number and (indexes.denial or not indexes.has_module):
         why = indexes.denial or "it does not know FT._LIST"
@@ -630,11 +630,11 @@ def up_to(some: Callable[[int], bytes], size: int) -> Iterator[bytes]:
 
 
 def until_mark(some: Callable[[], bytes], mark: bytes) -> Iterator[bytes]:
-    """Yield the bytes of a diskless transfer from `some`, up to the `mark` that ends it.
+    """Yield the bytes of a transfer in the `$EOF:mark` format, without the `mark` that ends it.
 
-    The mark may be split between two reads, so the last bytes are always held back. Only the end of the
-    received data needs to be checked for the mark, because the source sends nothing after it until the
-    replica acknowledges the transfer.
+    `some` returns the next bytes from the socket. The mark may be split between two reads, so the last 40
+    bytes are always held back. Only the end of the received data needs to be checked for the mark, because
+    the source sends nothing after the mark until the replica acknowledges the transfer.
     """
     held = b""
     while held[-len(mark) :] != mark:

@@ -126,11 +126,11 @@ class Relay(Frontend, LinkOwner):
     # -- the leader
 
     def _accepts_leader(self, leader: KnownLeader) -> bool:
-        """Return whether the proxy may send its clients' requests to this leader.
+        """Return whether the proxy may send its clients' requests to `leader`.
 
-        Each new leader of the cluster (with shards: of the first shard) must first confirm that the switch
-        has happened. Otherwise, if the cluster was wiped during an outage, the waiting requests would run on
-        an empty cluster.
+        Each new leader must first confirm that the switch has happened. Without this check, if the cluster
+        was wiped during an outage, the waiting requests would run on an empty cluster. In a sharded cluster,
+        only the leader of the shard that answers IRONKV RELAY must confirm it.
         """
         return leader is self._switched_leader or leader is not self._proxy.shards.first.tracker.leader
 

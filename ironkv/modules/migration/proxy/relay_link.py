@@ -120,11 +120,13 @@ class RelayLink(LinkOwner):
         self.connection.write(encode(group))
 
     def _closes_in_place_of(self, args: Args) -> bool:
-        """Return whether to close the client's connection instead of sending a command that would block.
+        """Return whether to close the client's connection instead of sending a blocking command to Redis.
 
-        That applies if the client has disconnected, because BLPOP could otherwise take an element that nobody
-        receives (`refusals`). It also applies if the proxy is about to close the connection anyway,
-        and the client can safely repeat the command at another proxy (`request_rules.planned_close`).
+        There are two cases:
+
+        - The client has disconnected. A BLPOP could then take an element that nobody receives.
+        - The proxy is about to close the connection anyway, and the client can safely repeat the command at
+          another proxy (`request_rules.planned_close`).
         """
         command = find(args)
         if self._state.transaction is not None or not (command.blocks and may_wait(command, args)):
@@ -134,13 +136,14 @@ class RelayLink(LinkOwner):
         return self._socket.has_input_ended()
 
     def _prepare_alone(self, args: Args) -> Args:
-        """Return what to send to Redis for a request that needs special handling, such as BLPOP.
+        """Return what to send to Redis in place of a request that needs special handling.
 
-        The proxy must be able to count the replies. So CLIENT REPLY OFF is sent as ON, and the proxy drops
-        the replies itself. A blocking command gets a short timeout. A request that the proxy does not
-        support, such as SUBSCRIBE inside MULTI, is replaced by an invalid command, and the proxy supplies the
-        error text. `GroupSender` rejects the same requests on the way to IronKV, so clients get no new errors
-        after the migration.
+        - CLIENT REPLY OFF is sent as ON, because the proxy must count the replies. The proxy then drops the
+          replies itself.
+        - A blocking command such as BLPOP gets a short timeout, so that the client can soon move to IronKV.
+        - A request that the proxy does not support, such as SUBSCRIBE inside MULTI, is replaced by an invalid
+          command, and the proxy supplies the error text. The proxy rejects the same requests after the
+          migration, so clients get no new errors then.
         """
         command = find(args)
         if command.direct_only:

@@ -80,11 +80,13 @@ class Route:
     def may_pass(self, questions: int, now: float) -> bool:
         """Return whether a request that the proxy has already read may be sent to Redis.
 
-        It may if the client provably sent it before the switch. The request is then concurrent with all
-        writes to the cluster, so it does not matter how late it reaches Redis. Either of two facts proves
-        this: a question that was asked after the request was read got a lease, or the lease is still valid on
-        a clock that can be trusted.
+        It may if the client has provably sent it before the switch. The request is then concurrent with every
+        write to the cluster, so Redis's answer is valid however late the request arrives there. Either of two
+        facts is proof:
 
-        `questions` is the value of `self.questions` when the request was read, and `now` is any later time.
+        - The leader has granted a lease for a question that was asked after the request was read. Questions
+          are numbered, and `questions` is how many had been asked when the request was read.
+        - The lease is still valid at `now`, which is any time after the request was read. This is no proof on
+          a machine whose clock a hypervisor can pause.
         """
         return questions < self._granted or (self._trusts_clock and now < self.expires_at)

@@ -59,9 +59,9 @@ class SlicedWait:
         return with_less_time(self._command, self._args, 0, limit_ms=max(2, round(left_ms)))
 
     def take(self, wire: bytes, now: float) -> bool:
-        """Handle Redis's reply to `next_request`. Return True if the proxy must send another request.
+        """Handle `wire`, Redis's encoded reply to the latest slice. Return whether to send another slice.
 
-        False means that the reply is final, and goes to the client.
+        If the result is False, the reply is final, and goes to the client.
         """
         if not self._is_sliced:
             return False
