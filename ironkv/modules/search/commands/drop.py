@@ -75,9 +75,10 @@ def _dropped_index(db: Database, name: bytes) -> IndexDefinition:
 def ft_dropindex(db: Database, args: Args, now_ms: int) -> Reply:
     """Drop an index and its aliases, and with DD its documents: FT.DROPINDEX index [DD].
 
-    This handler applies the logged command. A current leader replaces DD by explicit deletions, so DD only
-    appears in entries that version 0.4.0 has logged. To give the same result as that version, DD here deletes
-    every key that has the index's prefix and type, even if the key could not be indexed.
+    This handler applies the logged command. The leader replaces DD by explicit deletions before it logs the
+    command, so DD only appears in old entries, which IronKV 0.4.0 has logged. To give the same result as that
+    version, DD here deletes every key that has the index's prefix and type, even if the key could not be
+    indexed.
     """
     dropped = _dropped_index(db, args[1])
     remove_index(db, dropped)

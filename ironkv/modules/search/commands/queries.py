@@ -43,16 +43,14 @@ def ft_search(db: Database, args: Args, now_ms: int) -> Reply:
 def ft_aggregate(db: Database, args: Args, now_ms: int) -> Reply:
     """Run a query, and transform its matches with a pipeline of steps such as GROUPBY and SORTBY.
 
-    FT.AGGREGATE index query [VERBATIM] [LOAD numfields field [field ...]] [ADDSCORES] [SCORER scorer]
-    [APPLY expression AS name] [FILTER expression]
-    [GROUPBY numproperties property [property ...]
-    [REDUCE reducer numarguments argument [argument ...] [AS name]]]
-    [SORTBY numarguments argument [argument ...] [MAX count]] [LIMIT offset count]
-    [WITHCURSOR [COUNT count] [MAXIDLE milliseconds]] [TIMEOUT timeout]
-    [PARAMS count name value [name value ...]] [DIALECT dialect]
+    FT.AGGREGATE index query [VERBATIM] [LOAD numfields field [field ...]] [ADDSCORES] [SCORER scorer] [APPLY
+    expression AS name] [FILTER expression] [GROUPBY numproperties property [property ...] [REDUCE reducer
+    numarguments argument [argument ...] [AS name]]] [SORTBY numarguments argument [argument ...] [MAX count]]
+    [LIMIT offset count] [WITHCURSOR [COUNT count] [MAXIDLE milliseconds]] [TIMEOUT timeout] [PARAMS count
+    name value [name value ...]] [DIALECT dialect]
 
-    With WITHCURSOR, the handler returns all rows as a `PagedResult`. The caller passes that to
-    `Reads.open_cursor`, which opens a cursor and replies with the first page.
+    With WITHCURSOR, the handler returns all rows as a `PagedResult`, which is not sent as it is. The server
+    stores it in a new cursor, and replies with the first page (`Reads.open_cursor`).
     """
     view = view_of(db, args[1])
 

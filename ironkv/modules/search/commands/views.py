@@ -5,16 +5,17 @@ in three ways, and `view_of` corrects each of them:
 
 - *Dirty keys* were written, but are not indexed yet. They are indexed now, one at a time.
 - Expired keys stay in the index until they are purged. So the index stores each document's expiry time, and
-  the view reads the document again once that time has passed. If no log entry has reached that time yet, the
-  read raises ExpiryNotLogged, as a GET of the key would.
+  the view reads the document again once that time has passed. If no log entry has a timestamp that late yet,
+  the read raises ExpiryNotLogged, as a GET of the key would: a key may only be reported as expired once the
+  log shows that its time has passed.
 - A query may run on a *draft*, the leader's private view of the keyspace with uncommitted writes. Those
   writes must not enter the index, because they may never be committed. The view hides the old versions of the
   keys, and puts the new versions in a temporary index for this one query.
 
 A query normally waits until its index is built (`modules.search.node.indexing`). It cannot wait if its own
-transaction has created the index, or if the index was replaced after the query had joined a batch. In that
-case all documents go into the temporary index if they are few, and otherwise the query fails. A query never
-returns a partial result.
+transaction has created the index, or if the index was replaced after the query was queued to run together
+with writes. In those two cases, all documents go into the temporary index if they are few, and otherwise the
+query fails. A query never returns a partial result.
 
 A long transaction may run in the script thread. In that time the event loop neither applies entries nor
 indexes keys, so only one thread uses an index at a time.
@@ -111,8 +112,9 @@ def local_index(keyspace: Keyspace, definition: IndexDefinition) -> LocalIndex |
 def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> IndexView:
     """Return an up-to-date view of the index with this name or alias, for one query on `db`.
 
-    If the index is not built, the view indexes up to `apart_max` documents by itself (default: `APART_MAX`),
-    and raises NotBuilt if there are more. Also raises IndexBroken, CommandError for an unknown index, and
+    If the node has not built the index yet, all its documents go into the query's temporary index.
+    `apart_max` is the most documents for which this is done (default: `APART_MAX`), and NotBuilt is raised if
+    there are more. Also raises IndexBroken after an indexing error, CommandError for an unknown index, and
     ExpiryNotLogged.
     """
     definition = definition_of(db, name)

@@ -6,9 +6,9 @@ new indexes, in *slices* of a few milliseconds on the event loop.
 A query is an ordinary read, but first waits for two things:
 
 - The replies to the client's earlier writes. Other reads do not wait, but run together with those writes when
-  their log entry is applied. A query that ran there could not wait for an index that the same entry creates.
-  And if it came through a proxy or follower, it would run on uncommitted data, and each query would have to
-  index the uncommitted documents again.
+  their log entry is applied. A query that ran during the entry could not wait for an index that the same
+  entry creates. And a query from a proxy or follower would run on the uncommitted writes, so each such query
+  would have to index the uncommitted documents again.
 - Its index, which is *ready* once it is built and has so few dirty keys that the query can index them itself.
   An index that is broken by an indexing error also counts as ready: waiting would not repair it, so the query
   fails immediately.
@@ -169,9 +169,10 @@ class Indexing(Feature, Observer):
     # -- slices
 
     def _after_turn(self) -> None:
-        """Delay or release writers, resume waiting queries, and schedule the next slice if work remains.
+        """Start or stop delaying writes, resume queries whose index is ready, and schedule the next slice.
 
-        This is called after entries were applied, after each slice, and at each tick of the Raft timer.
+        Writes to indexed keys are delayed while there are too many dirty keys. This method is called after
+        log entries were applied, after each slice, and at each tick of the Raft timer.
         """
         self._slow_writers()
         if self._waiting:

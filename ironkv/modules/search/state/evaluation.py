@@ -144,10 +144,12 @@ class Evaluator:
     def positions(
         self, clauses: Iterable[Clause], among: BitMap
     ) -> Iterator[tuple[int, Iterator[list[int]]]]:
-        """Yield, for each document in `among`, its number and the word positions that match each clause.
+        """Yield (document number, position lists) for each document in `among`, to check phrases and SLOP.
 
-        Each clause gives one ascending list of positions, for checking phrases and SLOP. A clause gives no
-        list if none of its words is in the document, as for a numeric range or an absent optional `~word`.
+        There is one ascending list for each clause, with the positions of the clause's words in the document.
+        For the clauses `red` and `car` and the text `red car red`, the lists are `[0, 2]` and `[1]`. A clause
+        has no list if none of its words is in the document, as for a numeric range or an absent optional
+        `~word`.
         """
         if among:
             finders = [_WordFinder(self.contents, words) for words in map(_words_in, clauses) if words]

@@ -50,9 +50,9 @@ def format_number(number: float) -> bytes:
 
 
 def just_above(number: float) -> float:
-    """Return the next larger float, which turns the exclusive bound `(5` into an inclusive one.
+    """Return the next larger float, which turns an exclusive lower bound such as `(5` into an inclusive one.
 
-    For infinity the result is NaN, so that the range matches nothing.
+    No number is above infinity, so for infinity the result is NaN, with which a range matches nothing.
     """
     return nan if number == inf else nextafter(number, inf)
 

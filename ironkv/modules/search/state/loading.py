@@ -129,7 +129,10 @@ class LoadedDocument:
         return {b"$": value.text()}
 
     def get(self, name: bytes) -> bytes | None:
-        """Return the reply value for a name in the schema, a hash field or a JSON path; None if missing."""
+        """Return the value of `name` in this document as a reply shows it, or None if there is no value.
+
+        `name` is the name of a field in the index's schema, or an identifier.
+        """
         identifier = identifier_of(self._definition, name)
         shown = [] if identifier is None else self.shown(identifier)
         return shown[0] if shown else None
@@ -138,8 +141,8 @@ class LoadedDocument:
         """Return a hash field or JSON path as a reply shows it: `[value]`, or `[]` if there is no match.
 
         A JSON string loses its quotes, `true` becomes `1`, null becomes None, and an array or object is
-        returned as JSON text. In dialect 3, the value of a JSON path is instead a JSON array of all its
-        matches.
+        returned as JSON text. In a query with DIALECT 3, the value of a JSON path is instead a JSON array of
+        all its matches.
         """
         value = self._value
         if not isinstance(value, JsonDocument):

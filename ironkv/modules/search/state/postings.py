@@ -124,9 +124,10 @@ class Postings:
         return found
 
     def occurrences(self, terms: Iterable[bytes], among: BitMap) -> Iterator[tuple[Sequence[int], int]]:
-        """Yield pairs of document numbers and an amount, from which the caller sums up term frequencies.
+        """Yield pairs (document numbers, count) that add up to how often `terms` occur in each document.
 
-        A document can appear in several pairs. The sum of its amounts is how often `terms` occur in it.
+        Only the documents in `among` are included. For example, `([4, 7], 1)` and `([7], 2)` mean that the
+        terms occur once in document 4, and three times in document 7.
         """
         for term in terms:
             posting = self._by_term.get(term)

@@ -58,8 +58,8 @@ def spread(positions: Iterable[list[int]]) -> int:
 
     TFIDF divides the score by this number, so that documents with nearby words rank higher. As in Redis, it
     is the square root of the sum of d², where d is the smallest distance between the words of two consecutive
-    clauses. Each d is capped at `VALUE_GAP`, because otherwise words in different fields would reduce the
-    score to zero.
+    clauses. Each d is capped at `VALUE_GAP`. The positions of different fields are very far apart, so without
+    the cap, words in different fields would reduce the score to nearly zero.
     """
     squares = sum(_least_distance(one, other) ** 2 for one, other in pairwise(positions))
     return max(1, isqrt(squares))

@@ -18,9 +18,10 @@ VALUE_BYTES: Final = 48
 
 
 class FirstString(bytes):
-    """The first match of a JSON path in dialect 3.
+    """The first match of a JSON path, as a string that also remembers the other matches.
 
-    Pipeline steps compute with this string, but the reply shows `all_matches`, a JSON array of all matches.
+    It is used in queries with DIALECT 3. The steps of FT.AGGREGATE, such as APPLY, compute with the first
+    match. But the reply shows `all_matches`, a JSON array of all matches.
     """
 
     all_matches: bytes
