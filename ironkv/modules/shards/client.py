@@ -163,7 +163,8 @@ def wait_for_proxies_to_join(status: ShardingStatus, name: str, access: Access) 
 def wait_for_proxies_to_leave(removed: ShardInfo, access: Access) -> None:
     """Wait up to `PROXIES_S` seconds until no proxy uses a removed shard, so that it can be shut down.
 
-    A proxy may still need to ask that shard whether an interrupted write has happened.
+    A proxy that lost its connection during a write may still need to ask that shard whether the write was
+    applied.
     """
     deadline = time.monotonic() + PROXIES_S
     while time.monotonic() < deadline and _proxies_at(removed, access):

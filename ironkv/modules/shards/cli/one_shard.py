@@ -60,9 +60,10 @@ def check(sharding: Sharding | None, options: argparse.Namespace) -> None:
 
 
 def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
-    """Prepare a restored keyspace for --rejoin or --unsharded, without changing the running cluster.
+    """Change the sharding state of a restored keyspace, as the option --rejoin or --unsharded requires.
 
-    Raises Refused if the shard may not be restored in that way, and OSError.
+    The running cluster is not changed. Raises Refused if the option cannot be used with this data, and
+    OSError.
     """
     sharding = SHARDING.of(keyspace)
     check(sharding, options)
@@ -100,7 +101,7 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
 def begin_history(keyspace: Keyspace, options: argparse.Namespace) -> None:
     """Register the restore with the running cluster, which then rejects the shard's old nodes.
 
-    Call this after `adapt`. Raises Refused or OSError.
+    Call this after `adapt` has checked that the shard may rejoin. Raises Refused or OSError.
     """
     if (old := SHARDING.of(keyspace)) is None:
         return

@@ -89,8 +89,9 @@ def is_lost(leader: ClusterClient) -> bool:
 def check_not_lost(first: ClusterClient, nodes: Iterable[Access]) -> None:
     """Raise Refused if the first shard has evidently lost all its disks.
 
-    That is the case if `first` looks like an unsharded cluster, while one of the other `nodes` still has a
-    slot map. Enabling sharding on `first` again would hide the loss of its keys.
+    `first` is a client of the first shard. After such a loss, its nodes restart as an empty cluster without
+    shards, while one of the other shards' `nodes` still has a slot map. Enabling sharding on `first` again
+    would hide the loss of its keys.
     """
     if is_lost(first):
         last_version = shards.last_map_version(first)  # removed shards may outlive `ironkv shards disable`

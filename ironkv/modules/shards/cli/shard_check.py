@@ -172,8 +172,8 @@ def _fields(reply: Reply) -> dict[bytes, Any]:
 def _merged(rows: Sequence[dict[bytes, Any]]) -> list[CountedRequests]:
     """Sum the request counters that the nodes have reported, by user, command and error.
 
-    Every node reports its copy of every other node's counters. So for each counting node, only the highest
-    value is used.
+    The nodes exchange their counters, so the counter of node A appears in the reports of A, B and C, possibly
+    with older values. It is counted only once, with its highest value.
     """
     merged: dict[tuple[bytes, str, str], CountedRequests] = {}
     for row in rows:

@@ -118,11 +118,11 @@ def _first_shard(keyspace: Keyspace) -> Sharding:
 
 
 def record_map(keyspace: Keyspace, newer: ShardMap) -> None:
-    """Replace this shard's slot map with `newer`, unless that is not newer. All map changes go through here.
+    """Store `newer` as this shard's slot map if its version is higher. All map changes go through here.
 
-    The map is also ignored if it takes away a slot that this shard has not stopped serving, or assigns a slot
-    whose keys this shard has not imported. That only happens after some shard's disks were rolled back.
-    Accepting the map could then delete the only copy of some keys.
+    A shard may lose a slot only after it has stopped serving the slot, and may gain a slot only after it has
+    imported the slot's keys. A map that breaks this rule is ignored, because accepting it could delete the
+    only copy of some keys. Such a map only occurs after some shard's disks were rolled back.
     """
     before = SHARDING.of(keyspace)
     assert before is not None

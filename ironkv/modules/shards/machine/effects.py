@@ -4,7 +4,8 @@ Besides the writes of clients, a shard's leader logs *steps* of its own, as `["S
 steps belong to a *move*, which transfers hash slots from a source shard to a target shard. The source sends
 the keys in batches called *parts*, *freezes* the slots (stops serving them), and sends the last changes. The
 *first shard*, which keeps the slot map, then makes the target the owner. If the copy fails, or the source
-gets a new leader, the copy starts over as a new *attempt*.
+gets a new leader, the copy starts over as a new *attempt*. Attempts are numbered, and the target keeps only
+the keys of the highest one.
 
 A leader may log a step twice, or too late, for example after the move was cancelled. So each step names the
 state that it expects, and does nothing in any other state.
@@ -53,9 +54,10 @@ class Learn(Struct, tag=0, array_like=True):
 class SharedUpdate(Struct, tag=1, array_like=True):
     """Store a copy of the first shard's ACL users, function libraries and encoding limits.
 
-    `index` is the index in the first shard's log at which the copy was taken. `image` is the encoded copy,
-    and may leave out what this shard already has (`shared_state`). The same struct is also the message in
-    which the first shard sends the copy.
+    Encoding limits are settings such as `hash-max-listpack-entries`. `image` is the encoded copy, and may
+    leave out what this shard already has (`shared_state`). `index` is the index in the first shard's log at
+    which the copy was taken. This struct is both a step and the message in which the first shard sends the
+    copy.
     """
 
     index: int
@@ -72,8 +74,8 @@ class SetMembers(Struct, tag=2, array_like=True):
 class Part(Struct, tag=3, array_like=True):
     """At the target of a move: store one batch of the moving keys.
 
-    Parts are numbered within each attempt. Part 0, the *opening*, has no keys. The import advances past part
-    0 only when the slots are empty at the target, so that no keys of an earlier attempt remain.
+    Parts are numbered within each attempt. Part 0, the *opening*, has no keys. The target accepts part 1 only
+    after part 0 has found the moving slots empty, so that no keys of an earlier attempt remain.
     """
 
     move: int
@@ -262,9 +264,10 @@ def _store(db: Database, part: Part) -> bool:
 
 
 def attempt_after(attempt: Attempt) -> Attempt:
-    """Return the next higher attempt, which the target starts by itself to discard the keys of `attempt`.
+    """Return the attempt that directly follows `attempt`.
 
-    The source's own next attempt has at least this number, so the target will still accept it.
+    To discard a partial copy, the target opens this attempt by itself. That does not lock the source out: the
+    source's own next attempt has at least this number, so the target will still accept it.
     """
     return attempt[0], attempt[1] + 1
 

@@ -221,9 +221,9 @@ class Backlog:
 
 
 def _fitting(values: dict[bytes, Value], keys: Iterable[bytes]) -> int:
-    """Return how many of the first `keys` to encode together, which is at least 1.
+    """Return how many keys from the start of `keys` to encode in one batch, which is at least 1.
 
-    Keys are added until their values reach `PART_BYTES`. A large value is always encoded alone. So is a
+    The batch ends once its values reach `PART_BYTES`. A large value always gets a batch of its own. So does a
     mutable collection, because its encoded size is not known in advance.
     """
     count = size = 0

@@ -131,10 +131,13 @@ class Coordinator:
             self._own.wake()
 
     def _learn(self, news: Learn) -> None:
-        """Log a map that the first shard has sent, unless this shard already has it and its restore records.
+        """Log the slot map that the first shard has sent in `news`, unless `news` has nothing new.
 
-        A map that contradicts this shard's own record of slot moves is not logged. It suggests that a shard's
-        disks were rolled back, so it goes to `HistoryCheck` instead.
+        In addition to the map, `news` lists the shards that were restored from backups.
+
+        A map is not logged if it moves slots to or from this shard, although this shard has no record of that
+        move. Such a map suggests that some shard's disks were rolled back. It is passed to `HistoryCheck`,
+        which decides whether this node must stop serving.
         """
         sharding = self._own.sharding
         has_new_histories = sharding.with_histories(news.histories) != sharding

@@ -1,8 +1,8 @@
 """Copies ACL users, function libraries and encoding limits from the first shard to all other shards.
 
-These are the *shared state*, which is changed only on the first shard of the cluster. Each shard's heartbeats
-carry a digest of its shared state. While that differs from the first shard's digest, the two leaders repeat
-this *round*:
+These are the *shared state*, which is changed only on the *first shard*, with which the cluster began.
+Encoding limits are settings such as `hash-max-listpack-entries`. Each shard's heartbeats carry a digest of
+its shared state. While that differs from the first shard's digest, the two leaders repeat this *round*:
 
     first → other   Compare: asks what the other shard has
     other → first   Holdings: a digest of its users, and a digest of each of its libraries
@@ -10,8 +10,9 @@ this *round*:
 
 The users are sent first and separately, so that revoking a password never waits for a large library.
 
-A round depends only on the two current states. So after a lost message, a failover or a lack of memory, the
-leaders simply run another round.
+Each update carries the index in the first shard's log at which it was made, and a shard ignores an update
+with a lower index than its last one. A round depends only on the two current states. So after a lost message,
+a failover or a lack of memory, the leaders simply run another round.
 """
 
 from __future__ import annotations
@@ -126,8 +127,8 @@ class Distribution:
 
         An equal digest is not enough. Suppose that a user is created and then deleted, and the shard has seen
         neither change. Its digest is correct, but the delayed update that creates the user could still
-        arrive, and bring the user back. So the shard must also have logged an update with a later log index,
-        which makes it ignore all older ones.
+        arrive, and bring the user back. So the shard must also have logged an update that was made after the
+        last change, here the deletion. The shard then ignores all older updates.
         """
         return heartbeat.shared == self._own.shared.digest and heartbeat.shared_index >= self._since_index
 
@@ -235,10 +236,11 @@ class Distribution:
             self._report(str(error) or NO_MEMORY)
 
     def _is_news(self, share: SharedUpdate) -> bool:
-        """Return whether an update from the first shard is worth logging: it has a later index, or new data.
+        """Return whether an update from the first shard is worth logging on this shard.
 
-        Raises _Obstacle if the update is too large, is malformed, or would remove the password of a shard
-        that has just joined.
+        It is if its index is higher than that of the last update, or is the same but the update changes the
+        shared state. Raises _Obstacle if the update is too large or malformed, or if it is this shard's first
+        update and would let clients in without the password that they need now.
         """
         present = self._own.shared
         index = self._own.sharding.shared_index

@@ -300,9 +300,9 @@ class Export(Observer):
     def _is_held_back(self, transfer: _SlotTransfer) -> bool:
         """Return whether to wait before copying keys, because the last attempt failed and this one would too.
 
-        Without this check, a move that does not fit would fill the target's memory, be discarded, and start
-        again in an endless loop. The wait ends early if the target is upgraded, or gets much more free
-        memory.
+        Without this check, keys that do not fit would fill the target's memory, be discarded, and be sent
+        again in an endless loop. The wait ends early if the target's nodes are upgraded to a newer version,
+        or get much more free memory.
         """
         setback = self._setback
         now = self._group.scheduler.monotonic_ms()
@@ -533,10 +533,11 @@ class Export(Observer):
 
 
 def _after_restart(setback: _Setback, move: Move | None) -> _Setback | None:
-    """Return the failure record for `move` if that is the failed move under a new id, or else None.
+    """Return `setback`, the record of a failed attempt, carried over to `move` if that is the same move.
 
-    Keeping the record preserves the back-off. Otherwise the restarted move would immediately copy and freeze
-    the slots again, and fail in the same way.
+    When the first shard restarts a move, it gives the move a new id, but the same target and slots. For any
+    other move, the result is None. The record holds the retry delay. Without it, the restarted move would
+    immediately copy and freeze the slots again, and fail in the same way.
     """
     if move is None or (move.target, move.slots) != (setback.move.target, setback.move.slots):
         return None
@@ -546,10 +547,11 @@ def _after_restart(setback: _Setback, move: Move | None) -> _Setback | None:
 def _clock_obstacle(skew_ms: int, source_ahead_ms: float, target_ahead_ms: float) -> str:
     """Return the message for a move that waits because the clocks of source and target differ too much.
 
-    `skew_ms` is the target's time minus the source's time. A shard's time never goes backwards, so if it is
-    ahead of the machines' clocks, it runs slowly until they have caught up. `source_ahead_ms` and
-    `target_ahead_ms` say how far each shard is still ahead. If this slowing will remove enough of the skew,
-    the message also says when the move will continue.
+    Each shard has a logical clock that never goes backwards. If that clock is ahead of the system clocks of
+    the shard's machines, it runs slowly until they have caught up. `source_ahead_ms` and `target_ahead_ms`
+    say how far each shard's clock is ahead of its machines, and `skew_ms` is the target's clock minus the
+    source's. If running slowly will remove enough of the skew, the message also says when the move will
+    continue.
     """
     text = f"the clocks of the source and target shards differ by {abs(skew_ms) // 1000} s"
     if skew_ms > 0:

@@ -114,10 +114,10 @@ class SlotGate(Gate):
     def _awaits_slots(self) -> bool:
         """Whether this shard has received all keys of a slot move, and is waiting to become the owner.
 
-        CLUSTER INFO, which shows the shard's configuration epoch, waits during this time. Other nodes may
-        already name this shard as the owner, while SCAN here still skips the new slots. A scanning client
-        detects moves by a change of the epoch (`ShardView.epoch`), so it must not see the new owner together
-        with the old epoch.
+        CLUSTER INFO waits during this time, for the sake of clients that SCAN the whole cluster. Such a
+        client detects slot moves by a change of the configuration epoch in CLUSTER INFO (`ShardView.epoch`).
+        Other nodes may already name this shard as the owner, while SCAN here still skips the new slots. If
+        the client saw the old epoch then, it would consider the new slots scanned, and miss their keys.
         """
         return self._held is not None and self._held.target == self._sharding.name and not self._refuses
 
@@ -232,10 +232,12 @@ class SlotGate(Gate):
 
 
 def _end_poll(error: NotAvailable, client: Client, command: Command, args: Args) -> bool:
-    """Reject a proxy's periodic status request on a stopped shard, and close the connection.
+    """Reply to a proxy's periodic status request with `error`, and close the connection.
 
-    After a mere error, the proxy would keep using this node's previous answer. Closing the connection makes
-    the proxy treat the node as down, and look for the nodes that have replaced it.
+    This is used once this shard has stopped serving because its data is outdated, for example after a
+    restored copy has replaced it. After a mere error, the proxy would keep using this node's previous status.
+    Closing the connection makes the proxy treat the node as down, and look for the nodes that have replaced
+    it.
     """
     client.refuse(command, args, error)
     client.close_after_replies()

@@ -266,10 +266,11 @@ def _cost_of(part: Part, db: Database) -> Cost:
 
 
 def _waiting_bytes(part: Part, db: Database) -> int:
-    """Return the bytes already received of the long string that this part continues, or 0.
+    """Return how many bytes have already arrived of the long string that `part` continues, or 0 for none.
 
-    They count as temporary memory, because appending to the string copies it if a running snapshot refers to
-    it.
+    A string that is too long for one part arrives in fragments, which the target appends to each other. If a
+    running snapshot refers to the string, appending copies it. So these bytes count as temporary memory that
+    the part needs.
     """
     if isinstance(part, PartWithPiece) and part.piece is not None:
         return len(pieces.waiting_fragments(db, part.piece.key))

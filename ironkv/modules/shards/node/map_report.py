@@ -14,7 +14,10 @@ from ironkv.resp.replies import Reply
 
 
 def map_report(group: Group, known_label: bytes, is_tls: bool) -> Sequence[Reply]:
-    """Return `[hash of this shard's token, encoded slot map, 1 on the first shard and else 0]`.
+    """Return `[shard identity, encoded slot map, is first]` for the reply to a proxy.
+
+    The identity is a hash of this shard's random token. `is first` is 1 on the first shard, which issues the
+    slot maps, and 0 on the others.
 
     `known_label` identifies the map that the proxy already has (`ShardMap.label`). The encoded map is an
     empty string unless this node has a newer map, or a map of a different cluster. `is_tls` selects which

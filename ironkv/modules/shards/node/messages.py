@@ -111,9 +111,10 @@ Evidence: TypeAlias = ShardHistory | ShownMap | ShardMap
 class Objection(Struct, tag=40, array_like=True):
     """Tells a node that its whole shard may have outdated data, after a restore or a disk rollback.
 
-    The receiver checks the evidence, and stops serving if it holds (`histories`). Exactly one of the three
-    fields is set. They cannot be one field with a union type, because the three structs are encoded as
-    untagged arrays.
+    Exactly one of the three fields is set. It holds the evidence, such as the record of a later restore of
+    the shard. The receiver checks the evidence, and stops serving if it is valid (`histories`). One field
+    with a union type would not work: all three types are encoded as plain arrays, which a decoder cannot tell
+    apart.
     """
 
     history: ShardHistory | None = None

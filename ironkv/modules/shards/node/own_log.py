@@ -113,8 +113,11 @@ class OwnLog(ReplyReceiver):
 
         Components propose the same step at every poll until it has taken effect. So `name` identifies the
         step, and the call does nothing while a step with that name is waiting to be applied. It also does
-        nothing if this node is not the leader, or is transferring the leadership. `cost`, `need` and
-        `size_max` are passed to `Admission.submit`.
+        nothing if this node is not the leader, or is transferring the leadership.
+
+        `cost` is the step's CPU time and memory, and defaults to an estimate from its size. `need` says which
+        limits of memory and disk space apply, and `size_max` is the largest allowed size in bytes
+        (`Admission.submit`).
         """
         group = self.group
         if not self.leads or group.driver.transferring or name in self.in_flight:
@@ -137,7 +140,7 @@ class OwnLog(ReplyReceiver):
                 self.wake()
 
     def wake(self) -> None:
-        """Schedule a poll. It does not run at once, because the caller may be in the middle of an entry."""
+        """Schedule a poll of the components. It runs later, because the caller may be applying an entry."""
         if not self._is_awake:
             self._is_awake = True
             self.group.scheduler.call_soon(self._awake)

@@ -79,9 +79,10 @@ class ShardLinks:
     def send(self, node: str, address: Address, data: bytes, *, is_published: bool = False) -> None:
         """Send a message to a node. The message is dropped if the node is unreachable or its buffer is full.
 
-        Set `is_published` for pub/sub messages. Those are still queued for a slow node, for as long as
-        publishers are being made to wait for that node. The caller must provide that backpressure, by
-        checking `has_backlog`.
+        Set `is_published` for pub/sub messages, which a full buffer should not drop. They are queued for a
+        slow node instead. To keep that queue short, the caller must make publishing clients wait while
+        `has_backlog` returns True. Once publishers no longer wait for a node that stays behind, its messages
+        are dropped too.
         """
         link = self._to.get((node, address))
         if link is None:

@@ -1,4 +1,9 @@
-"""Starts the components of sharding when the cluster becomes a shard, polls them, and stops them again."""
+"""Starts the components of sharding when the cluster becomes a shard, polls them, and stops them again.
+
+The components, such as the check of each request's hash slot and the copying of keys to other shards, belong
+to a `ShardNode`. To *poll* a component means to let it look at the current state, and do whatever is needed
+next.
+"""
 
 from __future__ import annotations
 

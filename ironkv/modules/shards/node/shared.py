@@ -1,11 +1,12 @@
 """Runs commands that affect all shards, such as ACL SETUSER and FUNCTION LOAD, on the first shard.
 
-ACL users, function libraries and encoding limits are the same on all shards. The *first shard* of the cluster
-holds the original, and the others copy it (`distribution`). Any node accepts a command that changes them,
-checks the user's permissions, and forwards the command to the first shard's leader. That leader runs the
-command, and replies once every reachable shard has the new state. So after the reply, a client can use the
-new user or function on any of those shards. If a change of users has not reached all shards, the reply is a
-PARTIAL error that names the missing shards, because a revoked password still works there.
+ACL users, function libraries and encoding limits (such as `hash-max-listpack-entries`) are the same on all
+shards. The *first shard* of the cluster holds the original, and the others copy it (`distribution`). Any node
+accepts a command that changes them, checks the user's permissions, and forwards the command to the first
+shard's leader. That leader runs the command, and replies once every reachable shard has the new state. So
+after the reply, a client can use the new user or function on any of those shards. If a change of users has
+not reached all shards, the reply is a PARTIAL error that names the missing shards, because a revoked password
+still works there.
 
 The forwarding node's permission check is not enough. A node that is cut off, or whose shard was removed,
 still accepts a revoked password, so a deleted user could use that node to recreate itself on all shards. The
@@ -79,11 +80,11 @@ class _ForAllShards(ConsoleClient):
 
 
 def run_without_shards(here: Executor, client: Client, command: Command, args: Args) -> bool:
-    """Run a command such as ACL SETUSER locally with `here`, because this cluster has no shards.
+    """Run a command such as ACL SETUSER with `here`, the local executor, because the cluster has no shards.
 
-    The exception is a request that was forwarded while there still were shards, and has waited for an earlier
-    change of users until after SHARDS DISABLE. That request is rejected: the earlier change may have revoked
-    its user's permissions, and nothing would check them again.
+    One request is rejected instead: a request that another shard forwarded before SHARDS DISABLE, and that
+    has been waiting since for an earlier change of users to be applied. That change may have revoked the
+    permissions of the request's user, and without shards nothing would check them again.
     """
     if isinstance(client, _ForAllShards):
         client.refuse(command, args, NO_LEADER)
@@ -136,10 +137,11 @@ class SharedCommands:
         return True
 
     def _run_here(self, here: Executor, client: _ForAllShards, command: Command, args: Args) -> bool:
-        """On the first shard, run a forwarded command if its user currently has the permission.
+        """On the first shard, run a forwarded command with the executor `here`, if its user may run it.
 
-        A command may have to wait for an earlier change of users (`server.writes.UserChanges`). This method
-        is then called again, and checks the command against the changed users.
+        Returns False if the command must wait until an earlier change of users is applied
+        (`server.writes.UserChanges`). This method is then called again, and checks the permission against the
+        changed users.
         """
         if not self._server.group.leading:
             client.refuse(command, args, self._server.group.redirects.not_leader())
@@ -171,8 +173,9 @@ class SharedCommands:
     def _send(self, asked: _Asked) -> None:
         """Send a request to the first shard, with a new request number for each retry.
 
-        If a retry reused the number, a late duplicate of the earlier rejection could trigger yet another
-        retry while this one is running, and the command could run twice.
+        A request is retried after the first shard has rejected it as stale, and replies are matched to
+        requests by number. If the retry had the same number, a late duplicate of the rejection would look
+        like the reply to the retry. That would cause yet another retry, and the command could run twice.
         """
         self._asked.pop(asked.request.number, None)
         self._number += 1
@@ -197,8 +200,9 @@ class SharedCommands:
     def poll(self) -> None:
         """Retry the requests that the first shard has rejected because this node's users were out of date.
 
-        The client gets TRYAGAIN instead if `CATCH_UP_MS` has passed, or if its own user has changed in the
-        meantime, which invalidates the earlier permission check.
+        The client gets TRYAGAIN instead if the retries have gone on for `CATCH_UP_MS`. It also does if the
+        client's ACL user has been modified since the request arrived, because the permission check is then
+        out of date.
         """
         now = self._scheduler.monotonic_ms()
         for number, asked in [*self._asked.items()]:
@@ -261,10 +265,10 @@ class FirstShardCommands:
     def run_recorded(self, here: Executor, client: Client, command: Command, args: Args) -> bool:
         """Run a command that a proxy has sent directly to the first shard, on the proxy's own connection.
 
-        Other such commands run on an internal client. But a proxy's writes must be recorded in the proxy's
-        session, so that it can find out after a failover whether they have happened. Otherwise the proxy
-        would send the command a second time. As usual, the reply is delayed until the other shards have the
-        change.
+        Commands that affect all shards normally run on an internal client. But the cluster records the writes
+        of each proxy connection, so that the proxy can ask after a failover whether a write was applied. A
+        write of an internal client would be missing from that record, and the proxy would send it a second
+        time. As for other clients, the reply is delayed until the other shards have the change.
         """
         if client.pending or self._is_holding(client) or not here(client, command, args):
             return False
@@ -364,11 +368,12 @@ class FirstShardCommands:
             self._hold(partial(self._answer, envelope, request, reply))
 
     def _second_load(self, shard: str, args: Args, reply: bytes) -> bytes | None:
-        """Return Redis's "already exists" error for a repeated FUNCTION LOAD from one shard, or else None.
+        """Return Redis's "already exists" error if `args` repeats a FUNCTION LOAD, or else None.
 
-        A cluster client sends FUNCTION LOAD to every shard, and all those copies are forwarded to the first
-        shard. So loading an identical library again must normally succeed. Only a second load through the
-        same shard is a real repetition, which Redis rejects unless it has the option REPLACE.
+        `shard` is the shard to which the client has sent the command, and `reply` is the result of running
+        it. A cluster client sends FUNCTION LOAD to every shard, and all those copies are forwarded to the
+        first shard. So loading an identical library again must normally succeed. Only a second load through
+        the same shard is a real repetition, which Redis rejects unless it has the option REPLACE.
         """
         texts = {library.text for library in self._server.group.keyspace.tables.libraries}
         self._loaded -= {each for each in self._loaded if each[1] not in texts}

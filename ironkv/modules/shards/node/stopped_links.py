@@ -33,11 +33,11 @@ Closing it at once would reset a connection on which the proxy is still sending,
 
 
 def stop_if_routed(client: Client, verdict: Verdict) -> Verdict:
-    """Replace a temporary error for a proxy, such as MOVED or TRYAGAIN, by stopping the proxy's link.
+    """Return `verdict`, or an action that stops the link if `verdict` is a temporary error for a proxy.
 
-    `verdict` is the result of checking a request, and is returned unchanged in all other cases. IRONKV
-    RESTORE, by which a proxy sets up a connection, also gets the plain error, because that command fails as a
-    whole anyway.
+    `verdict` is the result of checking a request's slots, and temporary errors are those such as MOVED and
+    TRYAGAIN. An exception is IRONKV RESTORE, by which a proxy sets up the state of a connection. It gets the
+    plain error, because that command fails as a whole anyway.
     """
     if isinstance(verdict, NotAvailable) and is_routed(client) and client.state(Restoring) is None:
         return stop_link

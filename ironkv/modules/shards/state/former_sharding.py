@@ -35,7 +35,7 @@ class FormerSharding(Struct, frozen=True, array_like=True):
 
         `founded` is the state that SHARDS INIT would create in a cluster that never had shards. If `founded`
         has the same token (the shard's random identity) as before, this is the same sharded cluster again,
-        and the digests of its earlier maps are kept too.
+        and the result also keeps the digests by which the cluster recognizes its earlier maps.
         """
         last = self.sharding
         shard_map = ShardMap(founded.map.id, founded.map.shards, (), last.map.version + 1, last.map.last_move)

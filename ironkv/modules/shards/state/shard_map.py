@@ -171,9 +171,10 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
     def rejoined(self, name: str, token: bytes) -> ShardMap:
         """Return the next version of the map, for a shard that is about to be restored from a backup.
 
-        Only the version number changes. That number then identifies the restored shard as newer than its old
-        nodes (`ShardHistory.place`). Raises CommandError if the name or token is wrong, if the shard is the
-        first shard, or if the shard is part of a move.
+        Only the version number changes. The restored nodes record that number (`ShardHistory.place`). The
+        shard's old nodes have a lower number or none, which shows that they have been replaced. Raises
+        CommandError if no shard has this `name` and `token` (its random identity), if the shard is the first
+        shard, or if the shard is part of a move.
         """
         if self.shard(name).token != token:
             raise CommandError(f"ERR another shard is named {name}")

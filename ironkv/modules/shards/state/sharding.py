@@ -220,10 +220,11 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
         return max((each.place for each in self.histories), default=0)
 
     def with_histories(self, histories: tuple[ShardHistory, ...]) -> Sharding:
-        """Return this state with the given restore records merged in, keeping the newest for each shard.
+        """Return this state with `histories`, the records of shard restores, merged in.
 
-        The record for this shard itself is never updated here. If this shard has been replaced by a restored
-        copy, its old nodes would otherwise adopt the copy's record, and could pose as the copy.
+        Only the newest record of each shard is kept. A record about this node's own shard is ignored. If it
+        is newer, a restored copy has replaced this shard, and by adopting the copy's record the old nodes
+        could pose as the copy.
         """
         newest = {each.token: each for each in self.histories}
         for each in histories:
