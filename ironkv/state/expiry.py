@@ -100,9 +100,10 @@ class ExpiryIndex:
     def discard(self, key: bytes, deadline_ms: int) -> bytes:
         """Remove a key from the bucket of `deadline_ms`, and return the bytes object that the index held.
 
-        The result equals `key`, but is the object that the database itself stores, whereas `key` is usually a
-        copy from a later request. A caller that changes a TTL should pass the result to `add`, so that the
-        key's name is in memory only once. If the index does not have the key, the result is `key` itself.
+        The result equals `key`, but is the same object that the database stores as the key's name, whereas
+        `key` is usually a copy from a later request. A caller that changes a TTL should add the returned
+        object to the index again, instead of `key`, so that the name is in memory only once. If the index
+        does not have the key, the result is `key` itself.
         """
         number = deadline_ms >> BUCKET_BITS << PART_BITS
         name = hash_key(number)
@@ -159,11 +160,12 @@ class ExpiryIndex:
             heapify(self._order)
 
     def _drop(self, number: int) -> None:
-        """Remove a part that has become empty.
+        """Remove the list of keys with this `number`: an undivided bucket, or one part of a divided bucket.
 
-        Empty parts must not be kept until their expiry time. For example, a key whose TTL of 30 days is
-        refreshed by every request moves to a new bucket every second, and would leave millions of empty parts
-        behind. The part's number stays in the heap `_order` for now, because a heap cannot remove it cheaply.
+        A list must be removed as soon as it is empty, and not only when its time has come. For example, a key
+        whose TTL of 30 days is refreshed by every request moves to a new bucket every second, and would leave
+        millions of empty lists behind. `number` stays in the heap `_order` for now, because a heap cannot
+        remove it cheaply.
         """
         del self.parts[hash_key(number)]
         if self._divided:

@@ -153,7 +153,9 @@ def cursor(text: bytes) -> int:
     """Parse a SCAN cursor as an unsigned 64-bit number, as Redis's string2ull does. Raises CommandError.
 
     Like Redis, this function rejects `-1`, but accepts variants such as `-01`, which wrap around as in C's
-    strtoull. A cursor in `FOREIGN_CURSORS` is returned as 0, so that its scan starts again.
+    strtoull. During a migration from Redis, a client may still hold a cursor from a scan of the old Redis
+    server. Such a cursor lies in the range `FOREIGN_CURSORS`, and is returned as 0, so that the scan starts
+    again.
     """
     text = text.partition(b"\0")[0]
     match = _is_cursor(text)

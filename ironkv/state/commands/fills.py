@@ -59,11 +59,11 @@ def moved(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
 
 
 def swapped(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
-    """Return the keys that clients are waiting for in the two databases of a SWAPDB.
+    """Return those of the `awaited` keys that are in one of the two databases of a SWAPDB.
 
-    The pops of these clients then directly follow the SWAPDB in the log. If clients wait for more than
-    `SWAPPED_MAX` keys in total, the result is empty, and they are served only after the SWAPDB has been
-    applied.
+    The swap may put elements at any of these keys, so the leader logs the pops of the blocked clients
+    directly after the SWAPDB. If more than `SWAPPED_MAX` keys are awaited in total, the result is empty. The
+    blocked clients are then served later, after the SWAPDB has been applied.
     """
     if len(awaited) > SWAPPED_MAX:
         return {}

@@ -340,8 +340,11 @@ def _parse_options(
     """Parse the options and the FIELDS clause of HSETEX or HGETEX, in any order. Raises CommandError.
 
     `name` is the command's name for error messages. `no_time` is the option that cannot be combined with an
-    expiry time: KEEPTTL or PERSIST. `width` is the number of arguments per field. `conditions` maps options
-    such as FNX to the error for combining them with a conflicting option.
+    expiry time: KEEPTTL for HSETEX, or PERSIST for HGETEX. `width` is the number of arguments per field: 2
+    for a name and a value, or 1 for a name.
+
+    `conditions` maps each allowed condition, such as FNX, to an error message. Conditions with the same
+    message exclude each other, as FNX and FXX do, and a request with both gets that error.
     """
     expiry = None
     at = 2

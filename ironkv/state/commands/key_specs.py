@@ -5,12 +5,15 @@ https://redis.io/docs/latest/develop/reference/key-specs/
 
 For most commands, the specification is derived from `Command.keys` and `Command.key_flags`. A command that
 uses its keys in different ways has the string `Command.key_specs` instead, with one or more specifications
-separated by `; `. Each has three parts, as in `2 keynum 0 1 1: RO access`:
+separated by `; `. Each specification has three parts:
 
 - Where the keys begin: an argument index, `WORD@n` (after the first WORD from index n on), or `?` if unknown.
 - How far they extend, relative to that beginning: `range last step limit`, `keynum index first step` (the
   argument at `index` is the number of keys), or `?` if unknown.
 - After the colon, the flags of these keys.
+
+For example, `2 keynum 0 1 1: RO access` describes the input keys of `ZUNIONSTORE dest 2 a b`. Counting from
+argument 2, the number of keys is at offset 0, the first key is at offset 1, and the keys are 1 apart.
 """
 
 from __future__ import annotations

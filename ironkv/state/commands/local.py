@@ -4,8 +4,9 @@ The handlers of these commands are in `ironkv.features`. Only their names, ariti
 here, so that the command table is complete even without a running node. The offline tools need that to apply
 ACL rules that name these commands.
 
-A command such as SCRIPT, which also has subcommands that use the replicated state, is declared with those.
-Only its local subcommands are listed here.
+Some commands, such as SCRIPT, have both kinds of subcommands: local ones, and ones that use the replicated
+state. The parent command is then declared in the module that handles the replicated subcommands, and only the
+local subcommands are listed here.
 """
 
 from __future__ import annotations

@@ -121,12 +121,13 @@ def refusal_in_script(
     """Return the error for a command that a script may not call in a sharded cluster, or None.
 
     A script is sent to the shard that owns `declared_slot`, the hash slot of its KEYS (None if it has no
-    KEYS). It may use only keys of that slot. A key of another slot might be on the same shard today, but the
-    script would break when that slot moves. So clients of the proxy always get the error.
+    KEYS). It may use only keys of that slot. A key of another slot is rejected even if it is on the same
+    shard today, because the script would break when that slot moves.
 
-    Set `direct` for a Redis Cluster client that connects without the proxy. Its scripts may call commands
-    such as DBSIZE, which see only one shard. For such a client, the caller uses the result only as a warning,
-    because its scripts keep working until the slots move, as in Redis Cluster.
+    Set `direct` for a Redis Cluster client that connects without the proxy. Such a client's scripts may call
+    commands such as DBSIZE, which see only one shard. A script that uses another slot of the same shard also
+    keeps working until that slot moves, as in Redis Cluster. This function still returns the error for
+    another slot, but the caller only records it as a warning for the operator.
     """
     if (refusal := _refusal_of_shard(command, args)) is not None:
         return refusal

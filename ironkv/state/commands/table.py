@@ -368,9 +368,11 @@ class Command(Traits):
         return WrongArity(f"ERR {error_text}", self.usage)
 
     def is_refused_for(self, space_error: NotAvailable | None) -> bool:
-        """Return whether `space_error`, the error for a full disk or memory, applies to this command.
+        """Return whether this command must be rejected because the disk or the memory is full.
 
-        Full memory does not reject a script as a whole, because each command of the script is checked.
+        `space_error` is the error for that condition, or None if there is enough space. Only commands that
+        can add data are rejected. If it is the memory that is full, EVAL and FCALL are not rejected, because
+        each command that the script calls is checked separately.
         """
         return (
             space_error is not None
@@ -481,8 +483,8 @@ def command(
       `+plain`. Categories that follow from the flags may be omitted.
     - `check` validates the arguments of a write before it is logged. It is skipped for a request with exactly
       `unchecked_size` arguments, such as a SET without options.
-    - `level` is the feature level that the cluster must have reached before the write is accepted, so that a
-      node with an older version never has to apply it.
+    - `level` is the feature level that the write requires. That is a cluster-wide version number, which is
+      raised only when all nodes are upgraded. So a node with an older version never has to apply the write.
 
     The attributes of `Command` describe the other parameters.
     """
@@ -551,11 +553,11 @@ def cost_of_arguments(word_ns: int, *names: str) -> None:
 
 
 def dry_run_when(*names: str, minimum: int) -> Callable[[Callable[[Args], bool]], Callable[[Args], bool]]:
-    """Return a decorator that registers a test for which requests of these writes need a dry run.
+    """Return a decorator that registers a predicate for whether a request needs a dry run.
 
-    This is for `+plain` commands, which normally need none, but which can be expensive with some options,
-    such as LPOP with a large count. The test is called only for requests with at least `minimum` arguments,
-    including the name.
+    `names` are `+plain` write commands. These normally need no dry run, but can be expensive with some
+    options, such as LPOP with a large count. The predicate is called only for requests with at least
+    `minimum` arguments, including the command's name.
     """
 
     def enter(is_metered: Callable[[Args], bool]) -> Callable[[Args], bool]:

@@ -1,9 +1,12 @@
 """EXEC: runs the queued commands of a transaction.
 
 Between MULTI and EXEC, the server only queues requests (`features.transactions`). At EXEC, all the writes are
-logged as one item of one log entry. So neither a crash nor a change of leader can leave a transaction half
+logged together, in one log entry. So neither a crash nor a change of leader can leave a transaction half
 done, and no other command runs in between. The transaction's reads are not logged, and run only on the
-client's node.
+client's node. Such commands are represented by `Unlogged` objects.
+
+A read may find a key that has expired by the clock, although the timestamp of the last log entry is still
+before the key's expiry time. The read then raises ExpiryNotLogged, and must be repeated after a later entry.
 """
 
 from __future__ import annotations
@@ -61,8 +64,8 @@ class Unlogged:
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
         """Run the command at its place in the transaction, and return its reply.
 
-        `context` is given if the transaction contains a script. A read raises ExpiryNotLogged if it depends
-        on a key whose expiry the log does not show yet.
+        `context` is the state that the transaction's scripts share, or None if it contains no script. A read
+        may raise ExpiryNotLogged.
         """
 
 
@@ -91,8 +94,8 @@ def execute(
 ) -> Reply:
     """Run the commands of a transaction in order, and return the reply to EXEC.
 
-    `parts` are the commands, with an integer wherever the database changes. The callback `run` executes one
-    command and returns its reply.
+    `parts` are the queued commands. An integer among them selects the database for the commands after it. The
+    callback `run` executes one command and returns its reply.
 
     `expires_at_ms` is the earliest expiry time of the watched keys, or 0 if there is none. If `now_ms` has
     reached that time, a watched key has expired, so nothing runs and the reply is a null array.
@@ -127,8 +130,7 @@ def apply_part(db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
     """Run one command of a committed transaction, and return its reply, which may be an error reply.
 
     Raises FatalError, or an error such as MemoryError, if this node must stop to avoid diverging from the
-    other replicas. A read may also raise ExpiryNotLogged, if it depends on a key whose expiry the log does
-    not show yet.
+    other replicas. A read may also raise ExpiryNotLogged.
     """
     if type(part) is not list:
         if isinstance(part, Unlogged):

@@ -65,14 +65,16 @@ class _Records:
         """Record for a key that has not been used since the recording began."""
 
     def skips_bulk(self, count: int, *, others: bool = False) -> bool:
-        """Return whether a *bulk*, which is `count` calls of one command run together, may skip its records.
+        """Return whether the caller may skip updating the records for `count` commands that it runs together.
 
-        Updating a record costs as much as a simple command. So a busy node skips half of all bulks, which is
-        accurate enough because a hot key is soon used again. The choice is random, so that no client is
-        always skipped. Even in a skipped bulk, the caller must create the records of new keys.
+        Updating a record costs as much as a simple command. So a busy node skips the updates for half of
+        these bulks of commands. That is accurate enough, because a hot key is soon used again. The choice is
+        random, so that no client is always skipped. Even if the result is True, the caller must create the
+        records of new keys.
 
-        Set `others` if the commands come from the clients of another node. A busy node skips all such bulks,
-        because it does not see the reads of those clients anyway.
+        Set `others` if the commands are writes from the clients of another node. A busy node always skips
+        these updates. It does not see the reads of those clients, so its records of their keys are incomplete
+        anyway.
         """
         self._in_runs += count
         return self._in_runs > BUSY and (others or random.random() < SKIPPED)
@@ -147,10 +149,11 @@ class AccessTimes(_Records):
         records[key] = self.now_ms
 
     def direct(self) -> list[dict[bytes, int] | None] | None:
-        """Return the per-slot dicts of records, so that a fast path can update them without calling `note`.
+        """Return the records as one dict per hash slot, so that a fast path can update them directly.
 
-        The caller records a use with `records[slot][key] = now_ms`. It must call `note` instead if the slot's
-        dict is None, or if this method returns None, as it does while `paused` is set.
+        The caller records the use of a key with `result[slot][key] = now_ms`. If `result[slot]` is None, the
+        caller must use the ordinary method, `note`, instead. It must also use `note` if the whole result is
+        None, as it is while a client with CLIENT NO-TOUCH is served.
         """
         return None if self.paused else self.by_slot
 

@@ -123,11 +123,13 @@ class Garbage:
                     self.add_value(value, is_counted=False)  # a flush counts its keys itself
 
     def add(self, discarded: object, size: int, *, is_counted: bool = False) -> None:
-        """Queue any object of about `size` bytes for incremental freeing.
+        """Queue the object `discarded`, of about `size` bytes, for incremental freeing.
 
-        If the queue would reach `allowance` bytes, the object is not queued, so Python frees it at once.
-        Without that limit, a log entry that copies and deletes a large value a hundred times would need
-        memory for all hundred copies.
+        `is_counted` says whether INFO counts it among the lazily freed objects.
+
+        If the queue would reach its limit of `self.allowance` bytes, the object is not queued, so Python
+        frees it immediately. Without that limit, a log entry that copies and deletes a large value a hundred
+        times would need memory for all hundred copies.
         """
         earlier = self.heaps.pop(id(discarded), None)  # two heaps would keep each other in use
         if earlier is not None:
@@ -178,8 +180,9 @@ class Garbage:
 def _free_part_of_last(objects: list[Any]) -> int:
     """Do one step of freeing the object on top of the stack `objects`. Return how many items it handled.
 
-    A large list, dict or set loses `TAKEN_ITEMS` entries, and any other object is popped. Containers among
-    the removed items are pushed onto the stack, so that later steps free them.
+    From a large list, dict or set, this removes `TAKEN_ITEMS` entries. Any other object is popped from the
+    stack, which frees it. If the removed entries or the popped object contain further containers, those are
+    pushed onto the stack, so that later steps free them.
     """
     if _references_to_last(objects) > _UNSHARED:  # G1
         objects.pop()

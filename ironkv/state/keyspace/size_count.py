@@ -80,12 +80,13 @@ class SizeCount:
     ) -> list[bytes]:
         """Measure all opened structures again, and update the count. No command handler may be running.
 
-        `by_slot` has the values of the database with the number `index`. `waiting` contains (index, key) for
-        each structure that is already queued for packing.
+        `by_slot` holds the database's values, as one dict per hash slot, and `index` is the database's
+        number. `waiting` contains (database number, key) for each structure that is already queued for
+        packing.
 
-        Return the keys of structures that are not queued, but have shrunk enough to be packed. Only
-        structures of up to `ELEMENTS_MAX` elements are considered. Some longer hashes and sets can be packed
-        too, but only packing them would show that.
+        Return the keys of structures that are not queued for packing, but have shrunk enough to be packed.
+        Structures with more than `ELEMENTS_MAX` elements are never returned. Some of those could be packed
+        too, but the only way to find out is to try.
         """
         shrunk = []
         for key, counted in self.opened.items():

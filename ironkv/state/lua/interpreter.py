@@ -155,8 +155,9 @@ class Interpreter:
     def fit_into(self, free: int) -> None:
         """Set Lua's memory limit for the following scripts, given that the process has `free` bytes left.
 
-        The limit is half of Lua's current memory plus `free`, kept between `MEMORY_MIN` and `MEMORY_BYTES`.
-        The other half is a reserve for lupa and the allocator. No script may be running.
+        The limit is (Lua's current memory + `free`) / 2, but at least `MEMORY_MIN` and at most
+        `MEMORY_BYTES`. The other half is a reserve for lupa and the allocator. Do not call this while a
+        script is running.
         """
         limit = max(MEMORY_MIN, min(MEMORY_BYTES, (self._used() + free) // 2))
         if limit != self._limit:

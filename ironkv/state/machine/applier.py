@@ -71,9 +71,10 @@ class Applier:
         integer that selects a database. For example, [[b"SET", b"a", b"1"], 2, [b"DEL", b"b"]] sets `a` in
         database 0 and deletes `b` in database 2.
 
-        The leader passes the items that it has kept in memory instead, and these may include `Item` objects,
-        such as transactions. For an `Item`, this method runs `item.write`, which makes the same changes as on
-        the followers, and then calls `item.reply` for the client's reply.
+        The leader does not decode the entry, but passes the items from which it has built the entry. Some of
+        these are `Item` objects, such as a transaction, which hold both the logged write and what is needed
+        for the client's reply. This method runs `item.write`, just as the followers do, and passes the result
+        to `item.reply` to get the client's reply.
 
         Raises FatalError if this node's data may now differ from that of the other replicas.
         """
@@ -124,10 +125,10 @@ class Applier:
             encoding_limits.active = encoding_limits.DEFAULT
 
     def _apply_bulk(self, together: BulkHandler, database: Database, calls: list[Args]) -> bool:
-        """Apply many consecutive calls of one command, such as 100 SETs, with a single call of `together`.
+        """Apply `calls`, which are consecutive calls of one command such as 100 SETs, in a single step.
 
-        That is faster than calling the ordinary handler for each. Return False, without changing anything, if
-        the calls must be applied one by one.
+        `together` is the command's bulk handler, which is faster than calling the ordinary handler for each.
+        Return False, without changing anything, if the calls must be applied one by one.
         """
         keyspace = self._keyspace
         if keyspace.observers.want_keys and _is_observed(database, calls):

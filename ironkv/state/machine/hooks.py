@@ -22,8 +22,9 @@ FindHandler: TypeAlias = Callable[[bytes], Handler | None]
 class WriteGuard(NamedTuple):
     """A module's check that can reject writes at the moment when their log entry is applied.
 
-    Most writes are rejected by the leader before they are logged. That is not enough for a rule that a log
-    entry can switch on, because the leader may accept a write while that entry is logged but not yet applied.
+    Most writes are rejected by the leader before they are logged. That is not enough for a rule that is
+    itself switched on by a log entry. If entry 10 sets a lock, the leader may log a write as entry 11 before
+    it has applied entry 10. The write must then be rejected when entry 11 is applied.
 
     A guard belongs to a `Table` of replicated state, and is active while the contents of that table are not
     None. It works by wrapping the function that finds the handler for a command name. This guard rejects
@@ -34,9 +35,9 @@ class WriteGuard(NamedTuple):
 
         GUARD = WriteGuard(LOCK, restrict)
 
-    The handler `refuse` must return its error instead of raising it, because a raised error can be taken for
-    a sign that this version does not support the logged command. Guards are asked in the order of the list of
-    modules. They do not see the writes of a script.
+    The handler `refuse` must return its error instead of raising it. After a raised error, the node may
+    conclude that its version is too old for the logged command, and exit. Guards are asked in the order of
+    the list of modules. They do not see the writes of a script.
     """
 
     table: Table[Any]
@@ -50,12 +51,14 @@ class WriteGuard(NamedTuple):
 class Recorder(ABC):
     """Base class for code that watches the changes of one log entry, and appends records of them.
 
-    Change feeds use this. While the keyspace has a `recording`, every replica creates a new recorder for each
-    entry. So a recorder may write, unlike an `Observer`, which exists on only one node.
+    Change feeds use this to record each change of a key in a stream. While any feed exists
+    (`keyspace.recording`), every replica creates a new recorder for each entry. All replicas therefore write
+    the same records. An `Observer`, in contrast, exists on only one node, and must never write.
 
-    A recorder does not run when the leader executes a script or a dry run ahead of the log. Commands would
-    get different results there if they could see the recorder's writes. So a recorder must write only in
-    `append`, which is called after the entry's last command.
+    A recorder must write only in `append`, which is called after the entry's last command. The reason is that
+    the leader executes scripts and dry runs before it logs them, without a recorder. If a command could see
+    the records of earlier commands in its entry, it might get a different result when the entry is applied
+    than it did in that earlier run.
     """
 
     has_notes: bool

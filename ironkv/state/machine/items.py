@@ -199,7 +199,7 @@ class Deferred(Item):
 class KnownReply(Deferred):
     """A reply that is already known, but must not overtake the replies to the client's earlier writes.
 
-    Its `request` is empty, so it never appears in SLOWLOG.
+    The item does not keep the request that it answers, so that request never appears in SLOWLOG.
     """
 
     __slots__ = ("_reply",)

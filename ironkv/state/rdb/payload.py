@@ -95,9 +95,11 @@ def check_limits(payload: bytes, old: Value | None, limits: WriteLimits) -> None
 def load(payload: bytes, *, clamps: bool = False, level: int | None = None) -> Value:
     """Decode a DUMP payload and return its value. Check the payload with `is_whole` first.
 
-    `level` is the cluster's feature level. It must be given while a log entry is applied, so that a type that
-    not all replicas support yet is rejected on all of them. With `clamps`, field expiry times from Valkey
-    that exceed IronKV's maximum are reduced instead of rejected. Raises Corrupt.
+    `level` is the cluster's feature level, a version number that says which data types all replicas support.
+    It must be given while a log entry is applied, so that all replicas reject a newer type alike.
+
+    Valkey allows later expiry times for hash fields than IronKV. With `clamps`, such a time is reduced to
+    IronKV's maximum instead of being rejected. Raises Corrupt.
     """
     kind, source = open_value(payload)
     value = ValueReader(_version_of(payload), clamps=clamps, level=level).read(kind, source)

@@ -1,6 +1,9 @@
 """Encodes and decodes one value of any type in RDB format: a type number, followed by the contents.
 
 The functions here only dispatch. The code for each data type is in `state.types.definitions`.
+
+Which types may be decoded depends on the cluster's *feature level*: a version number that is raised only when
+all nodes are upgraded and know the new types.
 """
 
 from __future__ import annotations
@@ -32,9 +35,9 @@ def find_decoder(rdb_id: int | ModuleId, level: int | None = None) -> RdbDecoder
     added at a higher level is then treated as unknown, just as on members that still run an older version.
     Otherwise a RESTORE during a rolling upgrade would succeed on some replicas and fail on others.
 
-    Replicas could also diverge if this build of IronKV omits an optional module with a data type, which other
-    replicas may have. So if such a build is given a `level` and an unknown module type, this function raises
-    the fatal error UnknownData instead of returning None.
+    A build of IronKV can also omit optional data types, such as JSON. If such a build meets an unknown Redis
+    module type in a log entry, it cannot tell whether other replicas know that type and accept the value. So
+    if `level` is given, it raises the fatal error UnknownData instead of returning None.
     """
     value_type = TYPES_BY_RDB_ID.get(rdb_id)
     is_of_unknown_module = value_type is None and isinstance(rdb_id, ModuleId)

@@ -96,10 +96,11 @@ class Upstream(Protocol):
 
 
 class Recording(Protocol):
-    """The streams in which change feeds record the changes of other keys (`state.machine.hooks.Recorder`).
+    """The streams of the change feeds. A change feed appends a record to its stream when another key changes.
 
-    Any log entry may append to these streams, even if none of its commands names them. So WATCH cannot
-    conclude from the pending commands that such a stream is unchanged. These streams are also never evicted.
+    Any log entry may append to these streams, even if none of its commands names them. So if a client WATCHes
+    such a stream, the leader cannot tell from the keys of the pending writes whether the stream will change.
+    These streams are also never evicted. See `state.machine.hooks.Recorder`.
     """
 
     def streams_in(self, database: int) -> set[bytes]:

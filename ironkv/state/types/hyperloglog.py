@@ -287,9 +287,12 @@ def _run(value: int, length: int) -> bytes:
 def _sparse_runs(values: dict[int, int]) -> tuple[bytes, int, int]:
     """Encode registers in the sparse format, with as few runs as possible.
 
-    `values` maps the index of each nonzero register to its value, which must be at most 32. Return (the
-    encoded runs, their size in bytes if each nonzero register had its own run, the length of the longest
-    sequence of adjacent nonzero registers). The last number is 0 if no two are adjacent.
+    `values` maps the index of each nonzero register to its value, which must be at most 32. The result has
+    three elements:
+
+    - The encoded runs.
+    - The bytes that the encoding would take if each nonzero register had a run of its own.
+    - The largest number of adjacent nonzero registers, or 0 if no two are adjacent.
     """
     runs: list[bytes] = []
     merges = 0

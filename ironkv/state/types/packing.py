@@ -221,10 +221,11 @@ def _flat_value(value: Hash | Set, length: int) -> Value:
 
 
 def to_encoded(value: PackedValue) -> tuple[Packed, int, int] | None:
-    """Convert a packed value to its snapshot encoding, by replacing only its header.
+    """Convert a packed value to the form that a snapshot stores, without unpacking it into a structure.
 
-    Return (the encoded value, its number of items, the total length of the items). Return None if this
-    shortcut does not apply: for a flat value, an intset or a sorted set. `from_encoded` is the reverse.
+    Both forms contain the same MessagePack array of items, so only the header is replaced. Return (the
+    encoded value, its number of items, the total length of the items). Return None for a flat value, an
+    intset or a sorted set, for which this shortcut does not work. `from_encoded` is the reverse.
     """
     head = _IMAGE_HEADS.get(value[1])
     if head is None:

@@ -38,10 +38,11 @@ def node_count(keys: Sequence[int]) -> int:
 
 @interruptible
 def _branchings(shared: list[int]) -> Iterator[tuple[int, int]]:
-    """Yield (its depth, the depth of the previous branching on its path) for each branching of the tree.
+    """Yield a pair for each point where paths of the tree branch: (its depth, the depth of the one above it).
 
-    `shared[i]` is the length in bytes of the common prefix of the keys i and i + 1. For the topmost
-    branching, the second depth is `_ROOT`.
+    A depth is a number of bytes from the root. `shared[i]` is the length of the common prefix of the sorted
+    keys i and i + 1. The topmost branching has none above it, and gets `_ROOT` as its second depth. For
+    example, [5, 7] gives (7, 5) and (5, `_ROOT`).
     """
     open_: list[int] = []
     for depth in [*shared, _ROOT]:

@@ -6,6 +6,11 @@ form while it is not in use (`packing`).
 
 A structure only manages its own contents. Everything else about a type, such as its format in RDB files, is
 in the type's `ValueType` (see `value_types`).
+
+For snapshots, digests and moves between shards, a structure is serialized as a flat sequence of *items*, each
+of which is bytes, an int, a float or None. Each *element* of the structure gives a fixed number of items. For
+example, the hash {a: 1, b: 2} has two elements and the four items a, 1, b, 2. The sequence is produced in
+*pieces*, which are lists of consecutive items.
 """
 
 from __future__ import annotations
@@ -23,13 +28,7 @@ EMBEDDED_MAX: Final = 44
 
 
 class Structure(Protocol):
-    """The protocol for every value that is not a string, such as a list or a hash.
-
-    For snapshots, digests and moves between shards, a structure is serialized as a flat sequence of *items*,
-    each of which is bytes, an int, a float or None. Each *element* of the structure gives a fixed number of
-    items. For example, the hash {a: 1, b: 2} has two elements and the four items a, 1, b, 2. The sequence is
-    produced in *pieces*, which are lists of consecutive items.
-    """
+    """The protocol for every value that is not a string, such as a list or a hash."""
 
     type_name: ClassVar[bytes]
     """Name in the reply of TYPE: `list`, `set`, `zset`, `hash`, `stream`."""
@@ -105,8 +104,9 @@ def encoding(value: Value) -> bytes:
 def unshared(items: list[T]) -> list[T]:
     """Return a deep copy of a list of strings or numbers, so that COPY really allocates new memory.
 
-    If two keys shared their string objects, the second key would take almost no memory, and would pass the
-    check of free memory. But after a restart each key has its own strings, and the data might no longer fit.
+    If the copy shared its string objects with the original, it would take almost no memory, so COPY would
+    succeed even on a nearly full node. But after a restart each key has its own strings, and the data might
+    no longer fit.
     """
     new: list[T] = unpack_trusted(pack_fast(items))
     return new

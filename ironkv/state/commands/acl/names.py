@@ -1,8 +1,9 @@
 """Commands and categories that ACL rules may name, although IronKV does not implement them.
 
 This lets rules that were written for Redis or Valkey, such as `-migrate`, be used unchanged. Every replica
-validates a rule when it applies ACL SETUSER, so all replicas must have the same lists. Changing the lists
-therefore requires a new feature level, so that the change takes effect only when all nodes are upgraded.
+validates a rule when it applies ACL SETUSER, so all replicas must have the same lists of names. Changing the
+lists therefore requires a new *feature level*: a cluster-wide version number that is raised only when all
+nodes are upgraded.
 """
 
 from __future__ import annotations
@@ -51,10 +52,12 @@ ABSENT_MODULES: Final = (
 def is_absent(name: bytes, level: int) -> bool:
     """Return whether an ACL rule may use `name` (a command or `@category`) even if IronKV does not know it.
 
-    That is true for the names in `ABSENT`, and for any name with the prefix of a Redis module that IronKV
-    lacks, such as `ts.`. Once IronKV implements a module's commands at the cluster's feature level `level`,
-    its prefix no longer counts. Otherwise a misspelled rule such as `-bf.addd` would be accepted, and would
-    leave BF.ADD allowed.
+    That is true for the names in the list `ABSENT`, and for any name with the prefix of a Redis module that
+    IronKV does not implement, such as `ts.`.
+
+    `level` is the cluster's feature level. Once the commands of a module are available at that level, unknown
+    names with the module's prefix are rejected. If they were accepted, a misspelled rule such as `-bf.addd`
+    would silently leave BF.ADD allowed.
     """
     if name in ABSENT:
         return True

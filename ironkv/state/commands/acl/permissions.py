@@ -129,11 +129,11 @@ class Rules:
         return None
 
     def forbidden_prefix(self, prefixes: Sequence[bytes], uses: int) -> bytes | None:
-        """Return the first key prefix of a search index that this selector does not fully allow, or None.
+        """Return the first of `prefixes` under which this selector does not allow every key, or None.
 
-        `uses` is the access that is needed for all keys with these `prefixes`. As in Redis, only a pattern
-        that is a plain prefix followed by a star can allow that: `user:*` covers the prefix `user:eu:`, but
-        `u?er:*` does not.
+        `prefixes` are the key prefixes that a search index covers, and `uses` are the permissions that are
+        needed for those keys. As in Redis, only a key pattern that is plain text followed by a star can allow
+        a whole prefix: `user:*` allows the prefix `user:eu:`, but `u?er:*` does not.
         """
         if self._selector.all_keys or any(
             pattern == b"*" and granted & uses == uses for granted, pattern in self._selector.keys

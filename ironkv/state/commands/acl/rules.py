@@ -3,6 +3,9 @@
 As in Redis 7.2, a user's command rules are stored as a list, in the order given, and the last matching rule
 decides. Adding a rule removes earlier ones for the same name: for example, `-get` replaces `+get`.
 
+Which commands a rule may name depends on the cluster's *feature level*: a version number that is raised only
+when all nodes are upgraded and know the new commands.
+
 https://redis.io/docs/latest/commands/acl-setuser/
 """
 
@@ -217,9 +220,10 @@ def _with_channel(selector: Selector, pattern: bytes) -> Selector:
 def level_of(words: Iterable[bytes]) -> int:
     """Return the lowest feature level at which all nodes know the commands that these ACL rules name.
 
-    The leader rejects ACL SETUSER before logging it if the cluster is below that level. The check must not be
-    repeated when the command is applied. Version 0.5.0 logged some of these rules at a lower level, and
-    rejecting such a command during a replay could restore a permission that it had revoked.
+    The leader rejects an ACL SETUSER before logging it if the cluster is below that level. Do not repeat this
+    check when the logged command is applied. Version 0.5.0 did not require the level for some rules, so an
+    old log may contain an ACL SETUSER that fails the check. If a replay of that log rejected the command, a
+    user could get back a permission that the command had revoked.
     """
     level = 0
     for word in words:
@@ -241,10 +245,11 @@ def _level_of_name(name: bytes) -> int:
 
 
 def _check_level(word: bytes, level: int) -> None:
-    """Raise InvalidRule if a rule names a command or category of a data type above the feature level.
+    """Raise InvalidRule if the rule `word` names a command or category of a data type that is too new.
 
-    During a rolling upgrade, nodes with an older version reject such a rule as unknown. This version must do
-    the same, or replicas would end up with different users. The same applies when it replays a log that the
+    A data type is too new if it needs a higher feature level than `level`. During a rolling upgrade, nodes
+    with an older version do not know the type, and reject the rule. This version must reject the rule too, or
+    replicas would end up with different users. The same applies when this version replays a log that the
     older version has written.
     """
     if word[1:2] == b"@":

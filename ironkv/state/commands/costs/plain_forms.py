@@ -1,13 +1,14 @@
 """Decides from a request's arguments whether the leader must measure the write in a dry run.
 
-By default, a command with the trait `+plain` never gets a dry run, and any other write always does. The
-functions here register the exceptions:
+In a dry run, the leader executes a write on a private view of the data, to learn its cost before logging it.
+By default, a command that is marked `+plain` in the command table, such as SET, never gets a dry run, and any
+other write always does. The functions here register the exceptions:
 
     dry_run_when    A `+plain` write needs a dry run with some options, such as a large count.
     small_form_of   Another write can skip its dry run if both the request and the stored value are small.
 
-Each function must cope with any request that has the right number of arguments. Only a function for
-`small_form_of` may raise CommandError.
+The functions may be called before a request's syntax is checked, so they must cope with any request that has
+the right number of arguments. Only a function for `small_form_of` may raise CommandError.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Sizes of replies with entries of streams, from the number of the entries and from the largest one."""
+"""Estimates the memory of a reply with stream entries, from their number and the largest entry's size."""
 
 from __future__ import annotations
 

@@ -6,9 +6,10 @@ that remain to be visited (0 means all):
 
     cursor = remaining << 14 | slot
 
-Deleting a key moves the newer keys one place towards the unvisited part, so SCAN may return a key twice, but
-never skips one. A new key is added at the end, which was already visited. So SCAN returns every key that
-exists during the whole iteration, and the server keeps no state between calls.
+For example, a slot holds a, b, c and d, from oldest to newest. A call returns d and c, and leaves `remaining`
+= 2. If a is now deleted, the two oldest keys are b and c, so the next call returns c again. A deletion can
+thus make SCAN repeat a key, but never skip one. A new key is added at the end, which was already visited. So
+SCAN returns every key that exists during the whole iteration, and the server keeps no state between calls.
 
 A dict has no access by position, so each call must step through the slot up to its cursor. With a million
 keys under one hash tag, a full scan would take quadratic time. So within a large slot, a call may return more
@@ -21,8 +22,9 @@ the slot map. If the mark is outdated, the scan of that slot starts again:
 
     cursor = mark << 40 | remaining << 14 | slot
 
-Such a cursor has at most 53 bits, so clients can hold it in a double. If the cluster stops being sharded, the
-mark is read as part of a huge `remaining`, which also starts the slot again.
+Such a cursor has at most 53 bits, so clients can hold it in a double. If the cluster stops being sharded
+during a scan, SCAN no longer expects a mark, and takes its bits for a huge `remaining`. That also starts the
+slot again.
 """
 
 from __future__ import annotations

@@ -196,9 +196,10 @@ def _deliver(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 
 def _open_session(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply [SESSION-OPEN, session id, maximum bytes of a stored reply, user] (see `tables.sessions`).
+    """Apply [SESSION-OPEN, session id, maximum bytes of a stored reply, user], which creates a session.
 
-    The user is omitted if a follower opens the session.
+    A session stores the replies to the requests that one proxy or follower forwards to the leader, so that a
+    retry after a failover does not run them twice (`tables.sessions`). A follower omits the user.
     """
     with db.keyspace.tables.changing(Tables.sessions) as sessions:
         sessions.open(*item[1:])

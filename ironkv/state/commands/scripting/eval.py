@@ -55,9 +55,10 @@ class Script(NamedTuple):
 def cached_by_text(parse: Callable[[*Given], T]) -> Callable[[*Given], T]:
     """Return a cached version of `parse`, whose last argument is the text of a script or library.
 
-    The cache has up to `KNOWN_SCRIPTS` entries. With the longest allowed texts, these could take gigabytes,
-    and the limits of the replicated script cache do not help, because rejected and flushed scripts are cached
-    here too. So the whole cache is cleared each time that `KNOWN_BYTES` of text have been added.
+    The cache has up to `KNOWN_SCRIPTS` entries, and each keeps its text in memory. With the longest allowed
+    texts, that could take gigabytes. So the whole cache is also cleared each time that `KNOWN_BYTES` of text
+    have been added. The size limit of the replicated script cache is no protection here, because this cache
+    also holds scripts that were rejected, or removed by SCRIPT FLUSH.
     """
     added = 0
 
@@ -94,9 +95,10 @@ def script_of(text: bytes) -> Script:
 
 @cached_by_text
 def _script_with_id(_id: int, text: bytes) -> Script:
-    """Parse a script from the replicated script cache, like `script_of`. Pass `id(text)` as `_id`.
+    """Parse the text of a script that EVALSHA has found in the script cache. Pass `id(text)` as `_id`.
 
-    With the id in the cache key, a cache hit compares the texts by identity instead of byte by byte.
+    The results of this function are memoized. `_id` makes a memoized result match only the very same bytes
+    object, so that a lookup never has to compare two long texts byte by byte.
     """
     return script_of(text)
 
@@ -155,7 +157,8 @@ def commands_for(
     `keys` are its KEYS, and `read_only` is set for commands such as EVAL_RO.
 
     Raises CommandError if the flags forbid running it, for example when memory is full. Raises Abandoned if
-    this node is a follower and the flags say that the script may write, so that it must run on the leader.
+    this node is a follower and the script has flags, but not `no-writes`. Such a script may write, so it must
+    run on the leader.
     """
     if flags is not None and "no-cluster" in flags:
         refusal = CommandError("ERR Can not run script on cluster, 'no-cluster' flag is set.")

@@ -228,7 +228,8 @@ def starting_ids(db: Database, request: ReadRequest) -> list[Id]:
     """Return, for each stream of an XREAD, the id after which entries should be returned.
 
     `$` becomes the stream's current last id. `+` becomes the id just below that of the last entry, so that
-    this entry is returned. Raises CommandError and ExpiryNotLogged.
+    this entry is returned. Raises CommandError. Like any read, it raises ExpiryNotLogged if a key has expired
+    by the clock, but no log entry has reached that time yet.
     """
     starts = []
     for key, text in zip(request.keys, request.ids, strict=True):

@@ -61,7 +61,8 @@ def _merged(db: Database, keys: list[bytes]) -> tuple[bytes, bool]:
     """Return the registers of the union of the HyperLogLogs at `keys`, and whether any of them is dense.
 
     The registers are one byte each. Missing keys are ignored. Raises CommandError for the first key that is
-    not a valid HyperLogLog, and ExpiryNotLogged.
+    not a valid HyperLogLog. A read raises ExpiryNotLogged if a key has expired by the clock, but no log entry
+    has reached that time yet.
     """
     highest = 0
     has_dense = False

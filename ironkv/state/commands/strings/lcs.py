@@ -2,8 +2,9 @@
 
 The standard algorithm, which Redis uses, fills a table L(i, j) with the length of the LCS of the first i
 bytes of one string and the first j bytes of the other. It then *walks* back from the last cell to recover the
-subsequence. If there are several of the same length, the reply depends on how the walk breaks ties, so the
-walk here makes the same choices as that of Redis.
+subsequence: where the two bytes at i and j match, it takes that byte and decreases both indexes, and
+otherwise it decreases one of them. If there are several of the same length, the reply depends on how the walk
+breaks ties, so the walk here makes the same choices as that of Redis.
 
 A loop over all cells would be too slow in Python, so this module uses a bit-parallel algorithm (Hyyrö 2004).
 Neighbouring cells in a row differ by 0 or 1, so a row is stored as one big integer, with a 1 bit wherever L
@@ -143,11 +144,12 @@ def walk(one: bytes, other: bytes) -> Iterator[tuple[int, int]]:
 
 
 def _walk_along_one(one: bytes, other: bytes) -> Iterator[tuple[int, int]]:
-    """Yield the matching positions (in `one`, in `other`) from last to first, if `one` is not longer.
+    """Yield the LCS as pairs (index in `one`, index in `other`), last pair first. `one` must not be longer.
 
-    Where the two bytes differ, Redis moves to i - 1 if L(i-1, j) > L(i, j-1), and otherwise to j - 1. That
-    means moving to i - 1 exactly where the row increases at j. So within each row, this function can jump
-    directly to the nearest position that is either an increase or a match.
+    i counts the bytes of `one`, and j those of `other`. Where the bytes differ, Redis decreases i if L(i-1,
+    j) > L(i, j-1), and otherwise decreases j. The first case occurs exactly where L(i, j) > L(i, j-1), which
+    is a 1 bit in row i. So this function need not decrease j one step at a time. It jumps to the nearest j
+    that has a 1 bit or a matching byte.
     """
     masks = _masks(other, set(one))
     rows = list(_rows(one, other, masks))
@@ -163,11 +165,12 @@ def _walk_along_one(one: bytes, other: bytes) -> Iterator[tuple[int, int]]:
 
 
 def _walk_along_other(one: bytes, other: bytes) -> Iterator[tuple[int, int]]:
-    """Yield the matching positions (in `one`, in `other`) from last to first, if `other` is shorter.
+    """Yield the LCS as pairs (index in `one`, index in `other`), last pair first. `other` must be shorter.
 
-    Where the two bytes differ, Redis moves to j - 1 as long as that does not reduce L. Otherwise it moves to
-    i - 1, and keeps doing so until the bytes match. So in that case, this function jumps directly to the
-    previous occurrence in `one` of the current byte of `other`.
+    i counts the bytes of `one`, and j those of `other`. Where the bytes differ, Redis decreases j as long as
+    that does not reduce L. Once it would reduce L, Redis decreases i until the bytes match. This function
+    replaces those steps of i with one jump, to the previous place in `one` that has the current byte of
+    `other`.
     """
     masks = _masks(one, set(other))
     rows = [0, *_rows(other, one, masks)]

@@ -226,11 +226,12 @@ class HashType(CollectionType):
         return structure.from_pieces(value.encoding(), items)
 
     def move_batches(self, value: Hash, maximum: int) -> tuple[int, Iterable[list[Any]]]:
-        """Split a hash into lists for a move to another shard. Return (items per field, the lists).
+        """Serialize a hash for a move to another shard, as flat lists of about `maximum` fields each.
 
-        A hash with field TTLs is sent as field, value and deadline for each field. The snapshot format cannot
-        be used for it, because that format refers to fields by index, and the indexes shift when fields
-        expire during the move.
+        Return (the number of list items per field, the lists). A plain hash has 2 items per field: name and
+        value. A hash with field TTLs has 3: name, value and deadline. Snapshots store the deadlines
+        differently, with the index of their field. That would not work here, because the indexes shift when
+        fields expire during the move.
         """
         if isinstance(value, ExpiringHash) and value.has_deadlines():
             return 3, value.triples(maximum)
@@ -267,12 +268,15 @@ class HashType(CollectionType):
         return one.deadlines_by_field() == other.deadlines_by_field() and one.pairs() == other.pairs()
 
     def record_fields(self, value: Hash, limit: int) -> list[bytes]:
-        """Return the hash's fields and values as a flat list, for a record in a change feed.
+        """Return the hash's fields and values as a flat list, for a change feed's record of a change.
 
-        Each field name gets a leading dot, so that it cannot clash with the record's own fields. The result
-        is empty if the hash has more than `limit` bytes or more than `record_fields_max` fields. Expired
-        fields that are still in memory count towards that maximum, because skipping them could take unbounded
-        time. Their later removal produces a new record anyway.
+        A record is an entry of the feed's stream. Each field name gets a leading dot, as in [b".name",
+        b"Ada"], so that it cannot clash with the record's own fields. The result is empty if the hash has
+        more than `limit` bytes or more than `record_fields_max` fields.
+
+        Expired fields that are still in memory count towards `record_fields_max`, because skipping them could
+        take unbounded time. If they make the result empty, the feed gets another record of the hash when they
+        are removed.
         """
         stored = value.stored if isinstance(value, LiveFields) else value
         if len(stored) > self.record_fields_max:

@@ -171,7 +171,7 @@ class ValueType(ABC):
     # -- sizes
 
     def elements_to_free(self, value: Value) -> int:
-        """Estimate the work of freeing a value, in elements that consist of a few small objects each.
+        """Estimate the work of freeing a value, as a number of small elements, such as hash fields.
 
         If the result is large, a deleted value is freed incrementally, so that the event loop is not blocked
         (`keyspace.garbage`).
@@ -256,6 +256,8 @@ class ValueType(ABC):
     def record_fields(self, value: Value, limit: int) -> list[bytes]:
         """Return the whole value as a flat list of names and values, for a record in a change feed.
 
+        A change feed is a stream that gets an entry, or *record*, for each change of a key.
+
         Return an empty list if the value has more than `limit` bytes, and do so quickly even for a huge
         value. Readers of the feed then fetch the key themselves. Every replica stores the result, so it must
         not depend on how the value is laid out in memory.
@@ -266,9 +268,10 @@ class ValueType(ABC):
 
     @abstractmethod
     def listed(self, value: Value) -> bytes | list[bytes] | dict[bytes, Any]:
-        """Return the contents for `ironkv dump`: one text, a list of strings, or a dict.
+        """Return the value's contents in the form that the tool `ironkv dump` prints.
 
-        A value of the dict is a string, a number or a list of strings.
+        The result is one string, a list of strings, or a dict whose values are strings, numbers or lists of
+        strings.
         """
 
     def field_deadlines(self, value: Value) -> dict[bytes, int]:
