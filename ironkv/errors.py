@@ -83,11 +83,11 @@ class OutcomeUnknown(ReplyError):
 
 
 class SuspectUnknown(OutcomeUnknown):
-    """The outcome is unknown, and the write may itself have crashed two leaders.
+    """The outcome of a write is unknown, and the write is suspected of having crashed two leaders.
 
-    For other unknown outcomes, a node may close the connection instead of sending the error. This error is
-    always sent, because many clients repeat a request after a closed connection, which could crash a third
-    leader.
+    A node may report an ordinary OutcomeUnknown by closing the client's connection. SuspectUnknown is always
+    sent as an error reply instead. Many clients repeat a request after a closed connection, and the repeated
+    write could crash a third leader.
     """
 
 

@@ -14,7 +14,8 @@ Any other function is allowed to finish, with everything that it calls, and the 
 returns. So a forgotten decorator only delays the abort. `tests/server/test_interruption.py` finds both
 missing and wrong decorators.
 
-A *reader* is the function that calls a read's handler and catches the exception (`runs_reads`).
+A *reader* is the function that calls a read command's handler and catches the exception. It is marked with
+the decorator `runs_reads`.
 """
 
 from __future__ import annotations
@@ -87,11 +88,13 @@ def reader_of(frame: FrameType | None) -> FrameType | None:
 
 
 def unfinished_frame(frame: FrameType) -> FrameType | None:
-    """Return the stack frame that must return before the running read can safely be aborted.
+    """Return the stack frame that must return before the running read can safely be aborted, or None.
 
-    `frame` is the innermost frame of the stack. The result is None if all frames between there and the reader
-    are interruptible, so that the read can be aborted now. Otherwise it is the outermost of those frames that
-    is not interruptible. If `frame` is the reader's own frame, that frame is returned.
+    `frame` is the innermost frame of the stack. The result is the outermost frame between `frame` and the
+    reader that is not interruptible. For example, if the reader has called a command's handler, and the
+    handler has called `Database.find`, the result is the frame of `find`. None means that all these frames
+    are interruptible, so the read can be aborted now. If `frame` is the reader's own frame, that frame is
+    returned.
     """
     if frame.f_code in _readers:
         return frame
@@ -108,8 +111,9 @@ def interrupt(frame: FrameType, error: type[BaseException]) -> None:
     """Abort the running read by raising `error` in it, either now or as soon as that is safe.
 
     `frame` is the stack frame that a signal has interrupted. Nothing happens if no read is running. Nothing
-    happens either if the reader is in its own code, or has directly called code that is not interruptible.
-    That code may already have changed something, and then the command must not fail.
+    happens either if the signal has interrupted the reader's own statements, or a function that the reader
+    has called directly and that is not interruptible. Such code may already have changed shared data, and a
+    command that has changed something must not be reported as aborted.
 
     `error` must derive from BaseException but not from Exception, so that no handler of a command catches it.
     """

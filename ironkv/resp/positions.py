@@ -2,8 +2,9 @@
 
 A node adds a position to each message that it sends to a proxy (IRONKV FEED). A position is a tuple (origin,
 number, part). The origin says where the message comes from: the Raft log, keyspace notifications, or the
-clients of one node process. Every node delivers the messages of one origin in ascending order of (number,
-part).
+clients of one node process. For the first two, `number` is the index of a log entry, and `part` counts the
+messages within that entry. A node process numbers its messages itself. Every node delivers the messages of
+one origin in ascending order of (number, part).
 """
 
 from __future__ import annotations

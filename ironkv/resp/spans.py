@@ -23,8 +23,9 @@ def _skip(data: bytes, at: int, left: int) -> tuple[int, int]:
     Return the new index, and the number of values that are still to be skipped. One counter is enough for any
     nesting, because the header of an array or map simply adds its elements to the count.
 
-    If `data` ends too early, the count is above 0, or the index is beyond the end of `data` by the missing
-    bytes of a string. Raises ValueError if a length is not a number.
+    If `data` ends too early, the returned count is above 0, or the returned index is above `len(data)`. The
+    latter happens if `data` ends inside a bulk string, and the index is then where that string will end.
+    Raises ValueError if a length is not a number.
     """
     while left:
         line_end = data.find(b"\n", at)
@@ -64,10 +65,11 @@ def items_of(array: bytes) -> list[bytes]:
 def split_counted(data: bytes, count: int) -> list[bytes]:
     """Split `data`, which must hold exactly `count` complete RESP replies, into these encoded replies.
 
-    Knowing the count usually saves parsing. The function first tries to split at each line break, and then at
-    each line break before a RESP type byte. Either method cuts at every boundary between replies, and
-    possibly also inside a reply. So if a method gives exactly `count` pieces, those are the replies.
-    Otherwise the data is parsed.
+    Knowing the count usually saves parsing. The function first tries to split at each line break, which works
+    for replies such as `+OK` and `:1`. It then tries to split at each line break before a RESP type byte,
+    which also works for most bulk strings. Both methods cut at every boundary between replies, so a wrong cut
+    inside a reply can only give too many pieces. If a method gives exactly `count` pieces, those are the
+    replies. If neither does, the data is parsed.
     """
     if count == 1:
         return [data]

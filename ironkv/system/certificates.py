@@ -151,9 +151,11 @@ class Certificates:
         """Poll the files once, and load them if they have changed or a reload was requested.
 
         Changed files are only loaded once two polls in a row have found them the same, because another
-        program may still be writing them. This method can block on the file system, so it does not switch to
-        the new certificates itself. It passes a function that does so, or that records the error, to
-        `run_in_loop`.
+        program may still be writing them.
+
+        This method can block on the file system, so it runs in the polling thread. The switch to the new
+        certificates must happen in the event loop. So the method hands that step to `run_in_loop`, as a
+        function. If the files are invalid, it hands over a function that records the error instead.
         """
         is_requested = self._reload_requested.is_set()
         if is_requested:

@@ -7,6 +7,9 @@ or store them: a stored reference would keep reading the old clock.
 The leader stamps each log entry with the *cluster time*, and all replicas expire keys by these timestamps.
 `ClusterClock` derives that time from the system clocks of a majority of the voters, which report them to each
 other. So one machine with a wrong clock cannot make keys expire early.
+
+In the methods of `ClusterClock`, all times are in ms. `now` is the reading of this machine's monotonic clock,
+`wall` is the reading of its system clock, and `others` are the ids of the other voters.
 """
 
 from __future__ import annotations
@@ -164,15 +167,13 @@ class ClusterClock:
     leader's time if that is later. From there, the leader's monotonic clock advances the time. As a result,
     one clock of three that is a year ahead expires no keys, and a TTL never grows at a failover.
 
-    If the clocks of a majority are set forward, the cluster time jumps forward immediately. Every existing
-    key loses that much of its TTL, and delaying the jump would only affect more keys.
+    If the clocks of a majority are set forward, the cluster time jumps forward immediately. The remaining TTL
+    of every existing key shrinks by the size of the jump. Delaying the jump would not help, because the keys
+    written in the meantime would then be affected too.
 
     If the clocks of a majority are set back, the cluster time cannot follow: going back would revive expired
     keys, and standing still would keep locks from expiring. So it runs 10 % slower (`SLOW_RATE`) until the
     machines have caught up.
-
-    All times are in ms. In the methods, `now` is the reading of this machine's monotonic clock, `wall` is the
-    reading of its system clock, and `others` are the ids of the other voters.
     """
 
     def __init__(self, now: float, wall: float) -> None:
@@ -277,8 +278,9 @@ class ClusterClock:
     def _reached(self, now: float, wall: float, others: Collection[str]) -> float:
         """Return the latest time that the clocks of a majority have reached, minus the monotonic time `now`.
 
-        A voter without a recent report counts as infinitely far behind. Otherwise, while one of three nodes
-        is down, a single wrong clock could move the time forward. So the result is -inf if fewer than a
+        For example, with three clocks at 10:00, 10:01 and 23:00, that time is 10:01. A voter without a recent
+        report counts as infinitely far behind. If such a voter were ignored instead, a single wrong clock
+        could move the time forward while one of three nodes is down. The result is -inf if fewer than a
         majority have reported.
         """
         offsets = self._offsets(now, wall, others, missing=-inf, since=now - FRESH_MS)
@@ -287,9 +289,12 @@ class ClusterClock:
     def _lead_ms(self, now: float, wall: float, others: Collection[str]) -> float:
         """Return by how many ms the cluster time is ahead of the clocks of a majority of the voters, or 0.
 
-        A voter without a recent report counts as not being behind, so it never causes a slowdown. A report is
-        recent if it is at most `FRESH_MS` older than the newest report. Measuring from `now` instead would
-        make the result drop to 0 between heartbeats, if these are more than `FRESH_MS` apart.
+        The leader slows the cluster time down while it is ahead. A voter without a recent report of its clock
+        counts as not being behind, so it never causes such a slowdown.
+
+        A report is recent if it is at most `FRESH_MS` older than the newest report. Its age is not measured
+        from `now`, because reports arrive with heartbeats. If those are more than `FRESH_MS` apart, all
+        reports would become too old in between, and the result would drop to 0.
         """
         newest = max([self._reports[peer][1] for peer in others if peer in self._reports], default=now)
         offsets = self._offsets(now, wall, others, missing=inf, since=newest - FRESH_MS)
@@ -322,9 +327,9 @@ class ClusterClock:
         """Return the time in ms that a follower reports to clients, for example in the reply to TIME.
 
         Normally this is the follower's own system time, `wall`. The follower also has an estimate of the
-        leader's time, but that estimate jitters with the network delay. The estimate is returned only if the
-        two differ by more than `STEP_MIN_MS`. The local clock is then probably wrong, and clients would
-        compute wrong deadlines from it.
+        leader's time, but that estimate jitters with the network delay. The estimate is returned only if it
+        differs from `wall` by more than `STEP_MIN_MS`. The local clock is then probably wrong, and clients
+        would compute wrong deadlines from it.
         """
         has_heard_leader = self.last_shown[0] > 0
         leader_ms = now + self.offset_ms

@@ -49,11 +49,11 @@ def has_peer_left(error: Exception | None) -> bool:
 
     Call this only if this side has not closed the connection itself. If the result is True, the caller should
     still run the requests that it has received. A client may send a pipeline and close its socket without
-    reading. Redis runs that whole pipeline before it notices the close, whereas here the later requests may
-    still be waiting for earlier writes to commit.
+    reading. Redis runs that whole pipeline before it notices the close. IronKV can notice the close while
+    later requests of the pipeline still wait for earlier writes to commit, and must not drop them.
 
-    None also counts as a close by the peer. That is what uvloop reports, without calling `eof_received`, if a
-    TLS client exits without sending close_notify.
+    An `error` of None also counts as a close by the peer. That is what uvloop reports, without calling
+    `eof_received`, if a TLS client exits without sending close_notify.
     """
     return error is None or isinstance(error, ConnectionError)
 

@@ -75,9 +75,9 @@ def unreserved() -> int:
 def strangers_allowed(usual: int) -> int:
     """Return how many idle or unauthenticated connections the HTTP port or the peer port may keep open.
 
-    The result is `usual` while descriptors are plentiful. Once the ports have to draw on the reserves, the
-    result may be lower, but is at least 1. Otherwise such connections could use up a reserve, and lock out
-    the next health probe or peer.
+    `usual` is the port's normal limit, and is returned while descriptors are plentiful. Once only reserved
+    descriptors are left, the result may be lower, but is at least 1. Without the lower limit, such
+    connections could use up a reserve, and lock out the next health probe or peer.
     """
     if unreserved() > 0:
         return usual

@@ -82,7 +82,11 @@ class Resolver:
         return ResolvedHost(host, name.ips, is_stale=not name.is_fresh)
 
     def prefetch(self, host: str) -> None:
-        """Look up a name now and then, so that its address is known if DNS is down at its first use."""
+        """Look up a name in advance, so that its address is known even if DNS is down at its first use.
+
+        Call this regularly. It starts a background lookup at most every `PREFETCH_S` seconds, or every
+        `PREFETCH_RETRY_S` seconds while the name has no address.
+        """
         if _is_ip(host):
             return
         name = self._name(host)

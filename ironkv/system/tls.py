@@ -109,9 +109,10 @@ def read_buffer_bytes() -> int:
 def release_read_buffer(transport: asyncio.BaseTransport) -> None:
     """Return the pages of a new TLS connection's read buffer to the system, until the connection needs them.
 
-    On a busy node, `malloc` places the buffer in freed memory that is still resident. An idle connection
-    would keep these pages from being reused or returned: 250 MB for 5,000 connections. uvloop copies all that
-    it reads out of the buffer immediately, so the buffer holds nothing between two reads.
+    uvloop allocates a large read buffer for each TLS connection. On a busy node, `malloc` takes it from freed
+    memory that is still resident. So even idle connections would occupy real memory: 250 MB for 5,000
+    connections. Discarding the buffer's contents is safe, because uvloop copies all data out of the buffer
+    immediately after each read.
     """
     protocol = transport.get_extra_info("uvloop.sslproto")
     if protocol is not None:
@@ -254,12 +255,13 @@ def _explain(error: ssl.SSLError, files: Files, *, as_client: bool) -> Rejection
 
 
 def interrupted_sessions() -> list[object]:
-    """Return the `ssl` objects that were reading or writing when the calling signal handler was invoked.
+    """Return the `SSLObject` of each TLS connection whose read or write the current signal has interrupted.
 
-    A signal handler that sends data, such as heartbeats, must skip these connections. uvloop calls Python's
-    `ssl` module in the middle of updating its own buffers. A nested write at that point would send the
-    earlier data twice, and then abort the connection. Connections without TLS are safe, because they are
-    handled entirely in compiled code, which Python's signal handlers never interrupt.
+    Call this from a signal handler that sends data, such as heartbeats. The handler must skip these
+    connections. uvloop calls Python's `ssl` module in the middle of updating its own buffers. A nested write
+    at that point would send the earlier data twice, and then abort the connection. Connections without TLS
+    are safe, because they are handled entirely in compiled code, which Python's signal handlers never
+    interrupt.
     """
     sessions = []
     frame = inspect.currentframe()
