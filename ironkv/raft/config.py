@@ -55,8 +55,9 @@ class RaftConfig:
 class HardState:
     """The persistent Raft state (term, vote and commit index) that a node reads from disk when it starts.
 
-    A node with an empty data directory starts with the defaults. It must also set `recovering`, unless it is
-    a standalone server.
+    A node with an empty data directory starts with the defaults. Unless it is a standalone server, it must
+    also set `recovering`, which tells the core that the node may have lost its disk, and so forgotten earlier
+    votes.
     """
 
     term: int = 0

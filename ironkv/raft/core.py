@@ -260,8 +260,8 @@ class RaftCore:
         disk. So those entries are final, and include every acknowledged write. The node appends and sends
         nothing in the new term, since a restart may forget that term.
 
-        The call does nothing while the configuration is uncommitted, because the previous voters could still
-        elect a leader.
+        The call does nothing while the membership change that made this node the only voter is uncommitted,
+        because the previous voters could still elect a leader.
         """
         if self.role is CANDIDATE and self._is_only_voter and self._members.index <= self._log.commit:
             self._log.commit_to(max(self._log.commit, self._log.durable))
@@ -380,7 +380,9 @@ class RaftCore:
     def on_busy_heartbeat(self, sender: str, term: int, now: float) -> None:
         """Handle a message by which a peer with a blocked event loop says that it is still running.
 
-        `term` is the term that `sender` leads, or 0 if `sender` is not a leader. See `alive` for the effect.
+        `term` is the term that `sender` leads, or 0 if `sender` is not a leader. A follower that gets the
+        message from its current leader restarts its election timer. A leader that gets it from a follower
+        counts that follower as reachable. No lease is extended.
         """
         if term == (self._hard.term if self._lead is None else 0):
             self.alive(sender, now)
@@ -391,10 +393,11 @@ class RaftCore:
             self._lead.delivery.on_dead_link(peer, now)
 
     def excuse_followers(self) -> None:
-        """Keep this leader from stepping down because its followers store no entries (delivery.py).
+        """Give the followers more time to store entries, so that this leader does not step down.
 
-        Call this repeatedly while no other leader could be elected either, for example because most disks are
-        full.
+        A leader normally steps down if too many followers store no new entries for several seconds
+        (delivery.py). That is pointless while no other leader could be elected, for example because most
+        disks are full. Call this repeatedly for as long as that is so.
         """
         if self._lead is not None:
             self._lead.delivery.restart()
@@ -568,8 +571,9 @@ class RaftCore:
     def _may_raise_term(self, message: Message, now: float) -> bool:
         """Return whether to process a message whose term is higher than this node's.
 
-        The message is ignored if it would raise the term too fast (term_limit.py), or if it is a reply from a
-        node that is not a member. This node sends requests only to members.
+        The message is ignored if terms are rising faster than term_limit.py allows, which keeps a faulty peer
+        from using up all term numbers. A reply from a node that is not a member is ignored too: this node
+        sends requests only to members, so it expects no such reply.
         """
         if isinstance(message, AppendReply | PreVoteReply | VoteReply) and not self._is_member(
             message.sender
@@ -651,10 +655,13 @@ class RaftCore:
     def _released(self, term: int, round_number: int, now: float) -> bool:
         """Return whether a leadership transfer allows this node to vote, despite the old leader's lease.
 
-        A node normally refuses to vote shortly after a heartbeat. But a leader that transfers leadership
-        gives up its lease for all heartbeats of `term` up to the number `round_number`. If this node has
-        received a heartbeat with a higher number or term, the transfer was aborted or is over, and a new
-        lease may exist. A node that has just restarted cannot know what it has received, and so refuses too.
+        A node normally refuses to vote shortly after a heartbeat, because the leader bases its lease on that
+        heartbeat. Heartbeats are numbered. The leader of `term`, when it began the transfer, promised not to
+        base a lease on any heartbeat up to the number `round_number`.
+
+        Return False if this node has received a heartbeat with a higher number or term, because the transfer
+        was then aborted or is over, and a new lease may exist. Also return False if this node has just
+        restarted, and so cannot know which heartbeats it has received.
         """
         if self._stickiness.is_forgotten(term, now):
             return False
@@ -698,9 +705,11 @@ class RaftCore:
         self._election.start_pre_vote(now)
 
     def _become_candidate(self, now: float, handed_over: TimeoutNow | None) -> None:
-        """Start an election in the next term. `handed_over` is the leader's request for it, if there is one.
+        """Start an election in the next term.
 
-        The vote requests are sent, and the node's own vote counts, only once the new term is on disk.
+        In a leadership transfer, `handed_over` is the message by which the leader has asked this node to take
+        over. For any other election, it is None. The vote requests are sent, and the node's own vote counts,
+        only once the new term is on disk.
         """
         if self.leader is not None:
             self._forwarded.fail()

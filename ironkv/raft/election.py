@@ -56,8 +56,10 @@ class Election:
     def start_vote(self, handed_over_in: int | None, now: float) -> None:
         """Ask for votes in the current term, which the caller has already raised.
 
-        In a leadership transfer, `handed_over_in` is `TimeoutNow.round` of the leader's request. Otherwise it
-        is None.
+        `handed_over_in` is None, unless the leader has asked for this election to transfer its leadership. It
+        is then the heartbeat number up to which that leader has given up its read lease (`TimeoutNow.round`).
+        The vote requests carry the number, so that nodes may vote although they have just heard from the
+        leader.
         """
         self._words = None
         self._votes = {}

@@ -60,8 +60,9 @@ class Follower:
     def handle_append(self, message: Append, round_number: int) -> None:
         """Handle an AppendEntries request or a heartbeat from the current leader.
 
-        `round_number` is the highest heartbeat number received so far, which a rejection repeats. Raises
-        FatalError if the leader's log contradicts a committed entry.
+        The leader numbers its heartbeats, and `round_number` is the highest number received so far. If the
+        request is rejected, the reply includes that number. Raises FatalError if the leader's log contradicts
+        a committed entry.
         """
         prev = message.prev_index
         log = self._log
@@ -113,7 +114,11 @@ class Follower:
         hard.send_when_durable(reply, self._outbox)
 
     def send_ack(self, leader: str, round_number: int) -> None:
-        """Tell the leader how much of its log is on this disk (F2), if that has grown or a reply is owed."""
+        """Tell the leader up to which index its log is on this node's disk (F2).
+
+        Nothing is sent unless that index has grown, or a message such as a heartbeat still needs a reply. The
+        reply includes `round_number`, the number of the newest heartbeat that this node has received.
+        """
         hard = self._hard
         if hard.recovering and not self._members.has_forgotten(self._me, recovering=True):
             hard.finish_recovery(leader)  # a founder whose directory the log names: nothing is forgotten

@@ -243,8 +243,9 @@ class Leader:
     def _go_on_changing(self, now: float) -> None:
         """Take the next step of a membership change, once the current configuration is committed.
 
-        The leader stops replicating to removed members. If the configuration is joint, the leader appends the
-        final one. If the final one no longer has this node as a voter, `removed` is set.
+        The leader stops replicating to removed members. If the configuration is joint (§6), and so has both
+        the old and the new voters, the leader appends the final configuration with only the new ones. Once a
+        final configuration in which this node is no voter is committed, the flag `removed` is set.
         """
         if not self._changing or self._members.index > self._log.commit:
             return
@@ -277,11 +278,13 @@ class Leader:
             self._outbox.append(TimeoutNow(self._me, successor, self.term, horizon))
 
     def _consider_promotion(self, peer: str, progress: Progress, now: float) -> None:
-        """Promote a learner to voter if it has caught up. Standbys are only promoted by an operator.
+        """Promote the learner `peer` to voter if it has caught up.
 
-        The leader notes its last index, and measures how long the learner takes to reach that index. If that
-        took at most an election timeout, the learner has caught up. Otherwise the measurement starts again
-        (thesis §4.2.1).
+        The leader notes its own last index, and measures how long the learner takes to reach that index. If
+        that took at most an election timeout, the learner has caught up. If it took longer, the measurement
+        starts again (thesis §4.2.1).
+
+        A *standby* is a learner that only an operator may promote, so this method ignores standbys.
         """
         current = self._members.current
         if peer not in current.learners or peer in current.standbys:
@@ -358,11 +361,12 @@ class Leader:
         return voters.may_count(peer, {**forgot, self._me: False})
 
     def _may_complete_recovery(self, peer: str) -> bool:
-        """Return whether a recovering follower may be told that it has recovered once it has caught up.
+        """Return whether the leader may tell `peer` that its recovery ends as soon as it has caught up.
 
-        This leader must first be sure that it has not been replaced. For a learner, it is enough that a
-        majority has answered a round that began after the learner reported its empty disk. For a voter, the
-        stricter conditions of `counts` apply. voters.py has the reasons.
+        The leader must first be sure that no newer leader exists, for which `peer` may have voted before it
+        lost its disk. The proof is a round that began after `peer` reported its empty disk. If `peer` is a
+        learner, a majority must have answered that round. If it is a voter, all other voters must have
+        answered, and must be enough to elect this leader. voters.py has the reasons.
         """
         if peer in self._members.current.learners:
             return self.rounds.confirmed >= self.followers[peer].recovering_since
@@ -526,9 +530,10 @@ class Leader:
     def abort_transfer(self, now: float) -> None:
         """Abort the leadership transfer, if there is one, and continue as leader.
 
-        The TimeoutNow message may still arrive and start an election. Followers would vote in that election
-        despite any heartbeat round that the transfer has reserved (`RaftCore._released`). So the leader skips
-        the reserved round numbers, and only a later round can give it a lease again.
+        The transfer's TimeoutNow message may still reach the successor, and start an election. That message
+        promises that the leader bases no read lease on any round up to a certain number, so followers vote
+        even if they have just answered such a round (`RaftCore._released`). To keep the promise, the leader
+        continues with round numbers above that number. Only these later rounds can give it a lease again.
         """
         if self.transfer is not None:
             self.rounds.give_away(self.transfer.horizon)

@@ -22,8 +22,8 @@ entries from 7 on before it completes. The write then makes only 5 and 6 durable
 are not the ones in the log.
 
 A snapshot that does not match the log replaces the whole log (§7). Until the journal has been emptied too,
-its entries belong to the discarded log, and the core must not read them. During that time, `_base` holds the
-index and the term of the snapshot.
+the journal's entries belong to the discarded log, and the core must not read them. During that time, `_base`
+holds the index and the term of the snapshot.
 """
 
 from __future__ import annotations

@@ -6,8 +6,9 @@ A follower is in one of two states, as in etcd:
     REPLICATE   The logs agree up to `next - 1`, unless a message was lost. The leader sends entries without
                 waiting for replies, up to a limit on unacknowledged messages and bytes (the *window*).
 
-A *round* is a numbered heartbeat, whose number the follower repeats in its replies. The record holds only
-numbers and never entries, so a slow or dead follower costs the leader no memory.
+An *Append* is Raft's AppendEntries request, and `next` is the index of the next entry to send. A *round* is a
+numbered heartbeat, whose number the follower repeats in its replies. The record holds only numbers and never
+entries, so a slow or dead follower costs the leader no memory.
 """
 
 from __future__ import annotations
@@ -117,12 +118,13 @@ class Progress:
     def rejected(self, agreed: int, round_number: int) -> None:
         """Handle a rejected Append by going back to `agreed`, the last index where the logs may agree.
 
-        A rejection that would not lower `next` is a late reply to an earlier probe, and is ignored.
+        If going back would not lower `next`, the index of the next entry to send, the rejection is a late
+        reply to an earlier Append, and is ignored.
 
-        A rejection below `match` contradicts what the follower has acknowledged, so it is usually a late
-        reply too. But it cannot be late if it repeats a round (`round_number`) that was sent after the
-        acknowledgement arrived. In that case the follower has lost entries from its disk, and
-        `is_rolled_back` is set.
+        Suppose that the follower has acknowledged entry 100 (`match`), and `agreed` is 80. Usually, the
+        rejection is simply older than the acknowledgement. But it cannot be older if it repeats a round
+        (`round_number`) that was sent after the acknowledgement arrived. The follower has then lost entries
+        from its disk, and `is_rolled_back` is set.
         """
         if agreed < self.match and round_number > self.match_round:
             self.reset()
@@ -134,11 +136,12 @@ class Progress:
             self.question = True
 
     def probe(self, next_index: int) -> None:
-        """Forget the unacknowledged Appends, and test next whether the logs agree before `next_index`.
+        """Enter the state PROBE, to test whether the logs agree on the entry before `next_index`.
 
-        When in doubt, pass a high index. If it is too high, the follower's rejection says how far to go back.
-        If it is too low, the probe succeeds, and the leader sends all later entries again. So `match` is a
-        bad choice, because it is 0 until the follower has answered in this term.
+        The unacknowledged Appends are forgotten. When in doubt, pass a high index. If it is too high, the
+        follower's rejection says how far to go back. If it is too low, the probe succeeds, and the leader
+        needlessly sends all later entries again. So the follower's match index is a bad choice, because it is
+        0 until the follower has answered in this term.
         """
         self.flow = PROBE
         self.next = next_index

@@ -114,11 +114,12 @@ class Voters:
         return bool(self._sets) and all(_elects(each, votes) for each in self._sets)
 
     def may_count(self, peer: str, votes: Mapping[str, bool]) -> bool:
-        """Return whether the voters could elect the leader, so that the recovering voter `peer` may count.
+        """Return whether the leader would win an election if every voter, including `peer`, voted for it.
 
-        This is the last condition under "Replies of a recovering follower" above. `votes` maps every voter to
-        whether it may have lost its disk. If `peer` is the only new voter of a joint configuration, only the
-        old voters are checked.
+        `peer` is a recovering voter, and its replies only count if the result is True. This is the last
+        condition under "Replies of a recovering follower" above. `votes` maps each voter to whether it may
+        have lost its disk. If `peer` is the only new voter of a joint configuration, only the old voters are
+        checked.
         """
         sets = self._sets[1:] if len(self._sets) == 2 and self._sets[0] == (peer,) else self._sets
         return all(_elects(each, votes) for each in sets)
