@@ -38,8 +38,9 @@ class Evidence(msgspec.Struct, frozen=True):
     def proves(self, end: LogPoint) -> bool:
         """Return whether `end`, the last entry in the archive, is known to come from this cluster.
 
-        The entry must be exactly `reached` or `offered`, including the term and the timestamp. An earlier
-        index is not enough: a clone of the cluster may have written that entry, after the archive was emptied
-        or while this cluster could not reach it.
+        The evidence has two positions: the last one known to be uploaded (`reached`), and the end of an
+        upload that may or may not have succeeded (`offered`). `end` must equal one of the two in index, term
+        and timestamp. A lower index proves nothing: a clone of the cluster may have written that entry, after
+        the archive was emptied or while this cluster could not reach it.
         """
         return self.lacks is None and end in (self.reached, self.offered)

@@ -41,10 +41,10 @@ class Mark(msgspec.Struct):
 
 
 def load_by_name(file: Path, shape: type[dict[str, T]], consequence: str) -> dict[str, T]:
-    """Read a JSON file that maps the names of archives to values of the type `shape` describes.
+    """Read a JSON file that has one value for each archive name, and decode it as the dict type `shape`.
 
-    A missing file gives an empty dict. So does an unreadable one, after a warning that includes the text
-    `consequence`.
+    If the file is missing, return an empty dict. If it is unreadable, also return an empty dict, and log the
+    warning "<file> cannot be read, so <consequence>".
     """
     try:
         return msgspec.json.decode(file.read_bytes(), type=shape)

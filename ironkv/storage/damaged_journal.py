@@ -20,8 +20,9 @@ from ironkv.storage.lmdb_pages import GAP, read_table
 class DamagedJournal(Journal):
     """A read-only journal that tolerates corruption.
 
-    A missing or corrupt entry raises DamagedEntry only when it is read. If entries may be missing at the end,
-    where no reader would notice, `loss` says why.
+    A missing or corrupt entry raises DamagedEntry only when it is read. Entries that are lost from the end of
+    the log raise nothing, because the log merely looks shorter. If that may have happened, the attribute
+    `loss` has a message that describes the damage.
     """
 
     def __init__(self, path: Path, env_path: Path) -> None:

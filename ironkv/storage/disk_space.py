@@ -13,8 +13,9 @@ data. Reads and deletes continue, and the journal may use the reserve to log the
 
 LMDB reuses the free pages of a file, but never shrinks the file. Space that the journal has once used is
 therefore lost to the snapshots, so the node takes snapshots early enough to keep the journal within its
-*share* of a fifth. The whole share counts as used even while the journal is smaller, so that nodes with equal
-disks accept equal amounts of data. The journal's *map* is LMDB's size limit for it, `journal.map_size`.
+*share* of a fifth. The whole share counts as used even while the journal is smaller, so that the amount of
+data that a node accepts depends only on its disk, and not on how large its journal has grown so far. The
+journal's *map* is LMDB's size limit for it, `journal.map_size`.
 """
 
 from __future__ import annotations
@@ -184,8 +185,9 @@ class DiskUsage(NamedTuple):
     def spare(self) -> int:
         """Bytes left after the journal and two snapshots are accounted for; negative if those do not fit.
 
-        Both snapshots are assumed to include the unsaved data, because the snapshot after the next one must
-        fit, too.
+        Each of the two snapshots is counted at the size of the current snapshot plus the unsaved entries. The
+        current snapshot is smaller than that, but the next one will replace it, and there must then still be
+        space to write another.
         """
         snapshots = 2 * self.per_snapshot
         with_file = snapshots + self.journal_used + self.journal_free
@@ -202,8 +204,9 @@ class DiskUsage(NamedTuple):
         """Bytes of new log entries after which a snapshot must begin for the sake of disk space.
 
         Until the next snapshot, every logged byte counts as new data, although it may overwrite old data or
-        compress well. So a snapshot begins when the new entries have used about a third of the spare space or
-        of the journal's share. The remainder is for the writes that arrive during the snapshot.
+        compress well. A snapshot reveals the real size, and lets the node trim the journal. It begins when
+        the new entries have used about a third of the spare space or of the journal's share, whichever comes
+        first. The other two thirds are for the writes that arrive during the snapshot.
         """
         return max(GROWTH_MIN, min(self.journal_room // 3, self.spare_at_best // 8))
 
@@ -252,10 +255,12 @@ class DiskSpace:
     def for_snapshot(self, size: int, reusable: int, is_last: bool, for_journal: int = 0) -> bool:
         """Return whether the disk has space for the next `size` bytes of a snapshot.
 
-        `reusable` is the free space inside the snapshot file. The file never shrinks, even if the snapshot
-        fails. So it may only grow if that leaves the reserve free, plus `for_journal` bytes. The last write
-        of a snapshot (`is_last`) may use the reserve, because a complete snapshot lets the node trim the
-        journal. It must only leave `FULL_BYTES` free for that trimming.
+        `reusable` is the free space inside the snapshot file. If `size` is larger, the file must grow, and it
+        never shrinks again, even if the snapshot fails. So growth must leave the reserve free, plus
+        `for_journal` bytes that are set aside for the journal.
+
+        The last write of a snapshot (`is_last`) may use the reserve, because a complete snapshot lets the
+        node trim the journal. That write must only leave 1 MiB (`FULL_BYTES`) free for the trimming.
         """
         left = self.free - size
         if (size <= reusable or is_last) and left >= FULL_BYTES:
@@ -311,9 +316,10 @@ class DiskSpace:
     def for_history(self, usage: DiskUsage, older_bytes: int) -> bool:
         """Return whether there is space to keep the whole journal, plus `older_bytes` of an older snapshot.
 
-        A node keeps those so that a FLUSHALL can be undone, but never at the price of rejecting writes.
-        Removing them takes time, so the result must become False early. The check therefore assumes that the
-        journal has already grown by `growth_max`.
+        A node keeps an older snapshot and the later entries so that a FLUSHALL can be undone. It must delete
+        them before a lack of space would make it reject writes. Deleting takes time, so the result must
+        become False early. The check therefore assumes that the journal has already grown by as much as may
+        be logged before the next snapshot begins (`growth_max`).
         """
         ahead = usage.with_entry(usage.growth_max)
         used = ahead.journal_used + ahead.snapshots_used + ahead.per_snapshot

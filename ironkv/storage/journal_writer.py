@@ -77,9 +77,11 @@ class JournalWriter:
             self._orders.put(True)
 
     def between_writes(self, steps: Iterator[None]) -> Iterator[None]:
-        """Run the generator `steps` in the calling thread, and keep writes out while each of its steps runs.
+        """Run the generator `steps` in the calling thread, so that no step overlaps with a journal write.
 
-        This yields after each step, and also if a write has kept the step from starting for `IDLE_S`.
+        Each step holds the writer's lock, and this method yields after each step. If a write keeps the lock
+        for 20 ms (`IDLE_S`), this method yields without having run a step, so that the caller is not blocked
+        for long.
         """
         while True:
             # The lock may be held for long: a write waits with it while the disk is full.

@@ -1,4 +1,7 @@
-"""The file in which a node records the flush that it can still undo (`replication.disk.undo_point`)."""
+"""The file in which a node records a FLUSHALL or FLUSHDB that an operator can still undo.
+
+`replication.disk.undo_point` explains how the node keeps the data from before that command.
+"""
 
 from __future__ import annotations
 

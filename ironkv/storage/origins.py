@@ -5,10 +5,10 @@ An *origin* is the ID of an earlier cluster, and the log position from which the
 cluster that has lost its disks and started empty also has a new ID, but must be refused. Only the origins
 tell the two apart.
 
-The origins are not part of the replicated state, because restored data must have the same digest as its
-source. Instead, `ironkv restore` and `ironkv recover` write them to the file `origins` in each new data
-directory. The file also has the directory's *incarnation*, a random ID that changes when a node loses its
-Raft log. So the file is ignored on a node that has started empty since.
+The origins are not part of the replicated state, because the digest (a hash of that state) must be the same
+after a restore as it was in the source. Instead, `ironkv restore` and `ironkv recover` write them to the file
+`origins` in each new data directory. The file also has the directory's *incarnation*, a random ID that
+changes when a node loses its Raft log. So the file is ignored on a node that has started empty since.
 """
 
 from __future__ import annotations

@@ -82,8 +82,9 @@ class Skip(NamedTuple):
 def after_skips(entry: Entry, skips: Collection[Skip]) -> Entry:
     """Return `entry` with all matching `skips` applied.
 
-    Each skip has the checksum of the entry that it was made on, so several skips of one entry are applied in
-    their original order.
+    A skip only matches the entry as it was just before that skip, which it recognizes by a checksum. Applying
+    a skip changes the entry's checksum, so a second skip of the same entry only matches after the first was
+    applied. The order of `skips` therefore does not matter.
     """
     for skip in skips:
         if skip.fits(entry):
@@ -155,10 +156,10 @@ def read_skips(directory: Path) -> list[Skip]:
 
 
 def record_skip(directory: Path, skip: Skip) -> None:
-    """Add a skip to the record in a data directory, and fsync it. Raises OSError.
+    """Add a skip to the file of skips in a data directory, and fsync that file. Raises OSError.
 
-    An earlier skip with the same entry and checksum is replaced, because only one of the two can have been
-    carried out.
+    The file may already have another skip for the same entry with the same checksum. Carrying out a skip
+    changes the entry's checksum, so that other skip was recorded but never carried out, and is removed.
     """
     record = SkipRecord.read(directory)
     replaced = {each for each in record.skips if each._replace(item=skip.item) == skip}

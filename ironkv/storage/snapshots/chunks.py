@@ -24,7 +24,12 @@ class Chunker:
         self._bytes = 0
 
     def take(self, group: SlotGroup, piece: list[Any] | None) -> Chunk | None:
-        """Add `[slot, part]`, or None at the end of a slot group. Return the chunk if it is now complete."""
+        """Add a piece of the slot group `group` to the current chunk. Return the chunk if it is complete.
+
+        `piece` is `[slot number, encoded bytes]`, with some or all of that slot's keys and values. A `piece`
+        of None marks the end of the slot group. A chunk is complete at that end, or once it has
+        `CHUNK_BYTES`. Until then, the result is None.
+        """
         if piece is not None:
             self._content += piece
             self._bytes += len(piece[1])

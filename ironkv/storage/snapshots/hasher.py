@@ -52,9 +52,10 @@ class StateHasher:
     def intervals(self) -> int:
         """Number of periods of `cluster.compare_every_s` between two checks, chosen to limit their CPU time.
 
-        A node with a lot of data checks less often. The number is a power of two, so the replicas need not
-        agree on it: a replica that checks in every fourth period still checks at the same entries as one that
-        checks in every first or second period.
+        A node with a lot of data checks less often. Each replica chooses its own number, but digests can only
+        be compared if they are from the same period. So the number is always a power of two: a replica that
+        checks in the periods 4, 8 and 12 still has all of these in common with one that checks in the periods
+        2, 4, 6 and so on.
         """
         count = 1
         while count * WORK_PER_INTERVAL_MS < self._work_ms:

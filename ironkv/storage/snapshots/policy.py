@@ -11,6 +11,8 @@ state. The journal also keeps the entries that a lagging follower will need soon
 receives a snapshot while clients keep writing would need another snapshot immediately, and never catch up.
 
 If the disk is small or nearly full, `fit` lowers the configured sizes.
+
+The *journal* is the Raft log on disk. A *manifest* is the record that describes a complete snapshot.
 """
 
 from __future__ import annotations
@@ -131,10 +133,11 @@ class SnapshotPolicy:
 
     @property
     def behind(self) -> bool:
-        """Whether so much was logged during the running snapshot that the next one is already due.
+        """Whether so many bytes were logged during the running snapshot that the next one is already due.
 
-        The running snapshot then gets more CPU time. Only the logged bytes count here, and not the time spent
-        applying them, because a faster restart is not worth slowing down a node at full load.
+        If so, the running snapshot gets more CPU time, at the expense of the clients. A snapshot can also be
+        due because the new entries would take long to apply after a restart. That reason does not count here,
+        because a faster restart is not worth slowing down a node at full load.
         """
         return self.bytes_since_begun >= self._enough
 
@@ -201,7 +204,8 @@ class SnapshotPolicy:
     def finished(self, manifest: Manifest | None, size: int, now: float, work_ms: float = 0.0) -> None:
         """Record that a snapshot has completed, or has failed if `manifest` is None.
 
-        `size` is the compressed bytes of all its images, and `work_ms` is the CPU time that it took.
+        `size` is the compressed size of the whole snapshot in bytes, and `work_ms` is the CPU time that
+        taking it has cost.
         """
         if manifest is None:
             self._failed_at = now

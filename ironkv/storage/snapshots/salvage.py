@@ -3,7 +3,8 @@
 A snapshot stores each *slot group* of eight hash slots as an *image*, which is split into *chunks* with
 separate checksums. The file may also have older images of the same slot group, from earlier snapshots
 (`storage.snapshots.store`). An older image is never loaded in place of a corrupt one, because its stale
-values would look current. A key is loaded either with its complete value or not at all.
+values would look current. The *manifest* is the record that describes a snapshot. A key is loaded either with
+its complete value or not at all.
 
 Only the offline tools use this module, because it reads the whole file into memory.
 """
@@ -77,7 +78,11 @@ def load_intact_chunks(path: Path, manifest: Manifest, keyspace: Keyspace) -> Sn
 
 
 def _images_of(records: list[Record], manifest: Manifest) -> dict[SlotGroup, Image]:
-    """Return the image of each slot group. An image is empty if all its chunks are corrupt or may be lost."""
+    """Return the intact chunks of the image that the snapshot `manifest` uses for each slot group.
+
+    `records` has the (key, value) pairs that could be read from the file. An image is returned without chunks
+    if all of them are corrupt, or if the image may have been in an unreadable part of the file.
+    """
     found: defaultdict[ImageId, Image] = defaultdict(dict)
     keys = [b"", *(key for key, _ in records), b"\xff\xff"]
     previous: ImageId = (0, 0), 0
@@ -106,11 +111,14 @@ def _images_of(records: list[Record], manifest: Manifest) -> dict[SlotGroup, Ima
 
 
 def _images_between(before: ImageId, after: ImageId, manifest: Manifest) -> Iterator[ImageId]:
-    """Yield every image of this snapshot that could have been stored between two readable images.
+    """Yield the id of every image that the snapshot `manifest` may have stored in an unreadable range.
 
-    The records between `before` and `after` are unreadable, so all these images count as lost. That can
-    include a newer image of the slot group of `before`, in which case `before` is stale and must not be
-    loaded.
+    Images are sorted by their id, which is (slot group, index of the snapshot that wrote the image). `before`
+    and `after` are the readable images on both sides of the range. Nobody can tell what was between them, so
+    every id that would sort there counts as lost.
+
+    For example, if `before` is (group 3, snapshot 100), the range may have held (group 3, snapshot 250).
+    `before` may then be stale, and must not be loaded.
     """
     databases = range(before[0][0], min(after[0][0] + 1, DATABASES))
     for group in product(databases, range(slot_codec.GROUPS)):

@@ -21,6 +21,9 @@ The old and the new state may not fit into memory together. If memory runs short
 keys and loads the rest of the snapshot without pausing. The event loop is blocked during that time, so no
 client or timer can see the node without keys. If the node still runs out of memory, it restarts with only the
 new state, because the manifest was written before loading began.
+
+A *record* is a piece of a snapshot as it is stored in LMDB. The *manifest* describes a complete snapshot, and
+includes the *digest*, a hash of all its data.
 """
 
 from __future__ import annotations
@@ -148,9 +151,11 @@ class SnapshotSender:
             self._pinned[index] = self._pinned[index][0], self._env.monotonic_ms()
 
     def pinned_records(self, index: int, after: bytes) -> list[Record]:
-        """Return the records of a pinned snapshot after the key `after`; an empty list at the end.
+        """Return the next records of snapshot `index` after the record key `after`, for a backup.
 
-        Raises Damaged, or KeyError if the snapshot is not pinned. Call this in the disk thread.
+        The list is empty at the end of the snapshot. The snapshot must have been protected from deletion with
+        `pin`, or this raises KeyError. Raises Damaged if the snapshot is corrupt. Call this in the background
+        thread that does the disk I/O for snapshots.
         """
         manifest, _ = self._pinned[index]
         with self._snapshots.noting_damage(manifest):
