@@ -61,10 +61,11 @@ class Backpressure:
             client.pause_reading("weight")
 
     def share_of(self, client: Client) -> int:
-        """Return how many of a client's many queued requests may run now, or 0 if all of them may.
+        """Return how many of a client's queued requests may run now, or 0 for no limit.
 
-        If the result is not 0, the client's socket is paused, and the remaining requests run after the next
-        flush of its replies.
+        While other clients write too, only about 32 KiB of requests run at a time. If that leaves requests in
+        the queue, this method also stops reading from the client's socket. The remaining requests run after
+        the client's replies have next been sent.
         """
         count = max(1, client.queued * SHARED_WRITER_BYTES // client.queue_bytes)
         if count >= client.queued or not self._has_other_writers():

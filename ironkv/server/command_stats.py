@@ -120,7 +120,10 @@ class CommandStats:
     def took_together(
         self, client: RequestSender, command: Command, name: bytes, keys: list[bytes], ns: int
     ) -> None:
-        """Record one call for each key of a pipeline such as GET a, GET b, which took `ns` in total."""
+        """Record a pipeline of one command, such as GET a, GET b, that has taken `ns` nanoseconds in total.
+
+        Each of the `keys` counts as one call. `name` is the command's name for the slow log.
+        """
         usage = command.usage
         calls = len(keys)
         if calls == 1 and ns < 1_024_000:  # as `CommandUsage.took` does, without a call

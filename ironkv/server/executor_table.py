@@ -49,10 +49,10 @@ class ExecutorTable:
         self._compose(name)
 
     def wrap(self, name: str, feature: type, wrapper: Wrapper) -> None:
-        """Add a feature's wrapper to a command.
+        """Add a feature's wrapper to the command `name`. `feature` is the class of that feature.
 
         Raises SecondOwner if the feature already wraps the command, and ValueError if the feature is missing
-        from `wrapper_order`.
+        from the declared order of wrappers.
         """
         self._add_wrapper(name, feature, wrapper)
         self._wrapped.add(name)
@@ -60,9 +60,12 @@ class ExecutorTable:
     def wrap_queued(self, feature: type, wrapper: Wrapper) -> None:
         """Add a wrapper to EXEC, for a feature that must also see its wrapped commands inside a transaction.
 
-        The wrapper must do nothing unless the transaction contains a command that the feature wraps with
-        `wrap`. In return, `is_wrapped("EXEC")` stays false. That matters because a follower only forwards a
-        whole transaction in one message if none of its commands is wrapped (`RequestLoop.preview`).
+        Unlike `wrap`, this does not mark EXEC as wrapped (`is_wrapped`). A follower only forwards a whole
+        transaction in one message if none of its commands is marked (`RequestLoop.preview`), so a mark on
+        EXEC would prevent that for every transaction.
+
+        A transaction without marked commands can therefore bypass `wrapper`. So `wrapper` must do nothing
+        unless the transaction contains a command that the feature wraps with `wrap`.
         """
         self._add_wrapper("EXEC", feature, wrapper)
 

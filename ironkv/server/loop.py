@@ -15,6 +15,8 @@ requests until the timer that sends Raft's heartbeats has run.
 An exception in a gate or an executor fails only that one request (`RequestLoop._recover`). The exception must
 not escape, because the loop is often called by the code that drives Raft, which treats any exception as
 fatal. The node would exit, and the client would send the same request to the next leader.
+
+A *handler* is the function that implements one command. The executor calls it.
 """
 
 from __future__ import annotations
@@ -282,8 +284,9 @@ class RequestLoop:
     def call(self, client: Client, command: Command, args: Args) -> Reply:
         """Call the handler of a LOCAL command, and return the reply or the error.
 
-        The handler's time counts toward the time limit for reads (`server.read_timer`). When that limit is
-        reached, the handler is only aborted if it is marked `interruptible`.
+        Reads are aborted once they have blocked the event loop for a certain time (`server.read_timer`), and
+        the handler's time counts toward that limit. But the handler itself is only aborted if it is marked
+        `interruptible`.
         """
         began = clock.stopwatch_ns()
         try:
@@ -314,10 +317,12 @@ class RequestLoop:
         return reply
 
     def _is_refused(self, client: Client, command: Command) -> bool:
-        """Return whether to reject a LOCAL command inside EXEC, once the time limit for reads is reached.
+        """Return whether to reject a LOCAL command in a transaction whose reads have used up their time.
 
-        Commands such as SELECT, PUBLISH and UNWATCH are never rejected. The transaction's writes, or a proxy
-        that tracks the connection's state, assume that these commands have run.
+        The reads and LOCAL commands of one EXEC share a limit on their CPU time (`server.read_timer`). This
+        method is called once that limit is reached. Commands such as SELECT, PUBLISH and UNWATCH are never
+        rejected. The transaction's writes, or a proxy that tracks the connection's state, assume that these
+        commands have run.
         """
         if command.any_node or command.changes_connection or command.changes_subscriptions:
             return False

@@ -8,8 +8,8 @@ also sends heartbeats, which prevents an election.
 
 The limit applies to the sum of all reads between two runs of the *Raft timer*, the event loop's periodic
 timer for heartbeats. When that timer is overdue, new reads wait for it, so each slow read normally gets the
-full limit. Reads in one transaction, or behind writes of one log entry, cannot wait in between, and so share
-the limit.
+full limit. But the reads in one transaction cannot wait in between, and so share the limit. The same is true
+of pipelined reads that follow writes, and run while the log entry with those writes is applied.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class ReadTimer:
         self.is_up = self._spent_s >= self.limit_s
 
     def refuses(self, client_id: int, command: Command) -> bool:
-        """Return whether to reject a read without starting it. Call this only if `is_up` is true.
+        """Return whether to reject a read without starting it. Call this only once the limit is reached.
 
         Several clients can share one time limit, and a cheap GET should not fail because of another client's
         slow KEYS. So a read is only rejected if the same client has already spent at least 1 % of the limit

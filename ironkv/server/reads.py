@@ -9,8 +9,9 @@ How a read runs depends on whether the same client has writes in flight:
   applied.
 
 Keys expire by the timestamps of log entries, so that all replicas agree. A read that finds a key past its
-deadline therefore cannot report the key as missing until an entry with a later timestamp is committed. If
-necessary, the leader logs a *tick* for that, which is an entry with nothing but a timestamp.
+deadline cannot report the key as missing until an entry with a later timestamp is committed. Otherwise a new
+leader with a slower clock could bring the key back. If necessary, the leader logs a *tick* for that, which is
+an entry with nothing but a timestamp.
 
 A read that takes too long is aborted (`server.read_timer`).
 """
@@ -179,8 +180,8 @@ class Reads:
     def call_limited(self, client: Client, command: Command, handler: Callable[[], Reply]) -> Reply:
         """Call `handler`, which runs a read, under the limits of time and memory for reads.
 
-        Unlike `execute`, this records no command statistics, and does not turn exceptions into replies.
-        Raises CommandError if the read exceeds a limit.
+        Raises CommandError if the read exceeds a limit. Other exceptions of `handler` are passed on to the
+        caller, and no command statistics are recorded.
         """
         try:
             if self.timer.is_up and self.timer.refuses(client.id, command):
@@ -236,11 +237,12 @@ class Reads:
         self._ticks.wait(time_ms, partial(self._continue, client, count, time_ms))
 
     def waits_for_tick(self, client: Client) -> bool:
-        """Suspend a client until the current time is logged, if needed. Return whether it was suspended.
+        """Suspend a client until a tick is committed, if needed. Return whether the client was suspended.
 
         A single read that finds an expired key can wait for a tick and then start again. A transaction or
-        script cannot simply start again, so it waits in advance. The wait is not needed if the current time
-        is already logged, or if this node is a leader that can log a tick itself.
+        script cannot start again halfway, so it calls this before it begins, in case it finds such a key. The
+        client need not wait if the log already has an entry with the current time, or if this node is the
+        leader and has the disk space to log a tick itself.
         """
         if self._is_tick_certain or self._ticks.is_logged(self._keyspace.now_ms):
             return False
@@ -248,10 +250,11 @@ class Reads:
         return True
 
     def waits_for_budget(self, client: Client) -> bool:
-        """Suspend a client if slow reads have spent `budget`, and return whether it was suspended.
+        """Suspend a client if slow reads have used up their time in this iteration of the event loop.
 
-        The caller must already have checked that the data is current, because the request later resumes
-        without another check.
+        Return whether the client was suspended. Its request resumes once the event loop has served its
+        sockets and timers. The caller must already have checked that the data is current, because the request
+        resumes without another check.
         """
         if self.budget.is_spent:
             client.suspend(self.budget)

@@ -12,9 +12,10 @@ an empty list. The leader answers a no-op from memory without a log entry, just 
 reply is linearizable for the same reason as that of a read: while the leader's lease holds, the state
 contains every acknowledged write.
 
-Because a no-op may leave no trace in the log, a proxy or follower may send it again after a failover
-(`state.machine.receipts`). That is safe, because a request is only retried if the client has not received the
-reply. The retry may change something, but it does so only once, and the client sees the reply of the retry.
+After a failover, a proxy or follower resends the requests of which the log has no record
+(`state.machine.receipts`). A no-op may have left no record, and so may run a second time. That is safe,
+because a request is only retried if the client has not received the reply. The retry may change something,
+but it does so only once, and the client sees the reply of the retry.
 """
 
 from __future__ import annotations
@@ -77,9 +78,10 @@ class UserChanges:
     flight, and ann sends ACL SETUSER ann on. Without the wait, her request would pass the check, follow the
     deletion in the log, and create her again.
 
-    A change also waits until a lease or a ReadIndex round shows that this node's data is current. That check
-    validates all earlier logins against the users before the change. So those connections stay logged in even
-    if the change revokes their password, as in Redis (`features.acl.stale_logins`).
+    A change also waits until a lease or a ReadIndex round shows that this node's data is current. The reason
+    is that a login is only provisional until then, and a provisional login is closed if its password is
+    revoked (`features.acl.stale_logins`). The wait makes all earlier logins final, so that they survive a
+    change of their password, as in Redis.
     """
 
     def __init__(self, reads: Reads) -> None:
@@ -136,12 +138,14 @@ class Writes:
         """Makes the reply of `submit_everywhere` also wait for other Raft groups. Shards provide it."""
 
     def run(self, client: Client, command: Command, args: Args, instead: Executor | None = None) -> bool:
-        """Submit a write to the log, or answer it if it is rejected or a no-op. This is an `Executor`.
+        """Submit a write to the log, or answer it if it is rejected or a no-op.
 
-        Return False if the request must wait, in which case the request loop calls this again later.
+        Return True if the request was handled. Return False if it must wait, in which case the request loop
+        calls this again later.
 
-        If `instead` is given, it is called once the write has passed the limits. If it returns True, it has
-        taken over the request, and nothing is submitted. BLPOP uses this to block the client.
+        `instead` is an optional function that is called once the write has passed the limits. If that
+        function returns True, it has taken over the request, and nothing is submitted. BLPOP uses this to
+        block the client.
         """
         if not self._group.leading:
             return self.to_leader.current(client, command, args)
