@@ -166,9 +166,10 @@ class Driver:
     def on_client_requests(self) -> None:
         """Propose the open batch, unless more writes are likely to arrive in a moment.
 
-        An entry costs much more CPU time than a command in it, so larger batches raise the throughput. If the
-        batch is smaller than the previous one suggests, the driver waits for one more iteration of the event
-        loop. It stops waiting as soon as an iteration brings no new item.
+        An entry costs much more CPU time than a command in it, so larger batches raise the throughput. The
+        clients of the previous batch will probably write again, so the driver expects at least as many items
+        as that batch had. While the open batch has fewer, the driver waits for one more iteration of the
+        event loop. It stops waiting as soon as an iteration brings no new item.
         """
         now = self._env.monotonic_ms()
         waiting = len(self.proposals.open_batch.items)
@@ -207,12 +208,14 @@ class Driver:
         self.expires_actively = is_on
 
     def announce_commit(self, peer: str | None = None) -> None:
-        """Send the commit index now, instead of with the next append. Send it to `peer`, or else to all.
+        """Send the commit index now, instead of with the next append: to `peer`, or to all followers if None.
 
-        A single `peer` is told if its clients are waiting for the commit. All followers are told before the
-        leader applies a write that may be slow. During one long call into C, the leader cannot send any
-        heartbeat, and idle followers would elect another leader. But followers that know of the commit apply
-        the same write at the same time. They are then just as busy, and start no election.
+        This has two uses. A single follower is told if its clients are waiting for the commit.
+
+        All followers are told before the leader applies a write that may be slow. While a long C function
+        runs, the leader cannot send any heartbeat, and idle followers would elect another leader. But
+        followers that know of the commit apply the same write at the same time. They are then just as busy,
+        and start no election.
         """
         if messages := self.core.commit_notices(peer):
             self._transport.send(messages, self.clock.now_ms(self._env.monotonic_ms()))
@@ -360,9 +363,12 @@ class Driver:
     def _check_deadline(self, deadline_ms: int) -> None:
         """Raise CommandError if an expiry time is in the past only because the cluster clock is far ahead.
 
-        The client means a time in the future, as most machines' clocks agree. Without the error, a write such
-        as EXPIREAT would succeed and delete the key immediately. This method may also be called from the
-        thread of a script.
+        The cluster clock never goes back, so it stays ahead after wrong machine clocks were corrected.
+        Suppose that it shows 13:00, most machines show 12:00, and a client sends EXPIREAT for 12:30. The
+        client means a time in the future, but without the error, the key would be deleted immediately.
+
+        `deadline_ms` is the expiry time as Unix time in ms. This method may also be called from the thread of
+        a script.
         """
         now_ms = self.clock.now_ms(self._env.monotonic_ms())
         skew_ms = self.clock.skew_ms
@@ -377,9 +383,9 @@ class Driver:
     def _tick(self, now: float) -> None:
         """On the leader, ask for a tick if keys may have expired, unless an entry is already in flight.
 
-        An entry in flight advances the time anyway. A batch that has not been proposed yet does not prevent
-        the tick, because it may never become an entry. For example, it may consist of scripts that write
-        nothing.
+        An entry that is proposed but not applied yet has a timestamp of its own, which makes a tick
+        unnecessary. A batch that is not proposed yet is no substitute for the tick, because it may never
+        become an entry. For example, it may consist of scripts that write nothing.
         """
         if not self.leading or self.proposals.in_flight.batches:
             return
@@ -390,9 +396,10 @@ class Driver:
     def _must_log_time(self, now: float) -> bool:
         """Return whether an idle leader must log a tick, because the cluster clock is far ahead of real time.
 
-        In that situation, no machine's clock shows the cluster time. So after a restart or `ironkv recover
-        --reset-time`, the last entry's timestamp is all that is known of it. Without regular ticks, every TTL
-        would then grow by the time for which the cluster had been idle.
+        No machine's clock shows the cluster time then. So a restart, or `ironkv recover --reset-time`, can
+        only take the cluster time from the last entry's timestamp. If that entry were an hour old, the hour
+        would be lost, and every key with a TTL would live an hour longer. Regular ticks keep the last
+        timestamp recent.
         """
         keyspace = self.machine.keyspace
         return (
@@ -434,9 +441,10 @@ class Driver:
     def _needs_disk(self) -> bool:
         """Return whether the next batch must wait until this node's running journal write has finished.
 
-        The batch need not wait if the followers' disks alone have already committed the last entry, and the
-        leader's own disk is not too far behind. So a slow disk on the leader does not slow down the clients
-        (Raft thesis, section 10.2.1).
+        The leader normally proposes one batch for each journal write. But a majority of followers can commit
+        an entry before the leader has it on its own disk (Raft thesis, section 10.2.1). If the last entry is
+        committed already, the next batch need not wait, so a slow disk on the leader does not slow down the
+        clients. The batch waits all the same if the leader's disk is too many entries or bytes behind.
         """
         log = self.core.log
         return (
@@ -446,11 +454,12 @@ class Driver:
         )
 
     def _waits_for_commit(self) -> bool:
-        """Return whether the open batch is smaller than expected, and should wait for the previous commit.
+        """Return whether the open batch should wait for the previous entry to commit, so that it can grow.
 
-        After that commit, the clients of the previous entry get their replies, and add their next requests to
-        the open batch. Without the wait, 100 clients would split into two sets of 50 that take turns, and the
-        same writes would need twice as many entries.
+        This only applies while the open batch has fewer items than the previous batch leads the driver to
+        expect. After the commit, the clients of the previous entry get their replies, and add their next
+        requests to the open batch. Without the wait, 100 clients would split into two sets of 50 that take
+        turns, and the same writes would need twice as many entries.
         """
         core = self.core
         proposals = self.proposals
@@ -555,7 +564,9 @@ class Driver:
     def _persist(self, persist: Persist, now: float) -> bool:
         """Start a journal write. Return True if the write is already durable when this call returns.
 
-        Only a follower waits here for the disk. A leader has other work to do in that time.
+        A follower may wait very briefly for the write, which is enough on a fast disk. A leader never waits,
+        because it has other work to do in that time. After False, the completion is reported later as an
+        event.
         """
         if self._writing:
             raise InvariantViolation("a journal write would start while another one is in progress")
@@ -617,10 +628,11 @@ class Driver:
         return ended
 
     def _advance_clock(self, now: float) -> None:
-        """Advance the cluster clock to the timestamp of the last applied entry.
+        """Advance this node's cluster clock to the timestamp of the last applied entry, if it is behind.
 
-        Otherwise, if this machine's clock is behind that of the previous leader, no key would expire until
-        the clock has caught up.
+        That timestamp may come from a previous leader whose clock was ahead of this machine's. Keys only
+        expire when timestamps increase. So without this step, no key would expire until this machine's clock
+        had passed that timestamp.
         """
         self.clock.heard_leader(self.machine.keyspace.stamp_ms, now)
         if self.clock.skew_ms > FAR_AHEAD_MS:  # after a crash, only the last entries may reveal the skew

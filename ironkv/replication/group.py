@@ -88,8 +88,10 @@ class Group:
         """Open the data directory and build the components. Raises FatalError or OSError.
 
         `first` is the cluster membership to record if the directory is new. `secret` is the shared secret by
-        which the nodes authenticate each other. `requests_seen` returns the number of client requests so far.
-        It shows whether clients are active, so that the node does not block them by waiting for the disk.
+        which the nodes authenticate each other.
+
+        `requests_seen` returns the number of client requests so far. A follower may briefly block its event
+        loop to wait for a disk write, but only if that number shows that no clients are active.
         """
         self.settings = settings
         self.scheduler = scheduler
@@ -266,7 +268,8 @@ class Group:
         is no leader, it is retried for up to `patience_ms`, and then `done(False)` is called. A node that was
         removed from the cluster does not retry.
 
-        A single round fails if it takes longer than `stuck_ms`, unless `patience_ms` is infinite.
+        Each round also has a timeout of its own, which is 10 s or more (`stuck_ms`). That timeout does not
+        apply if `patience_ms` is infinite.
         """
         self._begin_round(done, self.scheduler.monotonic_ms() + patience_ms)
 
@@ -294,10 +297,10 @@ class Group:
         return int(self.time.follower_ms(clock.boot_ms(), self.scheduler.wall_ms()) * 1000)
 
     def hold_state(self, abort: Callable[[NotAvailable], None] | None) -> None:
-        """Stop applying writes while a script's thread reads the state. Pass None to resume.
+        """Stop applying writes while a script reads the data in another thread. Pass None to resume.
 
-        If the state has to change all the same, `abort` is called with the reason as an error. It must make
-        the other thread finish soon.
+        If the node cannot wait and must change the data anyway, it calls `abort` with an error that gives the
+        reason. `abort` must make the script's thread finish soon.
         """
         self.abort_hold = abort
         if abort is None:
@@ -401,9 +404,11 @@ class Group:
     def _term_for_probes(self) -> int:
         """Return the term to put into this node's answers to liveness probes, or 0.
 
-        A leader reports its term. A follower normally reports 0, which tells its leader that the follower is
-        merely busy, and worth waiting for. But a follower that is still writing a new term to disk answers no
-        Raft message. If that disk hangs, the leader would wait forever. So such a follower reports its term
+        Peers send a probe to find out whether a silent node is busy or dead. A leader answers with its term.
+        A follower normally answers 0, and only that answer makes its leader count the follower as alive.
+
+        A follower that is still writing a new term to disk answers no Raft message. If its disk hangs, the
+        leader must not count it as alive forever. So during that write, the follower answers with its term
         instead of 0.
         """
         if self.loading:

@@ -97,12 +97,13 @@ class DiskMonitor:
     def allowance(self, done_share: float | None) -> int:
         """Return the bytes that may still be logged before writes must wait for a snapshot to progress.
 
-        Return `UNPACED` if waiting would not help, for example because the last snapshot has failed.
-        `done_share` is the progress of the running snapshot from 0 to 1, or None if none is running.
+        Return `UNPACED`, a huge number, if waiting would not help, for example because the last snapshot has
+        failed. `done_share` is the progress of the running snapshot from 0 to 1, or None if none is running.
 
         For example, the disk has space for 100 MB of unsaved entries. Then 42 MB may be logged before a
-        snapshot begins. Another 42 MB are released gradually while the snapshot is written, and these count
-        as logged before the next snapshot.
+        snapshot begins, and another 42 MB are released gradually while it is written. The other 16 MB are for
+        writes that are already in flight. The snapshot does not cover what was logged while it ran, so those
+        bytes count toward the 42 MB before the next snapshot.
         """
         policy = self._policy
         paced = self._paced_bytes
@@ -145,9 +146,11 @@ class DiskMonitor:
         return True
 
     def _allows_snapshot(self, size: int, reusable: int, is_last: bool) -> bool:
-        """Return whether a snapshot may use more disk space (`DiskSpace.for_snapshot`), in the disk thread.
+        """Return whether the snapshot in progress may write `size` more bytes (`DiskSpace.for_snapshot`).
 
-        A snapshot that repairs corruption may also use the space that is set aside for the journal.
+        `reusable` is the free space inside the snapshot file, and `is_last` is true for the snapshot's last
+        write. A snapshot must normally leave space for the journal to grow, but one that replaces corrupt
+        data may use that space too. The thread that writes snapshots calls this method.
         """
         is_repair = self._snapshots.is_damaged or self._journal.is_damaged
         return self.space.for_snapshot(

@@ -1,9 +1,9 @@
 """Full disks: tracks which voters are short of disk space, and what that means for the cluster.
 
-A node that is short of space keeps telling its peers so. One such follower stops nothing, because the others
-can commit without it. But if the nodes with space are not a majority, the leader must reject new data as if
-its own disk were full. Otherwise the followers' disks would fill up completely, and not even a DEL could be
-committed.
+A node that is short of space keeps telling its peers so. A single follower with a full disk does not stop
+writes, because the other nodes can commit without it. But if the nodes with space are not a majority, the
+leader must reject new data as if its own disk were full. Otherwise the followers' disks would fill up
+completely, and not even a DEL could be committed.
 
 A node whose disk is completely full cannot store a term or a vote, so too many full disks prevent an
 election. The error for clients must then name that cause, or the operator would look for a node that is down.

@@ -190,9 +190,9 @@ class Persistence:
         Such a node has forgotten how it voted and which entries it acknowledged, even if it still has a
         snapshot. So Raft must not count its vote as usual.
 
-        The only voter of a cluster has promised nothing to other nodes, and so need not recover. But a
-        cluster node with an empty directory always counts as recovering, because it may have been one of
-        several voters, whatever its settings say.
+        If the node still has a snapshot and is the only voter, the value is False, because the node has
+        promised nothing to other nodes. A cluster node without a snapshot cannot know that. It may have been
+        one of several voters, whatever its settings say, so the value is True.
         """
         hard = self.journal.hard
         if hard is not None:

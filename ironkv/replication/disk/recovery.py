@@ -94,10 +94,10 @@ def _log_result(group: Group) -> None:
 
 
 def _find_too_old(entries: Iterable[Entry]) -> tuple[Entry, TooOld] | None:
-    """Return the first entry with writes and the error, if that entry is too old. Otherwise return None.
+    """Return (entry, error) if the log was started in a format that is too old, and otherwise None.
 
-    Only the first such entry matters, because it records the format that the log was started with. Raises
-    FatalError if the entry is unreadable, or needs a newer version of IronKV.
+    Only the first entry with writes is examined, because that entry records the format that the log was
+    started with. Raises FatalError if the entry is unreadable, or needs a newer version of IronKV.
     """
     first = next((entry for entry in entries if entry.kind is EntryKind.BATCH), None)
     if first is None:

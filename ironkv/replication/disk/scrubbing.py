@@ -94,9 +94,9 @@ class Scrubber:
     def must_trim_to(self) -> int:
         """Index up to which the journal must be trimmed to get rid of a corrupt entry.
 
-        The value is 0 if no entry is corrupt, or if no snapshot reaches that index yet. Otherwise it is the
-        index after the corrupt entry, because the journal keeps the term and the checksum of the last entry
-        that it trims.
+        If entry 70 is corrupt, the value is 71. The journal keeps the term and the checksum of the last entry
+        that it trims, so that entry must be intact. The value is 0 if no entry is corrupt, or if no snapshot
+        covers entry 71 yet.
         """
         newest = self._snapshots.newest
         after = self._journal.damaged_index + 1

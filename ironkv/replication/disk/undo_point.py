@@ -5,9 +5,10 @@ snapshot would replace that one, and the *journal* (the Raft log on disk) would 
 keeps snapshot 4000 and all later entries for `snapshot.undo_flush_s` seconds. `ironkv export --without` can
 then replay these entries without the flush, or without any later flush in that time.
 
-A node has only one undo point, and a later flush replaces it only by removing more keys. So a mistaken
-FLUSHALL gets its full time even after a test suite's small flush. And a second FLUSHALL of the nearly empty
-database does not destroy the chance to undo the first.
+The kept snapshot and entries are the *undo point*. A node has only one, and a later flush replaces it only if
+that flush deletes more keys than the earlier one did. So a mistaken FLUSHALL gets its full time even after a
+test suite's small flush. And a second FLUSHALL of the nearly empty database does not destroy the chance to
+undo the first.
 
 The undo point is only a convenience. It is dropped early if the disk needs the space, or if the journal grows
 larger than it could have become without the flush.

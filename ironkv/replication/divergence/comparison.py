@@ -174,9 +174,11 @@ class ReplicaComparison(ReplyReceiver):
             group.links.send_snapshot_part(leader, [transfer.DIGEST, VERSION, *self._reports[self._me]])
 
     def received(self, peer: str, content: list[object]) -> None:
-        """Handle a peer's message about digests, and ignore the other messages of the snapshot protocol.
+        """Handle one of the four messages above, which `peer` has sent as `content`.
 
-        Raises FatalError if this node is suspect and the peer runs a different version of IronKV.
+        The messages of snapshot transfers arrive by the same path, and are ignored here. Raises FatalError if
+        this node is suspect and the peer runs a different version of IronKV, because digests of different
+        versions cannot be compared.
         """
         group = self._group
         match content:
@@ -327,12 +329,15 @@ class ReplicaComparison(ReplyReceiver):
     def _right_digest(
         self, digests: dict[str, bytes], voters: frozenset[str], silent: frozenset[str]
     ) -> bytes:
-        """Return the digest that counts as correct, or an empty string if that cannot be decided yet.
+        """On the leader, return the digest that counts as correct, or `b""` if that cannot be decided yet.
 
         `digests` maps members to their digests for one entry. A digest that a majority of `voters` has is
-        correct. Without such a majority, there is only a decision if some member is suspect and all voters
-        have answered, apart from the `silent` ones, which cannot answer. The leader's own digest then wins.
-        But a suspect leader hands over instead, if another voter is not suspect.
+        correct.
+
+        If there is no such majority, a suspect member would never serve again. So if some member is suspect,
+        and all voters have answered apart from the `silent` ones, which cannot answer, the leader's own
+        digest wins. But if the leader is suspect itself and another voter is not, the leader decides nothing,
+        and transfers leadership to that voter.
         """
         for digest, count in Counter(digests[name] for name in voters & digests.keys()).items():
             if 2 * count > len(voters):

@@ -11,9 +11,10 @@ before any Raft message, and again after each change. Three rules apply:
     K2  A node exits if its leader's skips differ for an entry that the node has, in its log or in a snapshot.
     K3  For all other entries, a node stores its leader's skips before it accepts anything from that leader.
 
-K1 ensures that a leader's version of an entry is one that a majority has or can receive. K2 ensures that no
-other version is served under that leader. K3 keeps the record true for the entries and snapshots that a node
-receives later.
+An entry can thus exist in an edited and an unedited version. K1 ensures that no majority elects a leader
+whose version conflicts with its own. K2 ensures that no node serves another version under that leader. K3 is
+needed because entries and snapshots that a node receives later already contain the leader's edits, so the
+node's record must list those edits too.
 """
 
 from __future__ import annotations

@@ -236,9 +236,10 @@ class AutomaticTransfer:
     def _wait_for_successor(self) -> None:
         """On a leader whose disk has filled up, ask for offers, and delay writes that add data.
 
-        If another node can take over, clients then never see MISCONF. The delay lasts until the handover,
-        until all voters have declined, or until a timeout. The timeout is long enough for a successor whose
-        waiting time has been doubled once, plus a late offer.
+        Without the delay, these writes would get the error MISCONF, although another node may be about to
+        take over. The delay lasts until the handover, until all voters have declined, or until a timeout. The
+        timeout is twice the usual wait of 1.5 s, to allow for one step of backoff, plus some time for an
+        offer that arrives late.
         """
         if not (self._group.leading and self._may_hand_over()):
             return

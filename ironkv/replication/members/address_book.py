@@ -80,8 +80,10 @@ class AddressBook:
         """Update the members and their addresses after a change of the Raft configuration.
 
         `rules` is the newest configuration in the log, which may be uncommitted, and `applied` is the last
-        applied one. The members are those of `rules`. A node that is only in `applied` is being removed. It
-        stays in `peers`, because it must still learn of its removal.
+        applied one. The members are those of `rules`. A node that is only in `applied` is being removed. This
+        node still connects to it, because it must learn of its removal.
+
+        `source` says whether the addresses in the log or those in the settings take precedence.
         """
         self.rules = rules
         self.applied = applied

@@ -1,9 +1,9 @@
 """Lineage: the id of this cluster's log, and the earlier clusters from whose backups it was restored.
 
-These ancestors are the cluster's *origins* (`storage.origins`). Continuous backup needs them to recognize a
-restored cluster. At first, only the data directories that the restore has written contain the origins. But
-the backup may ask any node, including one that joined later. So each node that knows the origins sends them
-to its peers.
+These ancestors are the cluster's *origins* (`storage.origins`). A restored cluster has a new id, so
+continuous backup needs the origins to recognize that this cluster may continue the old cluster's archive. At
+first, only the data directories that the restore has written contain the origins. But the backup may ask any
+node, including one that joined later. So each node that knows the origins sends them to its peers.
 """
 
 from __future__ import annotations

@@ -86,15 +86,18 @@ class Relocation:
         return AddressSource.LOG
 
     def may_have_moved(self, peer: str) -> bool:
-        """Return whether this node may only know an outdated address of `peer`.
+        """Return whether this node's address for `peer` may be outdated.
 
-        If so, and the peer cannot be reached, this node replies on the connection that the peer has opened.
-        That is needed if this node started empty, or was down during a move. It can only learn the new
-        address from log entries, and the leader only sends those after a reply.
+        A node normally sends only on connections that it has opened itself. But with an outdated address for
+        the leader, it could never reply, and would never get the log entries with the new address. So if the
+        result is True and `peer` cannot be reached, this node replies on the connection that `peer` has
+        opened.
 
-        A node that has caught up returns False for a leader that it has reached before. If such a leader no
-        longer accepts connections, no request can be forwarded to it. It must then get no replies, so that it
-        steps down.
+        The result is True while this node is catching up from an empty directory. It is also True for a
+        leader that this node has never reached, for example because this node was down during a move.
+
+        It is False for a leader that was reachable before and no longer accepts connections. No request can
+        be forwarded to that leader, so it should get no replies, and step down.
         """
         core = self._env.driver.core
         return core.recovering or (peer == core.leader and peer not in self._env.links.ever_dialled)
@@ -130,9 +133,10 @@ class Relocation:
     def _is_outdated(self, members: Configuration, record: RelocationRecord) -> bool:
         """Return whether the configuration `members` still has an address from before the move.
 
-        An address that merely differs from the settings is not enough. If this node starts late, another
-        member may have moved a second time, and the log is then right. So another member's address only
-        counts if `ironkv relocate` has recorded it as old.
+        This node's own address is outdated if it differs from the settings. For another member, a difference
+        is not enough: if this node starts late, that member may have moved a second time, and the log is then
+        right. So its address must also be among the old addresses in `record`, the file that `ironkv
+        relocate` has written.
         """
         return any(
             node == self._me or (node, where) in record.old

@@ -52,9 +52,9 @@ def must_publishers_wait(
 ) -> bool:
     """Update the state of all links, and return whether publishers must wait for any of them.
 
-    `peers` is the number of other voters, including those that are down, and `backlogs` has the links to the
-    connected ones. `learners` has the links to non-voting members. Publishers wait for these links too, but
-    as with commits, they do not count toward the majority.
+    `backlogs` has the links to the connected voters, and `peers` is the number of all other voters, including
+    those that are down. `learners` has the links to non-voting members. Publishers wait for a learner's link
+    too, but learners do not count when deciding whether a majority has received everything.
     """
     keeping_up = 1 + sum(backlog.keeps_up() for backlog in backlogs)  # this node has all messages
     majority_keeps_up = 2 * keeping_up > 1 + peers
@@ -97,9 +97,9 @@ class LinkBacklog:
     def keeps_up(self) -> bool:
         """Return whether the link has sent nearly all messages, and still has at least half of its allowance.
 
-        Bytes in the kernel's send buffer count as unsent. When two links share a saturated network card, one
-        of them may have handed a few megabytes more to the kernel. That link would otherwise look idle, and
-        the other link would be blamed for the delay.
+        Bytes in the kernel's send buffer count as unsent. Suppose that links A and B are equally slow,
+        because they share a saturated network card, and only A has handed all its bytes to the kernel. If
+        these bytes counted as sent, A would seem to keep up, and B alone would lose its allowance.
         """
         self._measure()
         is_idle = self._published + in_send_buffer(self._transport) < CAUGHT_UP_BYTES
@@ -108,9 +108,12 @@ class LinkBacklog:
     def holds_up_publishers(self, majority_keeps_up: bool) -> bool:
         """Return whether publishers must wait for this link. After too long, start dropping messages.
 
-        Waiting time is only counted by these calls, because the event loop has had a chance to send between
-        two of them. Counting it in `write` would blame the link for a long iteration of this node's own event
-        loop.
+        `majority_keeps_up` says that a majority of the nodes has received nearly everything. Only then does
+        the waiting use up this link's allowance.
+
+        The waiting time is measured between calls of this method, because the event loop has had a chance to
+        send between two calls. Measuring it whenever a message is queued would blame the link for a long
+        iteration of this node's own event loop.
         """
         now_s = clock.boot_s()
         step_s = min(now_s - self._asked_s, STEP_MAX_S)

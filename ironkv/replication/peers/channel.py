@@ -109,8 +109,9 @@ class Channel:
     def arrived(self, peer: str, frame: wire.Forwarded | wire.Fragment, *, is_wanted: bool = True) -> None:
         """Pass the messages in a frame to their handlers, or store a fragment until its message is complete.
 
-        If `is_wanted` is false for any fragment, its whole message is dropped, because the remaining
-        fragments could be mistaken for another message. Raises WireError for malformed data.
+        `is_wanted` only matters for a fragment: pass False to discard it. All other fragments of the same
+        message are then discarded too, because the incomplete rest could be mistaken for another message.
+        Raises WireError for malformed data.
         """
         if isinstance(frame, wire.Forwarded):
             messages = frame.messages
@@ -145,9 +146,10 @@ class Channel:
     def _check_position(self, peer: str, fragment: wire.Fragment) -> None:
         """Raise FragmentsLost unless a fragment begins a message, or continues the current one.
 
-        Fragments can go missing although TCP loses nothing. Two nodes have one connection for each direction.
-        If either breaks, a node drops the fragments that it has collected, while the other connection may
-        still deliver the rest of that message.
+        Fragments can go missing although TCP loses nothing. Two nodes A and B have one connection for each
+        direction, and B discards the fragments that it has collected from A if either connection breaks. If
+        only the connection from B to A has broken, the rest of A's message still arrives, without its
+        beginning.
         """
         number, offset = fragment.position
         if fragment.position != self._expected.get(peer):

@@ -20,10 +20,11 @@ class LinkEvents:
         """Handle a connection to or from a live peer that has carried no data. A disconnect follows."""
 
     def on_incarnation(self, peer: str, incarnation: int) -> None:
-        """Handle the random id of a peer's data directory, when it is first seen or has changed.
+        """Handle `incarnation`, the random id of a peer's data directory, when it is first seen or changes.
 
-        A change means that the peer has lost its disk. All later messages of the peer come from this
-        incarnation, and no earlier message did.
+        A change means that the peer has lost its disk, and has restarted with a new directory. All messages
+        that are reported after this call were sent with the new directory, and all earlier ones with an old
+        one.
         """
 
     def on_raft_messages(self, peer: str, frame: wire.RaftMessages) -> None:

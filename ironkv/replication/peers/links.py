@@ -335,8 +335,9 @@ class Links:
     def _check_links(self) -> None:
         """Close the connections that have stopped answering, to redial them, and probe the others.
 
-        This runs once a second. A peer without a data connection is not probed, because its answers would
-        keep a leader in office that cannot replicate to it.
+        This runs once a second. If there is no data connection to a peer, the peer is not probed at all. Its
+        answers would make a leader count it as alive, and so stay in office, although the leader cannot send
+        it any entries.
         """
         for peer, link in self._dialled.items():
             probing = self._probing.get(peer)
@@ -471,11 +472,12 @@ class Links:
         return probing is not None and peer in self._dialled and probing.probe.check(clock.boot_s())
 
     def on_busy_heartbeat(self, link: PeerLink, term: int) -> None:
-        """Report that a peer is alive, after it has sent a probe or an answer with this `term`.
+        """Tell the node that a peer is alive, after a probe or an answer to one has arrived on `link`.
 
-        A follower normally sends the term 0. Its report is suppressed unless connections work in both
-        directions. A firewall may allow only one direction, and the follower then either gets no entries or
-        cannot acknowledge them. A leader that took such a follower for merely busy would wait for it forever.
+        `term` is the number in that frame: a leader sends its term, and a follower normally sends 0. A frame
+        with 0 is ignored unless both nodes have a connection to each other. If a firewall allows only one
+        direction, the follower either gets no entries or cannot acknowledge them. A leader that counted such
+        a follower as alive would wait for it forever.
         """
         if term or (link.dialled and self._sending_link(link.peer) is not None):
             self.events.on_busy_heartbeat(link.peer, term)
@@ -495,9 +497,9 @@ class Links:
     def has_dead_link(self) -> bool:
         """Return whether this node has had a dead link in the last minute, or has an unrepaired one.
 
-        A link only counts as repaired once the peer has answered a probe that fills whole packets. A
-        follower's ordinary messages are small, so its links would seem to work even with a wrong MTU. If the
-        peer is down, only the last minute counts.
+        A link only counts as repaired once the peer has answered a probe that fills whole packets. Small
+        messages, such as a follower's acknowledgements, prove nothing, because they get through even with a
+        wrong MTU. An unrepaired link is ignored while its peer is not connected at all.
         """
         if not self.suspects.isdisjoint(self._dialled):
             return True
@@ -593,8 +595,9 @@ class Links:
     def _on_inbound_closed(self, link: _AcceptedLink) -> None:
         """Report a dead link if a connection from a peer had gone silent before it was closed or replaced.
 
-        This node never closes such a connection itself. The silence could also mean that the peer is running
-        a long command, and only the peer knows which it is.
+        Silence alone is not enough for this report, and this node never closes a connection from a peer
+        because of it. The peer may merely be running a long command. Only the peer knows whether it has been
+        sending, so this node waits for the peer to give up the connection.
         """
         if link.missed >= MISSED_IF_DEAD:
             self.events.on_dead_link(link.peer)
@@ -618,12 +621,13 @@ class Links:
     def on_first_message(self, link: _AcceptedLink) -> None:
         """Handle the first message that a peer sends on a connection which it has dialled.
 
-        If the peer has used an older connection before, report that connection as lost now, even if that was
-        reported already. For example, a follower notices a break first, reconnects, and repeats its question.
-        If the leader did not know of the break, it would write its answer into a dead connection, and the
-        follower would wait forever.
+        If the peer has sent on an older connection before, report a disconnect from the peer now, even if one
+        was reported already. For example, a follower notices a network failure first, reconnects, and repeats
+        a forwarded request. Unless the leader learns of the failure before it handles that request, it may
+        write the reply into a broken connection, and the follower would wait forever.
 
-        If this node does not dial the peer, it uses this connection for its replies.
+        If the peer is not a member as far as this node knows, this node does not dial it, and sends its
+        replies on `link` instead.
         """
         replaced = self._sending_link(link.peer)
         if replaced is not None and replaced.number < link.number:
@@ -1123,9 +1127,9 @@ class _Probing(_Dialled):
 class _ToFounder(_Dialled):
     """Connection to a removed node that was one of the cluster's original members, or *founders*.
 
-    The only message tells that node the id of the cluster. If the node starts again with an empty directory
-    and its old settings, it may know none of the current members. Without this message, it could found a
-    second cluster.
+    The connection carries a single message, which tells the removed node that the cluster exists, and gives
+    the cluster's id. That node may have restarted with an empty directory and its old settings, which may
+    name none of the current members. Without the message, it could bootstrap a second cluster.
     """
 
     def _ready(self) -> None:

@@ -110,8 +110,9 @@ def check_proof(
 def join_proof(known: Sequence[bytes], challenge: bytes, request: Sequence[bytes]) -> bytes:
     """Return the proof with which a new node asks to join (`features.cluster.joining`).
 
-    `request` has the arguments of RAFT JOIN before the proof. The signed message has another label than that
-    of a handshake, so neither kind of proof can be used as the other.
+    The proof has one HMAC for each secret in `known`. It covers `challenge`, a random number that the cluster
+    has sent, and `request`, the other arguments of RAFT JOIN. The signed text begins with the label "ironkv
+    join", so a proof for joining is never valid in a handshake, or the other way round.
     """
     message = pack((b"ironkv join", challenge, tuple(request)))
     return b"".join(hmac.digest(secret, message, "sha256") for secret in known)

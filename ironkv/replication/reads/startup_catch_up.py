@@ -2,8 +2,8 @@
 
 After a crash, a node only applies its last entries again once a leader has confirmed that they are committed.
 A node with an empty directory has no entries at all. That is harmless for reads, which wait until the data is
-current. But logins are checked against the node's own copy of the ACL users, which may not even have a
-password that was set long ago.
+current. But logins are checked against the node's own copy of the ACL users, and until the node has caught
+up, that copy may be missing even a password that was set long ago.
 """
 
 from __future__ import annotations

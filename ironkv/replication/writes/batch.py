@@ -10,8 +10,9 @@ it is *sealed*, the leader may run its scripts on a *draft*, a private copy-on-w
 chooses its timestamp. So no write can join or leave a batch after something has relied on its contents.
 Deferred replies change nothing, so they may join the end of a batch until its outcome is known.
 
-A proxy or follower sends a client's requests as a *request group*. A *recorder* adds a *receipt* for the
-group to the entry, which makes every replica store the replies in case of a failover.
+A proxy or follower sends consecutive requests of a client together, as a *request group*. The group's
+*recorder*, an object on the leader, adds a note about the group to the entry. This *receipt* makes every
+replica store the group's replies, so that the sender can fetch them after a failover.
 """
 
 from __future__ import annotations
@@ -92,8 +93,9 @@ class ReplyReceiver:
     def next_reply_is_kept(self) -> bool:
         """Whether the reply to the receiver's next request must be stored on all replicas, for a failover.
 
-        Such a reply must either be part of the log entry, or be computed by every replica. So a read cannot
-        simply be deferred until the leader applies the entry. It must run earlier, on a draft.
+        A replica can only store a reply that it finds in the log entry, or computes by applying the entry. A
+        deferred reply is neither, because only the leader computes it. So if this is true, a read cannot be
+        deferred. It must run on a draft before the entry is logged.
         """
         return self.recorder is not None and self.recorder.covers(self.pending)
 

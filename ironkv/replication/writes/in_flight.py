@@ -51,10 +51,11 @@ class InFlight:
         no_quorum: Callable[[], NotAvailable],
         report: Callable[[object, Exception], None],
     ) -> None:
-        """Create an empty queue.
+        """Start with no batches in flight.
 
-        `no_quorum` returns the error for a read that was pipelined behind writes of a batch that has failed.
-        `report` logs an unexpected exception (`Scheduler.report`).
+        In the pipeline SET k v, GET k, the GET is answered when the batch of the SET is applied. `no_quorum`
+        returns the error for such a read if the batch fails. `report` logs an unexpected exception
+        (`Scheduler.report`).
         """
         self._report = report
         self._machine = machine
@@ -102,10 +103,10 @@ class InFlight:
         batch.replies = []
 
     def _replies_after_failure(self, batch: Batch, error: ReplyError) -> list[Reply]:
-        """Return the replies for the oldest batch, which has failed with `error`.
+        """Return the replies for `batch`, the oldest batch in flight, which has failed with `error`.
 
-        If the batch was certainly not applied, the event `refused` fires first. A subscriber can then take
-        over the requests, for example to forward them to the new leader.
+        If the batch was certainly not applied, this first notifies the listeners of `GroupEvents.refused`. A
+        listener can then take over the requests, for example to forward them to the new leader.
         """
         if isinstance(error, NotAvailable) and not isinstance(error, OutOfSpace):
             failed = takewhile(lambda each: type(each.error) is NotAvailable, self.batches)

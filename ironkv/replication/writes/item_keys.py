@@ -1,7 +1,8 @@
 """Finds out whether pending writes, or recent log entries, may change certain keys, as WATCH needs to know.
 
-A *batch* is a group of writes that will become one log entry. `recording` describes the change feeds, if
-there are any. A change feed appends to its stream without any command naming that stream.
+A *batch* is a group of writes that will become one log entry. A *change feed* records the changes of other
+keys in a stream. So a SET can change that stream too, although the command does not name it. The parameter
+`recording` describes the change feeds, and is None if there are none.
 """
 
 from __future__ import annotations
@@ -61,9 +62,11 @@ def may_touch(batches: Sequence[Batch], keys: set[bytes], recording: Recording |
 def may_have_touched(entries: Sequence[Entry], keys: set[bytes], recording: Recording | None) -> bool:
     """Return whether these log entries may have changed one of `keys`, in any database.
 
-    If in doubt, the result is True. `recording` must describe the change feeds as of the last of the entries.
-    A feed that was dropped earlier needs no special case, because the command that dropped it names its
-    stream.
+    If in doubt, the result is True. In particular, any write counts as changing the stream of a change feed.
+    `recording` must describe the feeds as of the last of the entries.
+
+    A feed that one of the entries has dropped is missing from `recording`. Its stream is still reported as
+    changed, because the command that dropped the feed has that stream as a key.
     """
     if recording is not None and recording.last_ids(keys):
         return any(entry.kind is BATCH for entry in entries)

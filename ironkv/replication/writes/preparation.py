@@ -45,11 +45,12 @@ class WriteDryRuns(Protocol):
         """Replace writes that choose at random by `NeedsState` items, if one of those follows them."""
 
     def run(self, batch: Batch, positions: range, draft: Draft, database: int) -> int | None:
-        """Run the items at `positions` on the draft, starting in the database with the index `database`.
+        """Dry-run the items at `positions` on the draft, starting in the database with the index `database`.
 
-        None of these items is a `NeedsState`. Return None if all have run, and the draft still matches what
-        the replicas will have. Otherwise return the position at which the batch must be cut. The item that
-        stopped the dry run may have been replaced, for example by an error reply.
+        None of these items is a script or another `NeedsState` item. Return None if all have run, and the
+        draft still matches what the replicas will have. If not, return the position at which the batch must
+        be cut. The method may replace an item in the batch, for example a write that exceeds a limit by its
+        error reply.
         """
 
 
@@ -78,10 +79,11 @@ class Preparation:
         """Index of the database that is selected there."""
 
     def run(self, stamp_ms: int, index: int) -> None:
-        """Run the batch's items as they will run in the log entry with this timestamp and index.
+        """Run the batch's items on a draft, as they will run in the log entry with this timestamp and index.
 
-        Afterwards, the batch is normally in the state PREPARED. If a slow script had to move to a thread, the
-        batch stays RUNNING until that script has finished.
+        The batch is normally in the state PREPARED when this returns. But a slow script is moved to a
+        background thread, so that it does not block the event loop. The batch then stays in the state RUNNING
+        until that script has finished.
         """
         batch = self._batch
         batch.state = RUNNING

@@ -199,13 +199,14 @@ class Proposals:
             self.count_bytes(owner, size)
 
     def add_ahead(self, owner: ReplyReceiver, effects: Effects, cost: Cost) -> None:
-        """Add writes of the leader in a batch of their own, ahead of the item that is being prepared.
+        """Add the leader's own writes `effects` in a separate batch, ahead of the item being prepared.
 
-        For example, an eviction goes ahead of a script that has run out of memory. Only call this if that
-        item is about to be postponed by returning `Later.NEXT_ENTRY`.
+        For example, a script runs out of memory during preparation. The leader then evicts keys with this
+        method, and runs the script again afterwards. Only call this if the item is about to be postponed to
+        the next entry (`Later.NEXT_ENTRY`).
 
-        Overtaking cannot invalidate a check of WATCH. The overtaken batches arrived after the postponed item,
-        so their `Decision` has not been called yet.
+        The new batch also overtakes all waiting batches. That cannot make an EXEC miss a change of a watched
+        key: those batches come after the postponed item, so their watched keys have not been checked yet.
         """
         batch = self._ahead = Batch()
         batch.append(owner, effects)
@@ -306,9 +307,9 @@ class Proposals:
     def append_expiry_entries(self) -> None:
         """Seal the open batch, and queue empty entries after it whose only purpose is to free expired keys.
 
-        Applying an entry frees at most `PURGE_MAX` expired keys, but a large batch can set more TTLs than
-        that. The extra entries can free about twice as many keys as the batch has writes, so expired keys do
-        not pile up.
+        Applying an entry frees at most 1,000 expired keys (`PURGE_MAX`), but one large batch can set many
+        more TTLs, so expired keys could pile up. This method adds one empty entry for every 500 writes in the
+        batch, which is enough to free twice as many keys as the batch has writes.
         """
         count = 2 * len(self.open_batch.items) // PURGE_MAX
         self._seal()
@@ -383,9 +384,9 @@ class Proposals:
     def _refusal_after(self, work: object, error: Exception) -> OutOfSpace:
         """Report an unexpected exception that kept a batch from being logged, and return the clients' error.
 
-        The real data has not changed yet, so the node can keep running. The error has the type OutOfSpace,
-        whatever the cause, because requests with that error are not retried on another node, where they would
-        fail in the same way.
+        The data has not changed yet, so the node can keep running. The requests must not be retried on
+        another node, where they would fail in the same way. Errors of the type OutOfSpace are not retried, so
+        the error has that type even if the cause has nothing to do with space.
         """
         self._report(work, error)
         return OutOfSpace(str(reply_for(error)))
@@ -428,10 +429,11 @@ class Proposals:
         )
 
     def _piggybacked(self, commands: Callable[[], Sequence[Args | int]], database: int) -> Batch | None:
-        """Announce a script's writes, and return a batch with the items that subscribers add in response.
+        """Tell the event listeners about a script's writes, and return a batch with the items that they add.
 
-        For example, if the script runs LPUSH, the pop of a client that is blocked in BLPOP is added, and the
-        caller inserts it right after the script. Return None if nothing was added.
+        `commands()` returns the script's writes. For example, the script runs LPUSH while a client is blocked
+        in BLPOP on that list. A listener then adds the pop for that client, and the caller inserts the pop
+        right after the script. Return None if no listener has added anything.
         """
         if not self._events.submitted.callbacks:
             return None

@@ -6,8 +6,8 @@ afterwards, and reads would stop as well. Such a leader therefore stays in offic
 
 So that its clients do not wait forever, the leader gives up after `Group.stuck_ms`. Writes that are already
 in its log get UNKNOWN, because they will take effect as soon as the disks work again. All other writes get
-MISCONF until the whole log is applied. Accepting them earlier would be unsafe, because the checks of memory
-no longer count the abandoned writes that are still in the log.
+MISCONF until the whole log is applied. Accepting them earlier could exhaust the memory: the writes that got
+UNKNOWN will still be applied, but the leader no longer counts them when it checks whether a new write fits.
 """
 
 from __future__ import annotations

@@ -7,8 +7,8 @@ although the data has not grown.
 
 So each node computes an *allowance* from the progress of its snapshot: the bytes that may be logged for now.
 Followers report theirs to the leader. The leader holds writes back while its own allowance is used up, or
-while too few followers for a majority have any left. It then releases the writes in *portions* of about 1 MB,
-oldest first, because all of them together might not fit on the disk.
+while the nodes that have some allowance left are not a majority. It then releases the writes in *portions* of
+about 1 MB, oldest first, because all of them together might not fit on the disk.
 
 Pacing only delays writes. A portion is released at least every `WAIT_MAX_MS`, and no write is held for longer
 than `QUEUED_MAX_MS`. So if a snapshot is stuck, or the data really grows, writes are still rejected with
@@ -105,9 +105,10 @@ class WritePacing:
     def _of_majority(self) -> int:
         """Return the bytes that may be logged within the allowances of enough followers to form a majority.
 
-        The leader counts toward the majority with an unlimited allowance, because the caller checks the
-        leader's own. So in a cluster of three, one slow follower delays nothing, unless the other follower is
-        down or has a full disk. If there is no usable majority at all, return `UNPACED`.
+        The leader counts as one member of that majority, and the caller checks the leader's own allowance. In
+        a cluster of three, the result is therefore the larger of the two followers' allowances. Followers
+        that are down or have a full disk are left out. If too few remain for a majority, waiting would not
+        help, and the result is `UNPACED`, which means no limit.
         """
         voters = self._env.driver.core.members.voters
         applied_bytes = self._persistence.compaction.applied.bytes
