@@ -1,4 +1,4 @@
-"""The rules that a node, its forwarder and the proxy share for requests that cannot simply run.
+"""Rules for requests that are rejected, retried or cut off by a shutdown, shared by nodes and proxies.
 
 A client must see the same behaviour whether it talks to the leader, to a follower or to a proxy. All three
 therefore take these decisions from one place.

@@ -60,9 +60,11 @@ class PipelineEnd:
         gathered: Callable[[], int],
         done: Callable[[], None],
     ) -> None:
-        """Start the timer. `done` is called when the client has fallen silent, or after `LOOKS_MAX` checks.
+        """Start checking every 50 ms whether the client is still sending its pipeline.
 
-        `gathered` must return the number of bytes that the client has sent and that have not run yet.
+        `gathered` must return the number of bytes that the client has sent and that have not run yet. `done`
+        is called once that number has stayed the same for a few checks, or after `LOOKS_MAX` checks at the
+        latest. `call_later(seconds, callback)` schedules each check.
         """
         self._call_later = call_later
         self._gathered = gathered
@@ -94,10 +96,12 @@ class PipelineSender(Protocol):
 
         If two calls return the same number, the client has been idle in between, so its pipeline is over.
 
-        A blocking command that is the first request of its pipeline does not count as in progress. A worker
-        often sends BLPOP right after the reply to a write, and waits for hours, so it must not count as still
-        being in the pipeline of that write. The exception is a BLPOP that arrives right after at least
-        `PIECE_BYTES` of input, because it may then be the rest of that pipeline.
+        A worker often gets the reply to a write, and then starts a new pipeline with a BLPOP that waits for
+        hours. The pipeline of the write is over by then. So a blocking command that is the first request of
+        its pipeline does not count as in progress.
+
+        The exception is a blocking command that arrives right after at least 1 KiB of input (`PIECE_BYTES`).
+        A long pipeline arrives in several pieces, so the command may only seem to start a new one.
         """
 
 
@@ -105,12 +109,12 @@ class RecentWriters(dict[PipelineSender, float | None]):
     """Clients that have received the reply to a write, and may still be sending the rest of its pipeline.
 
     Closing such a connection could make the client repeat the write. For example, redis-py sends a pipeline
-    of 1,000 INCRs in several pieces. The first piece may be answered before the second one arrives, which
-    then looks like a new pipeline.
+    of 1,000 INCRs in several pieces. The first piece may be answered before the second one arrives. If the
+    connection closed then, redis-py would send all 1,000 again.
 
-    Code that delivers the reply to a write adds the client to this dict, with the value None. The periodic
-    `look` stores the client's `idle_mark` as the value, and removes the client once it has been idle for a
-    whole period.
+    The clients are the keys of this dict. Code that delivers the reply to a write adds the client, with the
+    value None. A timer calls the method `look`, which removes the clients that have been idle since its
+    previous call. It uses the values to remember each client's activity at that call.
     """
 
     def look(self) -> None:

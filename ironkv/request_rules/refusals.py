@@ -166,10 +166,10 @@ def _is_of_redis(command: Command | None, error: bytes, is_cluster_client: bool)
 
 
 def is_for_operators(command: Command | None) -> bool:
-    """Return whether a command must get an error during an outage, because a person wants the reason.
+    """Return whether `command` is one that operators use for diagnosis: PING, INFO or an admin command.
 
-    That applies to administrative commands, PING and INFO. For other commands, the server closes the
-    connection instead, so that the client's library retries (`planned_close`).
+    While the cluster has no leader, these commands get an error that gives the reason. For other commands,
+    the server closes the connection instead, so that the client's library retries (`planned_close`).
     """
     return command is not None and ("admin" in command.flags or CHECKS_HEALTH in command.own_traits)
 
@@ -204,8 +204,9 @@ def is_abandoned(client: Requester, command: Command, args: Args, *, has_waited:
     certainly has not run. If an earlier attempt may have run, find out first, and deliver its reply if it has
     one.
 
-    WAIT and WAITAOF pop nothing, and `printf 'SET k v\r\nWAIT 1 0\r\n' | nc` should get both replies. So
-    these two are only dropped if `has_waited` is true, which means that they were sent to a leader before or
-    have waited for one.
+    WAIT and WAITAOF block too, but pop nothing. They are normally not dropped, because `printf 'SET k
+    v\r\nWAIT 1 0\r\n' | nc` closes its sending side and still expects both replies. They are only dropped
+    with `has_waited`, which says that the request was already sent to an earlier leader, or has had to wait
+    for a leader.
     """
     return (command.blocks or has_waited) and may_wait(command, args) and client.has_input_ended()
