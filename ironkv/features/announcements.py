@@ -103,11 +103,12 @@ class Announcements(Feature):
     def send_away(self) -> bool:
         """Tell this node's clients with `MOVING` to use another node, because this node is about to stop.
 
-        This is needed only if followers forward writes. Otherwise, the clients already know the leader.
-        Clients may be able to reach only a load balancer, so they are sent only to a node for which the
-        settings announce an address.
+        This is needed only if followers forward writes. Without forwarding, the clients were already sent to
+        the new leader when this node lost the leadership. The message names only a node for which the
+        settings announce a client address, because other addresses may be unreachable for clients behind a
+        load balancer.
 
-        Return False if nothing was sent, so that the clients must find another node themselves.
+        Return False if no message was sent. The clients must then find another node themselves.
         """
         book = self._address_book
         others = [node for node in book.clients if node != self._me and book.announces(node)]

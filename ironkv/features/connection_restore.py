@@ -258,10 +258,10 @@ class ConnectionRestore(Feature):
     # -- the queued commands
 
     def _queue(self, client: Client, queue: TransactionQueue, args: Args) -> bool:
-        """Add a request to the restored transaction. Return False if the client is suspended.
+        """Add a request to the restored transaction. Return False if the request must wait.
 
         An invalid or forbidden command makes the later EXEC fail, as if the client had sent it, but does not
-        fail IRONKV RESTORE. Any other rejection raises ReplyError.
+        fail IRONKV RESTORE. Any other rejection raises ReplyError, which fails IRONKV RESTORE.
         """
         self._rate_limits.charge(client, Allowance.QUEUED, sum(map(len, args)))
         try:

@@ -46,8 +46,9 @@ def event_classes(server: Server) -> str:
 class Notifications(Feature, Observer):
     """Publishes keyspace events.
 
-    If many pattern subscriptions make publishing slow, this class also acts as a `Surcharge`: it adds the
-    time for matching the patterns to the leader's estimate of what a write costs.
+    The leader estimates the CPU time of each write, so that no log entry takes too long to apply. If many
+    pattern subscriptions make publishing slow, this class adds the time for matching the patterns to that
+    estimate (see `Surcharge`).
     """
 
     def __init__(self, server: Server, pubsub: PubSub) -> None:

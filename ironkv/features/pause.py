@@ -132,7 +132,8 @@ class Pause(Feature):
     def _follow_term(self, size: int = 0) -> None:
         """Delay writes exactly while this node leads and has not yet applied an entry of its own term.
 
-        `size` is unused. The event `GroupEvents.applied` passes it.
+        While writes are delayed, this method is called again whenever log entries have been applied. That
+        callback passes `size`, which is unused.
         """
         group = self.group
         if group.leading and group.driver.applied_term != group.driver.core.term:

@@ -91,12 +91,13 @@ class ProxiedClients(Feature):
         The reply is an array of two integers: the client's id, and 1 if the default user needs no password
         (otherwise 0). An older connection with the same token is closed. The options mean:
 
-        - RESUMED: the client has had earlier connections, so WAIT must also cover the writes that it sent
-          there.
+        - RESUMED: the client has had earlier connections, so a later WAIT command must also wait for the
+          writes that the client sent on them.
         - WATCHING: the client had watched keys that could not be carried over, so its next EXEC must fail.
-        - NOTICES: the proxy understands the extra messages of `retry_limit`. An older proxy would
-          mistake them for replies, so the node rejects the command without this option.
-        - MAP: the version of the shard map that the proxy uses.
+        - NOTICES: the proxy understands the notices that the node sends between replies, such as the notice
+          that a BLPOP has begun to block. An older proxy would mistake them for replies, so the node rejects
+          the command without this option.
+        - MAP: `label` is the version of the shard map that the proxy uses.
         """
         words = args[3:]
         map_label = b""

@@ -91,7 +91,8 @@ class Waits(Feature):
     def _begin(self, client: Client, local: int, replicas: int, timeout_ms: int, *, aof: bool) -> Reply:
         """Return the reply if enough nodes already have the client's writes, or else a future for it.
 
-        A `timeout_ms` of 0 means no timeout. Raises an error for the client if this node is not the leader.
+        `local` and `replicas` are the arguments numlocal and numreplicas, and `aof` is True for WAITAOF. A
+        `timeout_ms` of 0 means no timeout. Raises an error for the client if this node is not the leader.
         """
         if not self.group.leading:
             if self.settings.redirects and not client.is_proxied:

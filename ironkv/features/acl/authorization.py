@@ -7,6 +7,10 @@ this node has applied when the request is about to run.
 Permissions can change after that check. So a transaction is checked again at EXEC, a blocked command when it
 wakes up, and a script's commands when the script calls them (`rights_of`). Access to the keys of a search
 index is checked when the command runs.
+
+Users are replicated through the Raft log, so a lagging node may not know a new password or permission yet.
+Before it denies a login or certain other requests, such a node makes the request wait, catches up with the
+leader, and checks the request again (`stale_denials`).
 """
 
 from __future__ import annotations
@@ -165,7 +169,8 @@ class Authorizer(Feature, Observer):
     def _password_marks(self) -> Fields:
         """Yield INFO fields with fingerprints of the passwords in the settings, for comparing nodes.
 
-        There are no such fields while the node is loading, or once the cluster has overridden these settings.
+        The settings are `requirepass` and `previous_requirepass`. There are no such fields while the node is
+        loading, or once a replicated password has replaced the one in the settings.
 
         A plain hash would let any user with INFO guess a weak password offline. So the fingerprint is an HMAC
         with the cluster secret, which no client knows. Without a secret, the value is just `set`. An empty
@@ -191,11 +196,11 @@ class Authorizer(Feature, Observer):
         self._become(client, DEFAULT_NAME, self.accounts.open)
 
     def holds_login(self, client: Client, name: bytes, password: bytes) -> bool:
-        """Return whether a failed login must wait until this node knows that its users are current.
+        """Return whether a failed login must wait until this node has caught up, and then be checked again.
 
-        The failure is logged before the wait. A correct password gets its reply immediately, so an attacker
-        could otherwise guess passwords without a trace, by closing each connection on which the reply is
-        late.
+        The failure goes into ACL LOG before the wait. A correct password gets its reply immediately, so the
+        delay alone tells an attacker that a guess was wrong. If the failure were logged after the wait, the
+        attacker could disconnect during the wait, and guess passwords without leaving a trace.
         """
         if self.accounts.accepts(name, password) or not self.stale_denials.holds(client):
             return False
@@ -311,8 +316,9 @@ class Authorizer(Feature, Observer):
     def _refuse(self, error: ReplyError, client: Client, command: Command, args: Args) -> bool:
         """Reply to a rejected request with its error. Return False if the request must wait instead.
 
-        The request waits, and is checked again, if this node's users may be out of date, and later requests
-        depend on it (`stale_denials`).
+        A denied request waits if this node's users may be out of date, and the client's later requests depend
+        on the request. For example, after a wrongly denied SELECT, the next SET would go to the wrong
+        database.
         """
         if type(error) is PermissionDenied and depends_on_reason(command):
             if self.stale_denials.holds(client):
@@ -385,7 +391,8 @@ class Authorizer(Feature, Observer):
 def _is_unrestricted(client: Client, user: User | None) -> bool:
     """Return whether a client needs no guard, because its user may do everything or it is an internal client.
 
-    The web console is protected by its token instead, and an `OwnConnection` has a check of its own.
+    There are two kinds of internal client. The web console is protected by its HTTP token instead. The
+    connection of a helper process (`OwnConnection`) has its own check of which commands it may send.
     """
     return isinstance(client, ConsoleClient | OwnConnection) or (user is not None and user.unrestricted)
 

@@ -35,7 +35,8 @@ class StaleDenials:
     def holds(self, client: Client) -> bool:
         """Return whether a denied request must wait until this node has caught up, and then be checked again.
 
-        This also begins the wait, so call it only from an `Executor`, which must then return False.
+        This also begins the wait. So call it only from the function that runs the request (an `Executor`).
+        After True, that function must return False, which leaves the request in the client's queue.
         """
         if self._are_users_current(client) or self._group.loading or self._group.leader_to_ask() is None:
             return False

@@ -9,8 +9,9 @@ connection would keep its rights forever. Four rules prevent this:
   requests. Only a leader with a lease knows immediately that its users are current.
 - A forwarded request names only its user. That user may have been deleted and created again since the login.
   So the leader trusts the name only if the sender has applied that user's last revocation (`believes`).
-- A node that gets all users at once, from a snapshot or from the first shard, cannot see that a user was
-  deleted and created again. It therefore closes all connections of each user that has lost a password.
+- A node that gets all users at once, from a snapshot or from the shard that manages the users, cannot see
+  that a user was deleted and created again. It therefore closes all connections of each user that has lost a
+  password.
 - MONITOR and CLIENT TRACKING keep sending data without further requests, and may have been started under
   outdated rules. So each change of users closes the connections that lack the permission for them.
 """
@@ -144,9 +145,10 @@ class StaleLogins(Observer):
     def _close(self, clients: Iterable[Client], *, has_skipped: bool) -> None:
         """Close those of `clients` that were accepted with a password or a permission that is now revoked.
 
-        `has_skipped` says that this node may have missed changes between `_before` and `_after`. Even
-        confirmed logins are then closed if their user has lost a password, was disabled, or is no longer
-        unrestricted.
+        The method compares the users before and after the latest change. `has_skipped` says that this node
+        may have missed other changes in between, such as the deletion of a user that was then created again.
+        With `has_skipped`, even a login that is no longer provisional is closed if its user has lost a
+        password, was disabled, or is no longer unrestricted.
         """
         for client in clients:
             if not client.authenticated or isinstance(client, ConsoleClient):

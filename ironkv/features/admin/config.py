@@ -47,10 +47,11 @@ class ConfigCommands(Feature):
     def _await_log(self, here: Executor, client: Client, command: Command, args: Args) -> bool:
         """Delay a CONFIG SET of a cluster-wide setting until earlier writes that may affect it are applied.
 
-        It waits for the client's own earlier writes, and for pending changes of ACL users (`UserChanges`).
-        For example, a user whose deletion is logged but not yet applied must not be able to set
-        `requirepass`. This is a `Wrapper`: it calls the usual executor `here`, or returns False if the
-        request must wait.
+        The request waits for the client's own earlier writes, and for pending changes of ACL users. For
+        example, a user whose deletion is logged but not yet applied must not be able to set `requirepass`.
+
+        Return False if the request must wait. Otherwise call `here`, the function that normally runs the
+        command, and return its result.
         """
         if not (self.group.leading and sets_shared(args)):
             return here(client, command, args)

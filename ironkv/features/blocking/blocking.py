@@ -125,8 +125,8 @@ class Blocking(Feature, Observer):
     def _finds_nothing(self, waiter: Waiter) -> bool:
         """Return whether the keys are certainly missing, so that the first attempt need not be logged.
 
-        Another client's uncommitted write may still fill one of the keys. In that case, `_serve` makes an
-        attempt when that write has been applied.
+        Another client's uncommitted write may still fill one of the keys. Skipping is still safe, because the
+        waiter gets an attempt when that write has been applied.
         """
         if waiter.type_name == b"stream":  # without its stream, XREADGROUP is an error
             return False
@@ -179,7 +179,7 @@ class Blocking(Feature, Observer):
 
         `follows` is True if the attempt is placed directly after a write that may fill one of the keys. Such
         an attempt is optional. It is skipped if free memory or disk space may be short, or if the attempt is
-        costly and the batch is already full. `_serve` then makes the attempt after the write has been
+        costly and the batch is already full. A skipped attempt is made later, after the write has been
         applied.
         """
         group = self.group
@@ -265,12 +265,13 @@ class Blocking(Feature, Observer):
         """Return a waiter that has waited longer than `waiter`, and should get `reply` instead, or None.
 
         Clients must be served in the order in which they began to wait. Suppose that A and B wait in BLPOP,
-        and a batch holds a push, A's attempt, another push and B's attempt. If the first push adds nothing
-        after all, B's attempt pops the element that A should have. The caller corrects this by giving B's
-        reply to A, while B continues to wait.
+        and a batch holds a push, A's attempt, another push and B's attempt. If the first push adds nothing,
+        for example because it fails, A's attempt finds the list empty, and B's attempt pops the element that
+        A should have. The caller corrects this by giving B's reply to A, while B continues to wait.
 
-        This is not done if either request came through a proxy or a follower (`in_session`). The replicas
-        store the reply to such a request for the client that made the attempt, in case of a failover.
+        Replies are not exchanged if A or B is connected through a proxy or a follower. For these clients, the
+        replicas store the reply of each attempt, so that it can be fetched after a failover. The stored reply
+        would still name B as the receiver of the element that A got.
         """
         if waiter.type_name == b"stream" or isinstance(reply, ReplyError) or waiter.client.in_session:
             return None
@@ -298,8 +299,9 @@ class Blocking(Feature, Observer):
     def _wakes_to_wrong_type(self, waiter: Waiter) -> bool:
         """Return whether an attempt's WRONGTYPE error must go to the client, instead of being ignored.
 
-        That is the case if one of the waiter's keys now has an element, but an earlier key of the command, or
-        the destination of a BLMOVE, holds the wrong type.
+        The client gets the error only if it could otherwise have been served: one of its keys has an element,
+        but an earlier key of the command, or the destination of a BLMOVE, holds the wrong type. For example,
+        a client in `BLPOP a b 0` keeps waiting after `SET a x`, and gets WRONGTYPE after `RPUSH b y`.
         """
         filled = next((queue.key[1] for queue in waiter.queues if queue.available(self.keyspace)), None)
         if filled is None:
@@ -536,9 +538,11 @@ class Blocking(Feature, Observer):
     def _retry_blocked(self, commands: Sequence[Args | int], index: int) -> None:
         """Add attempts for blocked clients directly after the `commands` that may fill their keys.
 
-        `commands` have just joined the batch, and start in database `index`. An exception here is only
-        reported, because it must not become the reply to these commands, which will run anyway. Nothing is
-        lost by that: `_serve` retries the blocked clients when their keys have changed.
+        `commands` have just joined the batch. They run in database `index`, until an integer among them
+        selects another database.
+
+        An exception here is only reported, because it must not become the reply to these commands, which will
+        run anyway. The blocked clients then get their attempts later, when the commands have been applied.
         """
         try:
             if filled := _filled_by(commands, index, self.queues):
@@ -565,8 +569,8 @@ class Blocking(Feature, Observer):
         """Add attempts for the first waiters of a queue, enough of them to consume `elements` new elements.
 
         Yield each waiter that gets an attempt. If a waiter cannot get one now, stop there, because the
-        waiters behind it must not be served first. `_serve` continues with that waiter after the write has
-        been applied.
+        waiters behind it must not be served first. That waiter gets its attempt later, when the write that
+        adds the elements has been applied.
         """
         if queue.is_postponed or not queue.waiters:
             return

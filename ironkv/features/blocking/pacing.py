@@ -56,8 +56,8 @@ class Pacing:
     def holds_back(self, keys: list[bytes]) -> bool:
         """Return whether a reader of the streams `keys` must wait for the next portion.
 
-        The caller needs no timer: when the next portion is due, `Group.wake` causes the waiting readers to be
-        examined again.
+        The caller needs no timer: when the next portion is due, this class has the node examine the waiting
+        readers again.
         """
         return bool(self._keys) and self._must_pause and not self._keys.isdisjoint(keys)
 

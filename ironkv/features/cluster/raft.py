@@ -45,12 +45,13 @@ class RaftCommands(Feature):
     def transfer(self, client: Client, args: Args) -> Reply:
         """RAFT TRANSFER [id] [FORCE | NOPIN]: start handing the leadership to another node.
 
-        The reply is OK as soon as the transfer has begun, or if the named node already leads. A running
-        script first gets one second to finish, or no time with FORCE (`requested_transfer`). If the
-        transfer has not succeeded one election timeout later, the leader abandons it.
+        The reply is OK as soon as the transfer has begun, or if the named node already leads. If a Lua script
+        is running, the leader first gives it one second to finish, or no time with FORCE. If the transfer has
+        not succeeded one election timeout later, the leader abandons it.
 
         A node that is named by `id` keeps the leadership until the next election, even if another node has a
-        higher priority. With NOPIN, it may hand the leadership on automatically (`automatic_transfer`).
+        higher `raft.priority`. With NOPIN, the new leader remains free to hand the leadership on by itself,
+        for example to a node with a higher priority.
         """
         if len(args) > 4 or (len(args) == 4 and args[3].upper() not in (b"FORCE", b"NOPIN")):
             raise CommandError("ERR wrong number of arguments for 'raft|transfer' command")

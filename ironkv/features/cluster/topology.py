@@ -134,10 +134,11 @@ class Topology(Feature):
     def _may_be_shown(self) -> bool:
         """Return whether the slot map can be sent to a loading node without exposing it to strangers.
 
-        A loading node knows only the users from its configuration, and not yet the replicated ACL users. If
-        only the replicated users restrict access to the map, the loading node would show the addresses of all
-        shards to anybody. So it gets no map then. Legitimate clients lose nothing, because their AUTH fails
-        with LOADING on that node anyway.
+        A loading node knows only the users from its configuration, and not yet the replicated ACL users.
+        Suppose that the configuration has no password, and an operator has added one with ACL SETUSER. The
+        loading node would require no login, and would show the addresses of all shards to anybody. So the
+        result is False if only the replicated users protect the map. Legitimate clients lose nothing, because
+        their AUTH fails with LOADING on the loading node anyway.
         """
         accounts = self._accounts
         if not accounts.is_open_with(accounts.of_file.values()):

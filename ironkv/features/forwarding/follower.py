@@ -158,10 +158,11 @@ class ReplicaForwarding(_SendsToLeader):
         return self.server.writes.redirect(client, command, args)
 
     def _run_config_set(self, here: Executor, client: Client, command: Command, args: Args) -> bool:
-        """Forward a CONFIG SET to the leader if it changes a cluster-wide setting. This is a `Wrapper`.
+        """Forward a CONFIG SET to the leader if it changes a cluster-wide setting.
 
-        Any other CONFIG SET runs on this node, through the executor `here`. So does every CONFIG SET in a
-        sharded cluster, where the usual handler passes cluster-wide settings to the first shard.
+        Any other CONFIG SET is passed to `here`, the function that runs the command on this node. In a
+        sharded cluster, every CONFIG SET is passed to `here`, because the command itself then sends
+        cluster-wide settings to the shard that manages them. Return False if the request must wait.
         """
         if self.group.leading or self.keyspace.slot_ownership is not None or not sets_shared(args):
             return here(client, command, args)
@@ -250,8 +251,7 @@ class Forwarding(_SendsToLeader):
         """Prepare a transaction for the leader, by replacing the commands that this node answers with PING.
 
         For example, the transaction `INCR a`, `CLIENT ID` is sent as `INCR a`, `PING`. The leader's reply
-        then has an element for each command, and `Forwarder._complete` later replaces the PONG with the
-        client's id.
+        then has an element for each command, and the follower later replaces the PONG with the client's id.
         """
         queue = self._transactions.queue_of(commands)
         answered_here = self._answered_here(client, queue)

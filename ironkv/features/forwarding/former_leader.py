@@ -5,8 +5,8 @@ batch is an *item*. Suppose that a client has sent `INCR a` to the leader, and t
 the batch with that INCR is committed. The former leader later learns from the log what has become of the
 batch (`replication.writes.in_flight`):
 
-- The batch was committed after all. The node applies it as usual, and so has the reply. That is why the
-  leader's own clients need no session.
+- The batch was committed after all. The node applies it as usual, and so has the reply. Unlike a follower, it
+  need not ask the new leader for a stored reply.
 - The batch will never be committed, and is *refused*. Instead of giving the client an error, this module
   takes the INCR out of the batch, and forwards it to the new leader as a follower would.
 
@@ -59,12 +59,14 @@ class OwedByFormerLeader(Gate):
 
 
 class TriedByFormerLeader(Gate):
-    """Records that this node lost the leadership while it was first running a client's blocking command.
+    """Marks a client whose blocking command this node was running when it lost the leadership.
 
     The command, such as a BLPOP, goes back into the client's queue, and is then forwarded like a new request.
-    The forwarder must still count this node as one failed leader for the command's retry limit, and gets the
-    term from `tried_here`. The class is a gate, which sees each of the client's requests, only so that it can
-    remove itself when the next request arrives.
+    This node must still count as the first of the command's two failed leaders, so the mark stores the Raft
+    term in which this node led.
+
+    The mark applies to that one command. It is a `Gate`, a check that sees each of the client's requests,
+    only so that it can remove itself when the next request arrives.
     """
 
     remembers = True
@@ -168,9 +170,9 @@ class FormerLeader:
     def _client_of(self, owner: ReplyReceiver, count: int) -> Client | None:
         """Return the client to which `owner` belongs if its refused writes may be forwarded, or else None.
 
-        `owner` is the receiver of the replies to `count` refused items. These must be all of the client's
-        unanswered requests. Suppose that `SET k 1` was refused, while the client's later `SET k 2` may still
-        be committed. If the first SET were forwarded, k could end up as 1.
+        `owner` is the receiver of the replies to `count` refused items. They may be forwarded only if the
+        client has no other unanswered request. Suppose that `SET k 1` was refused, while the client's later
+        `SET k 2` may still be committed. If the first SET were forwarded, k could end up as 1.
         """
         client = owner.origin
         if not isinstance(client, Client) or not client.is_listed:

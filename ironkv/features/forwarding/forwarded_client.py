@@ -7,9 +7,9 @@ stored replies, and so learns which requests have run.
 
 A request group is always in one of three phases:
 
-    waiting     No leader has the group. `term` is 0, and the group is in `Forwarder.waiting`.
-    in flight   The leader of `term` has been asked to run or to resume the group.
-    done        The leader has answered, and `is_done` is set. The replies may still wait in `held`.
+    waiting     No leader has the group. The group's `term` is 0, and it is in `Forwarder.waiting`.
+    in flight   The leader of the Raft term `term` has been asked to run or to resume the group.
+    done        The leader has answered (`is_done`). The client may not have the replies yet (`held`).
 
 A group goes back to waiting if its leader fails, or if some of its requests turn out not to have run.
 """

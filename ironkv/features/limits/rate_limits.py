@@ -244,8 +244,8 @@ class RateLimits(Feature):
     def _take(self, source: Hashable, commands: int, size: int, count: int, taken: int, now_s: float) -> int:
         """Charge a chunk of `count` commands and `taken` bytes to a bucket. Return how many commands may run.
 
-        `source` identifies the bucket. `commands` and `size` are the bucket's rates in commands and bytes per
-        second, where 0 means unlimited.
+        `source` identifies the bucket, for example by the client's address or user. `commands` and `size` are
+        the bucket's rates in commands and bytes per second, where 0 means unlimited.
         """
         if not commands and not size:
             return count

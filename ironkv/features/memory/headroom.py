@@ -80,7 +80,7 @@ class WriteHeadroom:
 
         No keys are evicted to make space for a move. `is_frozen` is True in the move's last phase, in which
         clients of the moving slots must wait. So that this phase can complete, the last keys may exceed
-        `maxmemory` by half of `MARGIN_MIN`.
+        `maxmemory` by 24 MB, which is half of the smallest margin (`MARGIN_MIN`).
         """
         limit = self._settings.limits.maxmemory
         machine = self._free.for_writes()

@@ -57,7 +57,8 @@ class HugePages:
     def check(self) -> None:
         """Move the memory to huge pages in a background thread if the process has grown by an eighth.
 
-        The first call only starts the thread, because a node that has just started has more urgent work.
+        The first call creates the thread, but moves no memory yet, because a node that has just started has
+        more urgent work.
         """
         if self._thread is None:
             self._thread = IoThread("huge pages")

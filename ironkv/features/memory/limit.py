@@ -39,9 +39,12 @@ def cache_size(maxmemory: int, free: int) -> int:
     `free` is the free memory in bytes of the voting node that has the least.
 
     Simply evicting until enough memory is free would empty the cache, because eviction mostly frees blocks
-    inside pages that stay resident. Instead, the result falls linearly with `free`, but never below a floor.
-    The floor is two thirds of `maxmemory`. In a small container it is lower, down to a quarter, so that it
-    fits next to the fragmented pages that a full cache can leave behind.
+    inside pages that stay resident. Instead, the result shrinks linearly as `free` shrinks, but never below a
+    floor.
+
+    The floor is normally two thirds of `maxmemory`. In the worst case, the container must hold that much data
+    in addition to `maxmemory` bytes of old, fragmented pages. If the container is too small for both, the
+    floor is lower, down to a quarter of `maxmemory`.
     """
     return min(_floor(maxmemory) + SLOPE * max(free - HEADROOM, 0), maxmemory)
 

@@ -98,10 +98,11 @@ def below_limits() -> int:
 
 
 def without_fragmentation(counted: int) -> int:
-    """Return the free bytes as `below_limits` does, but assume that fragmentation takes only `counted` bytes.
+    """Return the bytes that are free within the limits of the container and `ulimit`, minus the reserve.
 
-    This affects only `ulimit`, which counts address space. In a container, fragmentation always counts in
-    full, because those pages are resident, and large values cannot use them.
+    For `ulimit`, the size of the process is taken to be its allocated memory plus `counted` bytes of
+    fragmentation, however much fragmentation there really is. For a container, the real fragmentation counts
+    in full, because those pages are resident, and large values cannot use them.
     """
     free = min(_limits().values(), default=UNLIMITED) - process_memory.bytes() - counted
     if (container := _container_limit()) is not None:

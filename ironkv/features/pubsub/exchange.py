@@ -65,8 +65,9 @@ class MessageExchange:
         """Return (origin, number of its last message, age of that message in ms) for each known origin.
 
         The proxy uses this list to check whether a subscriber has missed a message. It ignores a missing
-        message that is older than the subscription. So an age may be too low, but must never be too high,
-        because that could hide a real loss.
+        message that is older than the subscription, because the subscriber was not meant to get it. An age
+        that is too high could therefore hide a real loss. So the reported age may be too low, but never too
+        high.
         """
         now_ms = self._group.scheduler.monotonic_ms()
         heard = [(origin, number, int(now_ms - at_ms)) for origin, (number, at_ms) in self._heard.items()]

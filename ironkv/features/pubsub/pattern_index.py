@@ -85,7 +85,7 @@ class PatternIndex(Generic[V]):
 def _rest(text: bytes, prefix: bytes) -> bytes:
     """Return a pattern or a channel without its literal prefix, but keep the last byte of the prefix.
 
-    For example, `worker:17:*` becomes `:*`. The byte is kept because of a special case in the matching: `a*`
-    matches `a`, but `*` alone does not match the empty string.
+    For example, `worker:17:*` becomes `:*`. Without that byte, the pattern `a*` and the channel `a`, which
+    match, would become `*` and the empty string. As in Redis, these two do not match.
     """
     return text[max(0, len(prefix) - 1) :]

@@ -292,8 +292,8 @@ class PubSub(Feature, Observer):
         """Run PUBLISH or SPUBLISH, but only after the client's earlier writes are applied.
 
         Applications often write a key, and then publish a message about it. If the message overtook the
-        write, a subscriber could read the old value. Return False if the request must wait and be tried
-        again, like any `Executor`.
+        write, a subscriber could read the old value. Return False if the request must wait  and be tried
+        again.
         """
         # A message of a request group needs an entry and its receipt. After a failover, the sender would
         # otherwise hear that the PUBLISH has not happened, and subscribers would get the message twice.

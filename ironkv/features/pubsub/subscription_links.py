@@ -56,8 +56,8 @@ class SubscriptionLinkCommands(Feature, Observer):
 
         The first call also turns the connection into a subscription link. The reply is a list of [origin,
         number of its last message, age of that message in ms]. On this connection, all messages up to these
-        numbers are sent before the reply, and all later messages after it. The origin `EVENTS` is listed only
-        while keyspace notifications are enabled.
+        numbers are sent before the reply, and all later messages after it. The origin of keyspace events
+        (`EVENTS`) is listed only while keyspace notifications are enabled.
         """
         applied = self.group.machine.applied
         if client.state(SubscriptionLinkState) is None:

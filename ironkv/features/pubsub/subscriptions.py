@@ -85,9 +85,10 @@ class Subscriptions(Gate):
     def assign_uncounted(self, subscriber: Subscriber) -> list[tuple[SubscriptionKind, bytes]]:
         """Mark the subscriptions that are not counted yet as counted for `subscriber`, and return them.
 
-        The result has (kind, name) pairs, oldest first within each kind. Uncounted subscriptions are always
-        the newest ones, so the search runs backwards and stops at the first counted one. A full search would
-        take quadratic time for a client that subscribes to many channels one by one.
+        `subscriber` names the proxy's client, which counts as one receiver even if it is subscribed on two
+        nodes. The result has (kind, name) pairs, oldest first within each kind. Uncounted subscriptions are
+        always the newest ones, so the search runs backwards and stops at the first counted one. A full search
+        would take quadratic time for a client that subscribes to many channels one by one.
         """
         assigned = []
         for kind, names in self.names.items():
@@ -146,8 +147,8 @@ class RequestLinkState(State):
     """Marks the connection on which a proxy sends its client's requests.
 
     The node checks, confirms and lists SUBSCRIBE on this connection as usual. But it sends no messages here,
-    and PUBLISH does not count these subscriptions, because the proxy has separate subscription links for
-    both.
+    and PUBLISH does not count these subscriptions, because the client's subscription links already receive
+    the messages and are counted.
     """
 
     __slots__ = ()

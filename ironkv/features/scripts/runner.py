@@ -512,16 +512,19 @@ class Runner:
     def _run_read(self, read: Callable[[], Reply], is_long: bool) -> Reply:
         """Run a script's read command in such a way that it can be aborted if it takes too long.
 
-        The time limit for reads uses a signal, which only the event loop's thread receives. So if `is_long`
-        is set, the script's thread hands the read to the event loop. Any other read starts in the script's
-        thread, because that is faster. If it is still running at the event loop's next periodic check
-        (`_watch`), it is abandoned, and starts again on the event loop.
+        The time limit for reads uses a signal, which only the event loop's thread receives. So if the script
+        runs in a thread of its own, a slow read must be handed to the event loop:
+
+        - If `is_long` says that the read is expected to be slow, it is handed over immediately.
+        - Any other read starts in the script's thread, because that is faster. If it is still running when
+          the event loop next checks on the thread, it is abandoned, and starts again on the event loop.
 
         The thread abandons the read itself, from a `sys.setprofile` hook. An exception that is injected by
         another thread would be unsafe, because it can arrive at any instruction, even in the middle of a
         change to the state.
 
-        `read` must call a function with the decorator `runs_reads`.
+        `read` must call a function with the decorator `runs_reads`, which marks a function that catches the
+        abort.
         """
         busy = self.running
         if busy is not None and not is_long:
@@ -597,8 +600,9 @@ def _run_command(context: Context, command: Command, db: Database, args: Args, n
 def _run_part(context: Context, db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
     """Run one command of a transaction, and return its reply.
 
-    A local command such as CONFIG SET must not run before the commit. It is returned in place of its reply,
-    and `Runner.deliver` runs it later.
+    `part` is the command. One that acts only on this node, such as CONFIG SET, must not run before the
+    transaction is committed. For such a command, `part` itself is returned in place of a reply, and
+    `Runner.deliver` runs it after the commit.
     """
     if (now_s := clock.stopwatch_s()) > context.polls_at_s:
         context.polls_at_s = now_s + redis_call.POLL_S

@@ -130,8 +130,9 @@ class Scripts(Feature):
         """Run a read-only script, or a read-only transaction that contains one, and answer the client.
 
         The caller must ensure that all earlier requests of the client are answered, and that this node's data
-        is current. On a follower, the log must also have advanced to the time of the read, so that it is
-        decided which keys have expired (`replication.reads.ticks`).
+        is current. A follower decides by the timestamps in the log, and not by its own clock, which keys have
+        expired. So on a follower, the log's time must also have reached the time of the read
+        (`replication.reads.ticks`).
         """
         call = self.on_draft(client, command, original)
         keyspace = self.keyspace

@@ -19,13 +19,14 @@ DIVIDED: Final = NotAvailable("TRYAGAIN too many writes in one run")
 
 
 class DividedGroup(Gate):
-    """Gate that rejects all requests of a request group after the first `GROUP_MAX`.
+    """Check on a client's requests that rejects all requests of a request group after the first `GROUP_MAX`.
 
     For example, of 20,000 INCRs in one request group, the first 16,384 run, and the rest get TRYAGAIN.
-    Otherwise the rest would run without being recorded, and could run a second time after a failover.
+    Otherwise the rest would run without their replies being stored, and could run a second time after a
+    failover.
 
     The sender then sends the rejected requests as a new request group. A proxy does so on a new connection. A
-    follower keeps its connection, and the start of its next request group removes this gate.
+    follower keeps its connection, and the start of its next request group removes this check.
     """
 
     survives_reset = True

@@ -242,7 +242,10 @@ class Tracking(Feature, Observer):
             self._deadlines = sorted((at, name) for name, at in earliest.items())
 
     def _ask_for_tick(self) -> None:
-        """Ask the leader to log the time if a tracked key is due to expire, so that it is invalidated."""
+        """If a tracked key is due to expire, ask the leader to write its current time to the Raft log.
+
+        The key expires, and is invalidated, only when this node applies an entry with a late enough time.
+        """
         time_ms = self.group.leader_time_ms() if self._deadlines else 0
         if time_ms and self._deadlines[0][0] <= time_ms and not self.server.ticks.is_logged(time_ms):
             self.server.ticks.ask(time_ms)

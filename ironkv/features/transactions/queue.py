@@ -17,8 +17,8 @@ ARGUMENT_BYTES: Final = 50
 class TransactionQueue(Gate):
     """The commands that a client has queued since MULTI.
 
-    The queue is also one of the client's gates, which see each request before it runs. It diverts requests to
-    the function `enqueue`, except for commands such as EXEC and DISCARD.
+    The queue is also a *gate*, a check that sees each of the client's requests before it runs. It has each
+    request queued instead of run, except for commands such as EXEC and DISCARD.
     """
 
     __slots__ = (

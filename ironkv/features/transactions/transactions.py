@@ -390,9 +390,10 @@ class Transactions(Feature):
         return receiver
 
     def _decide(self, watch: Watch, item: Transaction) -> Reply:
-        """Check and release a watch. Return EXEC's nil reply if a watched key has changed, otherwise None.
+        """Release `watch`. Return EXEC's nil reply if a watched key has changed, or else None.
 
-        This is a `Decision`: the Raft group can call it later, once all earlier writes are applied.
+        `item` is the transaction, which may run if the result is None. If earlier writes may still change a
+        watched key, this method is called only after they have been applied.
         """
         item.expires_at_ms = self.watches.expires_at_ms(watch)
         self.watches.forget(watch)
@@ -521,8 +522,9 @@ def _selection(select: LocalCommand, client: Client, args: Args) -> list[Part]:
 def _objection_of_gates(client: Client, queue: TransactionQueue) -> tuple[Gate, Verdict] | None:
     """Check the queued commands again at EXEC, against the gates that they passed when they were queued.
 
-    A gate may be new, or may decide differently by now. For example, ACL SETUSER was queued before the
-    cluster became a shard, and would now change the users of that one shard only.
+    A gate may be new, or may decide differently by now. For example, a client queues ACL SETUSER, and an
+    operator turns sharding on before the EXEC. The transaction would now change the users of only one shard,
+    so a new gate rejects it.
 
     Return the first gate that does not let a command pass, together with its verdict, or None if all commands
     pass.
