@@ -61,9 +61,9 @@ def is_not_served(wire: bytes) -> bool:
     Examples are NOTLEADER, MOVED and LOADING. The request has not run then, and can be sent to another node.
 
     A script can return any error, and applications use codes such as TRYAGAIN for their own purposes. The
-    proxy must not hide such an error and run the script again, so for those codes the text must match, too.
-    If a script's error matches even the text, the node marks it by sending `proxy_notices.FINAL_NOTICE`
-    first, and the caller must not use this test.
+    proxy must not hide such an error and run the script again, so for those codes the whole text must be that
+    of the node's own error. A script could even return that exact text. The node then sends a notice before
+    the reply (`proxy_notices.FINAL_NOTICE`), and after that notice, the caller must not use this function.
     """
     return wire[0] == ERROR and _NOT_SERVED.match(wire) is not None
 

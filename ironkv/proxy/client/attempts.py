@@ -71,10 +71,13 @@ class RequestAttempts:
     def before_next_read(self, requests: Iterable[Args]) -> int | None:
         """Return the position of the next retried request that may be a read, or None if there is none.
 
-        The reads of a client that may have disconnected are not retried. The caller ends the request group at
-        this position, so that the possible read comes first in the next group, where `is_read` decides. It
-        cannot be decided earlier, because it depends on whether a transaction is open by then. The search
-        skips the first request, which the caller has already checked.
+        If a client may have disconnected, the proxy retries its writes, but not its reads. Whether a command
+        is a read depends on whether a transaction is open, and that is known only for the first request in
+        the queue. So the caller sends only the requests before the returned position, and examines the
+        possible read when it has become the first request.
+
+        For example, the result for `SET a 1`, `SET b 2`, `GET a` is 2. The search skips position 0, which the
+        caller has already examined.
         """
         for position, args in islice(enumerate(requests), 1, len(self)):
             command = command_of(args)

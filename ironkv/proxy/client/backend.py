@@ -17,8 +17,9 @@ The proxy sends such requests of its own one at a time. In a pipeline, the node 
 the next, in the wrong state. After a temporary rejection, such as a rate limit, the backend retries until the
 client's deadline (`Backend.is_overdue`).
 
-The *leader tracker* is the component that polls all nodes to find the leader. The *link queue* limits how
-many links are opened at the same time.
+The *leader tracker* is the component that polls all nodes to find the leader, on connections of its own. The
+*failover timeout* is the time for which a request may wait for a leader. The *link queue* limits how many
+links are opened at the same time.
 """
 
 from __future__ import annotations
@@ -313,7 +314,7 @@ class Backend(LinkOwner):
         Normally they fail after the failover timeout. There are two exceptions:
 
         - With thousands of clients, a link can wait for seconds in the link queue although the new leader is
-          known. While that queue makes progress, the timeout is extended by `QUEUED_TIMEOUT_FACTOR`.
+          known. While that queue makes progress, the timeout is multiplied by `QUEUED_TIMEOUT_FACTOR`.
         - A large connection state, such as 100,000 subscriptions, is restored in several requests. The
           timeout then applies to each of them, or the restore might be aborted every time and never finish.
         """
@@ -374,8 +375,9 @@ class Backend(LinkOwner):
         poll of the leader tracker. If it is the same leader, and the tracker's connection to it has never
         broken, the close was deliberate, and the client's connection is closed, too.
 
-        If the link ended with a TCP reset, the cause may also be a firewall. The client then first gets the
-        replies to its current pipeline, because its library might otherwise repeat a write.
+        If the link ended with a TCP reset, a firewall may have closed it instead of the node. The client's
+        connection is still closed, but only after the client's current pipeline has been answered on a new
+        link. Without these replies, the client's library might repeat a write.
         """
         if self._owner.is_closing:  # dropping another link may just have closed the client
             return
@@ -593,11 +595,12 @@ class Backend(LinkOwner):
     # -- request groups
 
     def send(self, wire: bytes, size: int, *, unseen_from: int) -> None:
-        """Send `size` encoded requests that are safe to repeat after a failover, such as reads.
+        """Send `size` requests, encoded in `wire`, that are safe to repeat after a failover, such as reads.
 
-        `unseen_from` controls a fast path for the replies. If one read from the socket delivers at least that
-        many whole replies and no error, the bytes go to the client without being inspected. Pass 1 for
-        ordinary reads and writes, `size` for whole transactions, and `NEVER` if each reply must be inspected.
+        Replies that the proxy need not inspect can take a fast path, directly to the client. A read from the
+        socket takes that path if it delivers at least `unseen_from` whole replies, and no error. Pass 1 for
+        ordinary reads and writes, and `NEVER` if each reply must be inspected. For whole transactions, pass
+        `size`, so that the fast path is taken only if all replies arrive together.
         """
         assert self.link is not None
         self.in_flight = size
@@ -618,8 +621,9 @@ class Backend(LinkOwner):
     def send_once(self, wire: bytes, size: int, unrepeatable: int, *, unseen_from: int) -> None:
         """Send `size` requests without a session, so that they cannot be resumed after a failover.
 
-        If the link is lost, those of the first `unrepeatable` requests that are still unanswered get the
-        error UNKNOWN, and are not sent again.
+        The first `unrepeatable` requests must not run twice. If the link is lost before one of them is
+        answered, that request gets the error UNKNOWN, and is not sent again. `wire` holds the encoded
+        requests, and `unseen_from` is passed on to `send`.
         """
         self._group = OpenRequestGroup(unrepeatable)
         self.send(wire, size, unseen_from=unseen_from)
@@ -816,12 +820,15 @@ class Backend(LinkOwner):
             self.attempts.undelivered_s = dead_s
 
     def on_term(self, term: int) -> None:
-        """Drop the link if it leads to the leader of another term than `term`.
+        """Drop the link if it was opened to the leader of a Raft term other than `term`.
 
         `term` is the new leader's term, or 0 if there has been no leader for the whole failover timeout. The
         backend cannot wait for the old link to close, because a leader that is frozen or cut off never closes
-        its connections. The old leader gets `GRACE_S` more seconds only if writes are in flight without a
-        session, because no other node can tell their outcome.
+        its connections.
+
+        There is one exception. If writes were sent without a session, only the old leader can tell their
+        outcome. If a new leader is known, the link then stays open for `GRACE_S` more seconds, in case the
+        replies still arrive.
         """
         self._forget_refusals()
         link = self.link

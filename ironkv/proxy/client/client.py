@@ -63,10 +63,11 @@ class ProxyClient(ClientPart):
 
     @classmethod
     def take_over(cls, socket: ClientSocket, state: ConnectionState, queue: RequestQueue) -> ProxyClient:
-        """Create a client for a connection that a `Frontend` has served until now, as during a migration.
+        """Create a client for a connection that other code in the proxy (a `Frontend`) has served until now.
 
-        The requests in `queue` are sent to the cluster, so none of them may have been executed yet. The
-        leader checks the login and restores `state`, just as after a failover. If that fails, the connection
+        For example, during a migration, the connection's requests went to a Redis server. The requests in
+        `queue` are now sent to the cluster, so none of them may have been executed yet. The leader checks the
+        login and restores the connection's `state`, just as after a failover. If that fails, the connection
         is closed.
         """
         client = cls(socket.proxy, lambda *_: socket, state, queue)

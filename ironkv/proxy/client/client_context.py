@@ -56,9 +56,13 @@ class ClientContext:
     def passes_unseen(self) -> bool:
         """Whether the replies to ordinary reads and writes can go to the client without being inspected.
 
-        They must be inspected inside a transaction, where each QUEUED changes the saved state, and for a
-        subscriber or a client in MONITOR, because messages may come between them. They must also be inspected
-        if CLIENT REPLY drops some of them, or if the client already has the beginning of the first one.
+        The proxy must inspect the replies in these cases:
+
+        - A transaction is open. The proxy records each queued command, to restore the transaction after a
+          failover.
+        - The client is a subscriber or is in MONITOR, so messages may come between the replies.
+        - CLIENT REPLY is OFF or SKIP, so replies must be dropped.
+        - The client has already received the beginning of the next reply.
         """
         state = self.state
         if state.transaction or state.is_monitor or self.subscriptions.is_active:
@@ -67,7 +71,7 @@ class ClientContext:
 
     @property
     def takes_any_command(self) -> bool:
-        """Whether the node accepts ordinary commands, and the proxy's session commands, from this client.
+        """Whether the node accepts all commands on this client's connection, including the proxy's own ones.
 
         That is not the case before the client has logged in, or while a RESP2 client is subscribed.
         """

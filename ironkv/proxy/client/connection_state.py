@@ -376,11 +376,12 @@ class ConnectionState:
         return [*self.login(), *former]
 
     def logins_for_later_parts(self) -> list[Args]:
-        """Return the AUTH requests for the second and later IRONKV RESTORE of a long list of subscriptions.
+        """Return the AUTH requests that each IRONKV RESTORE after the first one on a link must begin with.
 
-        The first IRONKV RESTORE has already logged the link in, so the list is usually empty. The logins are
-        repeated only if the client may have subscribed as an earlier user, whose permissions are then needed.
-        That can happen only with RESP3, because a RESP2 subscriber cannot send AUTH.
+        A long list of subscriptions is restored with several IRONKV RESTORE requests. The first one logs the
+        link in, so the result is usually empty. But a RESP3 client may have subscribed as one user, and then
+        logged in as another. Restoring these subscriptions needs the earlier user's permissions, so each
+        IRONKV RESTORE then repeats the logins. A RESP2 subscriber cannot send AUTH.
         """
         if self._former_users and self.proto == 3:
             return self.logins()
@@ -434,9 +435,9 @@ class ConnectionState:
     def answer_alone(self, args: Args, error: bytes) -> bytes:
         """Return the proxy's own reply to a request that has failed with `error`, for example in an outage.
 
-        Usually that is `error` itself. But a transaction must fail as a whole, so only its EXEC shows the
-        error. MULTI gets OK, and the following commands get QUEUED. WATCH also gets OK, and the watch then
-        counts as lost, so that EXEC returns null.
+        Usually that is `error` itself. But a transaction must fail as a whole, so MULTI gets OK, the
+        following commands get QUEUED, and only EXEC shows the error. WATCH also gets OK. No node watches the
+        keys then, so the next EXEC returns null, as if a key had changed.
         """
         command = command_of(args)
         transaction = self.transaction

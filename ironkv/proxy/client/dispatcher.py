@@ -224,10 +224,14 @@ class Dispatcher(ClientPart):
     def _fail_first_requests(self) -> None:
         """Fail the requests at the head of the queue, because their shard has not served them in time.
 
-        Requests for other shards are not affected. If the shard has no leader, and the client's library can
-        safely repeat its pipeline, the connection is usually closed, because libraries then reconnect and
-        retry. Otherwise, requests that may have run get UNKNOWN, and the others get CLUSTERDOWN. If the shard
-        works, and only a slot move is stuck, only the requests for the moving slots fail.
+        - If the shard has no leader, and the client's library can safely repeat its pipeline, the connection
+          is usually closed, because libraries then reconnect and retry.
+        - If the connection stays open, requests that may have run get UNKNOWN, and the others get
+          CLUSTERDOWN.
+        - If the shard works, but a move of slots to another shard is stuck, only the requests for the moving
+          slots fail.
+
+        Requests for other shards are not affected.
         """
         backend = self._backends.current
         error = backend.reason_for_timeout()
@@ -260,10 +264,13 @@ class Dispatcher(ClientPart):
     def _is_retry_safe(self) -> bool:
         """Return whether it is safe to close the connection, so that the library repeats its whole pipeline.
 
-        It is safe if no write of the pipeline can have run. It also counts as safe if the pipeline begins
-        with a blocking pop, whose retry merely asks for the next job, or if `on_unknown_outcome = "close"`
-        accepts the risk (`request_rules.planned_close`). It is never safe for a request that may have crashed
-        two leaders.
+        It is never safe if two leaders have failed while running one of the requests, which may have crashed
+        them. Apart from that, it is safe in three cases:
+
+        - No write of the pipeline can have run.
+        - The pipeline begins with a blocking pop such as BLPOP, whose retry merely asks for the next element.
+        - The operator accepts that a write may run twice, with the setting `on_unknown_outcome = "close"`
+          (`request_rules.planned_close`).
         """
         backend = self._backends.current
         if backend.has_suspect_request:

@@ -282,9 +282,10 @@ class GroupSender(ClientPart):
     def prolongs_wait(self, began_at: float) -> bool:
         """Return whether a WAIT may continue although its client has sent EOF. If so, schedule another check.
 
-        The client may still read replies, so a WAIT gets `WAIT_GRACE_S` seconds from `began_at`. Normally the
-        node grants this time, on a half-closed link. The proxy must grant it itself if it cannot half-close
-        the link: with TLS, or when the WAIT goes to several shards.
+        The client may have closed only its sending side, and may still read replies. So the WAIT command may
+        run until `WAIT_GRACE_S` seconds after `began_at`. Normally the proxy passes the EOF on by
+        half-closing the link, and the node measures this time. This method is for the cases in which the
+        proxy cannot half-close the link: with TLS, or when the WAIT goes to several shards.
         """
         if self._proxy.network.now() - began_at >= WAIT_GRACE_S:
             return False

@@ -34,9 +34,9 @@ class Invalidations(ClientPart):
     def invalidate_caches(self) -> None:
         """Tell the application to empty every cache that depends on this client's link.
 
-        This is needed when the link is replaced. Only the old connection knew which keys the client has read,
-        and some invalidations may have been lost with it. A cache that was not emptied could return stale
-        values forever.
+        This is needed when the link is replaced. The node tracked the client's keys only for the old link, so
+        it sends no invalidations for them on the new one. Invalidations in transit may have been lost, too. A
+        cache that was not emptied could return stale values forever.
         """
         target = self.target()
         if (

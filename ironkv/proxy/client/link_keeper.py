@@ -231,9 +231,10 @@ class LinkKeeper(ClientPart):
     def follow_shards(self) -> bool:
         """Update the client's links after the list of shards or the connection state has changed.
 
-        Links to removed shards, and links with an outdated state, are closed. A subscriber or a client with
-        CLIENT TRACKING gets links to new shards. Steps that are not possible yet are retried at the next
-        timer tick, and do not delay requests. Return False if the client's connection has been closed.
+        Links to removed shards are closed. So are links with an outdated state, such as the link to one shard
+        after a SELECT has run on another. A subscriber or a client with CLIENT TRACKING gets links to new
+        shards. Steps that are not possible yet are retried at the next timer tick, and do not delay requests.
+        Return False if the client's connection has been closed.
         """
         shards = self._proxy.shards
         backends = self._backends

@@ -48,9 +48,10 @@ def in_parts(requests: list[Args]) -> list[list[Args]]:
     A Celery client can have 100,000 subscriptions. A node needs seconds to restore these, and with a single
     request, the proxy could not tell that from a frozen node. With parts, each reply shows progress.
 
-    A new part begins only at a SUBSCRIBE or UNSUBSCRIBE, so a transaction is never split. The remaining state
-    is not worth splitting. A watch has at most 256 keys. The prefixes of CLIENT TRACKING are fastest in one
-    command, because the node checks each such command against all earlier prefixes.
+    A new part begins only at a SUBSCRIBE or UNSUBSCRIBE, so a transaction is never split. Nothing but the
+    subscriptions is worth splitting: at most 256 watched keys are restored, and several CLIENT TRACKING
+    commands would be slower than one, because the node compares the prefixes of each command with all earlier
+    prefixes.
     """
     parts: list[list[Args]] = [[]]
     size = 0

@@ -98,8 +98,9 @@ class KnownShards:
         """Adopt the slot map from a node's answer to a poll, unless the proxy already has a newer one.
 
         Normally the map with the higher version is newer. But sharding can be turned off and on again, which
-        removes the map and then creates one with a new id. Versions cannot order these states. In that case,
-        the first shard's report with the highest applied log index wins.
+        removes the map and then creates one with a new id. Versions cannot tell which of two maps with
+        different ids is newer, or whether a map was removed. For these decisions, the proxy believes the node
+        of the first shard that has reported the highest applied log index.
         """
         is_newest = False
         if report.is_first and report.applied:

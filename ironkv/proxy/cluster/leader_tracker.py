@@ -54,8 +54,9 @@ class KnownLeader:
     """The current leader, as the tracker knows it.
 
     The tracker creates a new object whenever it has lost contact with the leader, even if it then finds the
-    same node in the same term. So if the object is still the same one, contact was never broken.
-    `Backend.connect` uses this to tell a CLIENT KILL from a crash.
+    same node in the same term. So if the object is still the same one, contact was never broken. If the
+    leader has closed a client's connection in that time, the cause was a deliberate close such as CLIENT
+    KILL, and not a crash (`Backend.connect`).
     """
 
     address: NodeAddress
@@ -503,8 +504,9 @@ class LeaderTracker:
         """Return the id of the cluster to serve, or None if the answers so far do not show exactly one.
 
         The answers of the seeds decide. If no seed has named a cluster yet, the answers of the other members
-        decide. A seed's last answer counts even if the seed has become silent since. Otherwise, when the
-        seeds disagree, a restart of the right node would make the proxy choose the stranger.
+        decide. A seed's last answer counts even if the seed has become silent since. Suppose that one seed
+        leads to the right cluster, and another to a stranger. If the first seed were forgotten while its node
+        restarts, the proxy would choose the stranger.
         """
         if self._awaits_seeds():
             return None

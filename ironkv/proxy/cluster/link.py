@@ -202,7 +202,7 @@ class NodeLink(asyncio.Protocol):
         return self._owner is _NOBODY
 
     def ask(self, request: Args, then: OnReply) -> None:
-        """Send one of the proxy's own requests, and call `then` with its reply instead of the owner.
+        """Send one of the proxy's own requests, and pass its reply to `then` instead of to the link's owner.
 
         No other request may be in flight on the link. There is deliberately no way to pipeline such requests,
         because a node could reject the first one and still run the others.

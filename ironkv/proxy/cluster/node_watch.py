@@ -2,14 +2,14 @@
 
 Each subscriber receives its messages on *links* (connections) to two nodes. It must replace a link whose node
 is frozen, lags behind, or was removed, but none of that causes an error on the link. If each subscriber
-polled its own nodes, a few thousand idle subscribers would keep a third of a CPU core busy. The leader
-tracker polls all nodes anyway, so this file reads the tracker's answers, and wakes the subscribers only when
-something has changed.
+polled its own nodes, a few thousand idle subscribers would keep a third of a CPU core busy. The *leader
+tracker*, which finds the leader, polls all nodes anyway. So this file reads the answers to those polls, and
+wakes the subscribers only when something has changed.
 
-A single link can also break silently while its node is healthy, for example in a firewall. The other link
-then still delivers every message, and TCP keepalive closes the broken one (`link.IDLE_PROBES`). Such a link
-cannot hide lost messages: when the other link is replaced, the remaining link must answer a request before
-the replacement is used.
+A single link can also break silently while its node is healthy, for example in a firewall. Suppose that link
+A breaks in this way. Link B still delivers every message, and TCP keepalive eventually closes A
+(`link.IDLE_PROBES`). If B fails before that, messages may be lost, but the proxy notices. It uses B's
+replacement only after A has answered a request, and A never answers.
 """
 
 from __future__ import annotations

@@ -88,10 +88,11 @@ class ProxySession:
         return self._opener is not None
 
     def begin_opening(self, opener: object, user: bytes, now: float) -> bool:
-        """Return whether the backend `opener` should now send IRONKV SESSION-OPEN, as the ACL user `user`.
+        """Return whether `opener`, a client's connection to the leader, should now send IRONKV SESSION-OPEN.
 
-        The result is False if another attempt began less than `RETRY_S` ago, or if this user was just
-        refused. After True, the backend must later call `opened`, `refused` or `abandon_opening`.
+        `user` is the client's ACL user. The result is False if another attempt began less than `RETRY_S`
+        seconds ago, or if the leader has refused this user a session in that time. After True, the caller
+        must later call `opened`, `refused` or `abandon_opening`.
         """
         if now < max(self._retry_at, self._refused.get(user, 0.0)):
             return False

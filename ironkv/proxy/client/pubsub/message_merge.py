@@ -81,9 +81,10 @@ class MessageMerge:
     def begin(self, names: Iterable[Name], progress_of_links: Iterable[Progress]) -> None:
         """Start passing on the messages for the subscriptions `names`, from a point that all nodes cover.
 
-        `progress_of_links` has each node's progress at the moment when it subscribed. These moments differ,
-        so messages count only after the highest progress of any node. An earlier message may have been sent
-        by only one node, and passing it on could give the client one message and then skip the next.
+        `progress_of_links` has each node's progress at the moment when the proxy subscribed there. Only
+        messages after the highest progress are passed on. For example, node A was at message 5, and node B at
+        message 8, so the client's first message is 9. If the client got message 6 from A, and A then crashed,
+        the client would miss 7 and 8, which B never sends.
         """
         since = dict(self.covered)
         for progress in progress_of_links:

@@ -289,10 +289,13 @@ class SubscriptionLink(LinkOwner):
     def _recent_progress(self, rows: list[list[int]]) -> dict[int, int]:
         """Return the node's progress, without the origins that have been silent since the client subscribed.
 
-        The result becomes the link's `start`, which the client's other link must reach. Old origins are left
-        out because of crashed nodes: their last messages may have reached only some nodes, and are never sent
-        again. The other link might then never reach `start`, and the client would be disconnected for missing
-        messages that were published before it subscribed.
+        Each of the `rows` is [origin, number of its last message, age of that message in ms]. The result
+        becomes this link's start. The client is disconnected if its link to another node never reaches that
+        start.
+
+        Suppose that a node crashed before the client subscribed, and its last message reached only this
+        link's node. The other link would never get that message. If the crashed origin were part of the
+        start, the client would be disconnected because of a message that it was never meant to receive.
         """
         # Not `ProxyCore.now`: that clock leaves out the pauses of the proxy, during which messages do age.
         subscribed_ms = 1000 * (self._proxy.network.now() - self._owner.began_at)

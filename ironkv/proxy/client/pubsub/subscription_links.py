@@ -3,28 +3,29 @@
 Nodes do not store published messages. With a single *link* (connection) to one node, all messages between
 that node's crash and the new subscription would be lost unnoticed. With two links, the client gets each
 message from the link that delivers it first, and `message_merge` drops the second copy. Messages are
-numbered, and a node's *progress* says up to which numbers it has them.
+numbered, and a node's *progress* is the number of the latest message that it has from each source.
 
-**Replacing a link.** A new link *starts* at its node's current progress, which may be ahead of the remaining
-link. If its messages were passed on immediately, the earlier ones from the remaining link would be dropped as
-duplicates. So they wait until the new link is *trusted*, which is when a trusted link has reached the new
-link's start. If the last trusted link fails, or never gets that far, the client may have missed a message,
-and the proxy disconnects it.
+**Replacing a link.** A new link *starts* at its node's current progress. Suppose that the surviving link has
+delivered message 5, and the new link starts after message 8. If message 9 were passed on immediately, 6 to 8
+would later be dropped as duplicates. So the new link's messages wait until the surviving link has delivered
+8. From then on, the new link is *trusted*, like the surviving one. If the last trusted link fails, or never
+reaches the new link's start, the client may have missed a message, and the proxy disconnects it.
 
 A long list of subscriptions is sent to a new link in several *parts* (`link_setup.in_parts`), which can take
-seconds. The client's further *changes* (SUBSCRIBE or UNSUBSCRIBE) do not wait for such a link. The link
-applies them afterwards, and starts only then.
+seconds. The client's further *changes* (SUBSCRIBE or UNSUBSCRIBE) do not wait for that link. The link applies
+them after the last part, and starts only then.
 
 **Subscribing** takes two steps. First, all links subscribe, and the subscription takes effect from the
-highest progress that they report. Second, the nodes are told to count it in the reply to PUBLISH. So if a
-PUBLISH has counted this client, its message is on all links.
+highest progress that they report. Second, the nodes are told to count the subscription in the reply to
+PUBLISH. So if a PUBLISH has counted this client, its message is on all links.
 
 **Unsubscribing** also takes two steps. First, all links deliver the messages that their nodes already have.
 Second, they unsubscribe. So the confirmation overtakes no message, and a link that has unsubscribed cannot
 run ahead and make the other link's remaining messages look like duplicates.
 
-**An idle subscriber costs no CPU time.** Its timer runs only while its links change. After that, the shard's
-`node_watch` wakes it when a node fails, lags behind, or becomes the leader.
+**An idle subscriber costs no CPU time.** Its timer runs only while its links change. After that,
+`node_watch`, which watches the nodes for all subscribers, wakes it when a node fails, lags behind, or becomes
+the leader.
 """
 
 from __future__ import annotations
@@ -407,10 +408,12 @@ class SubscriptionLinks:
         """Drop the links to silent or removed nodes, and disconnect a client that has waited too long.
 
         A silent node may only be slow, and may still deliver all messages. So a trusted link is dropped after
-        `SILENT_S` only if another trusted link is healthy and has all subscriptions. Otherwise it gets the
-        whole failover timeout, because dropping it would disconnect the client. A client's first SUBSCRIBE
-        could safely start again on a new link, but that would be no faster, so its link is kept while the
-        node is reachable.
+        `SILENT_S` seconds of silence only if another trusted link is healthy and has all subscriptions. The
+        last good link may be silent for the whole failover timeout, because dropping it disconnects the
+        client.
+
+        During a client's first SUBSCRIBE, no message can be lost yet. So even the last link is then dropped
+        early, but only if its node is unreachable. With a reachable node, a new link would be no faster.
         """
         now = self._proxy.now
         tracker = self._shard.tracker
@@ -440,11 +443,11 @@ class SubscriptionLinks:
                 self._socket.give_up(f"the subscriber has missed messages that node {link.node} delivered")
 
     def _has_accepted(self, link: SubscriptionLink) -> bool:
-        """Return whether a link's node has accepted all subscriptions, or has at least begun to in time.
+        """Return whether a link's node has accepted all subscriptions, or is on its way to accepting them.
 
-        Accepting the first part of a long list counts only if the link was opened within the failover
-        timeout. Otherwise a node that always accepts the first part and rejects a later one would keep the
-        client waiting forever, on one new link after another.
+        A node that has accepted only the first part of a long list counts if its link was opened within the
+        failover timeout after the client's request. Without that limit, a node that always accepts the first
+        part and rejects a later one would keep the client waiting forever, on one new link after another.
         """
         is_in_time = link.opened_at - self._changed_at <= self._proxy.options.failover_timeout_s
         return link.start is not None or (is_in_time and bool(link.progress))

@@ -81,7 +81,8 @@ class ClientSubscriptions:
     def must_hold_invalidations(self) -> bool:
         """Whether invalidations must wait, because a RESP2 client's SUBSCRIBE for them is not confirmed yet.
 
-        If an invalidation came first, the client would mistake it for the reply to its SUBSCRIBE.
+        A RESP2 client receives invalidations by subscribing to `__redis__:invalidate`. If an invalidation
+        came before the confirmation, the client would mistake it for the reply to its SUBSCRIBE.
         """
         return self._state.proto != 3 and any(INVALIDATE_CHANNEL in wire for wire in self._unsent)
 

@@ -297,8 +297,8 @@ class Wave:
     def _withhold(self, share: _Share) -> int:
         """Before a share is sent again, answer with an error the first pieces that must not be retried.
 
-        `Backend.withheld` decides which pieces those are. Return how many of the remaining pieces can be sent
-        now.
+        A piece is not retried if two leaders have failed while running it, or if it is a read and the client
+        may have disconnected (`Backend.withheld`). Return how many of the remaining pieces can be sent now.
         """
         backend = share.backend
         is_half_closed = self.owner.socket.is_half_closed
@@ -349,9 +349,10 @@ class Wave:
     def push(self, wire: bytes, source: Backend | None) -> None:
         """Pass on a push message, but only after the replies that arrived before it.
 
-        These are the replies from the backend `source`, or from all shards if `source` is None. They may
-        still be waiting for an earlier reply from another shard. If an invalidation overtook the reply that
-        it invalidates, the client would cache that outdated reply forever.
+        `source` is the connection to the shard that has sent the message. The message waits for the replies
+        from that shard, or from all shards if `source` is None. These replies may themselves be waiting for
+        an earlier reply from another shard. If an invalidation overtook the reply that it invalidates, the
+        client would cache that outdated reply forever.
         """
         earlier = [each.last_answered for each in self._shares.values() if source in (None, each.backend)]
         position = max(earlier, default=-1)
