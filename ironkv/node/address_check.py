@@ -47,8 +47,9 @@ class AddressCheck:
     def may_be_copy(self) -> bool:
         """Whether this node must wait, because it may be running on a copy of another node's disk.
 
-        That requires a new address that the cluster has not stored. It also requires that the data directory
-        holds addresses of other nodes, to which a copy would connect.
+        That is the case if the node's address has changed since its last start, and the Raft log does not
+        list the node at the new address. The data directory must also hold addresses of other nodes, because
+        a copy without them could not connect to the original cluster.
         """
         if self._previous in ("", self._address) or self._group.relocation.is_active:
             return False
@@ -71,7 +72,8 @@ class AddressCheck:
     def is_called(self) -> bool:
         """Whether a member has connected to the new address, which shows that this node was moved.
 
-        If the settings give most voters a new address, only a connection from a leader counts.
+        If this node's settings give a majority of the voters new addresses, the whole cluster has moved. Only
+        a connection from a leader counts then, and not one from a candidate that is still looking for votes.
         """
         group = self._group
         _, members = group.persistence.members[-1]

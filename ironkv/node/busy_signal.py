@@ -6,7 +6,7 @@ elect another leader. But Python runs signal handlers even in the middle of othe
 
 - sends the peers a *busy heartbeat*, which says that this node is still alive;
 - aborts a read that has run for too long, or that is using up the free memory;
-- makes further requests wait until the Raft timer has run;
+- makes further requests wait until the event loop has run Raft's overdue timer;
 - aborts a write that exceeds its limits while the leader tests it before logging it (`server.dry_runs`).
 """
 
@@ -71,7 +71,7 @@ class BusySignal:
             self._on_write(meter)
 
     def _on_write(self, meter: WriteMeter) -> None:
-        """Abort the write that the leader is running before logging it, if the write exceeds a limit.
+        """Abort a write that exceeds its limits while the leader is testing it, before the write is logged.
 
         A script that has blocked the event loop for too long is also aborted, and then restarted in a thread.
         """

@@ -5,8 +5,9 @@ received the replies to all its requests.
 
 The shutdown never aborts one request alone. If a running script got an error, the requests that are pipelined
 behind it would run without the script's changes. Instead, all requests that are not in the log yet are
-rejected together. That happens when the node steps down, after which the requests continue at the next
-leader. Otherwise it happens in `_cancel_rest`, after their clients have been disconnected.
+rejected together. Normally that happens when the node steps down, and the requests then continue at the next
+leader. Requests that still remain at the end of the shutdown are discarded after their clients have been
+disconnected.
 """
 
 from __future__ import annotations
@@ -61,9 +62,9 @@ class _Resignation:
     """Transfers leadership whenever this stopping node is the leader, from the creation of the object on.
 
     The client ports are already closed, so proxies could not reach this node as a leader. One transfer is not
-    always enough, because a transfer may fail, and a stopping follower may win an election. Each follower is
-    asked only once. Otherwise nodes that stop together would pass the leadership back and forth, and none of
-    them would serve the last requests.
+    always enough, because a transfer may fail, and a stopping follower may win an election. The leadership is
+    offered to each follower only once. Without that limit, nodes that stop together would pass the leadership
+    back and forth, and none of them would serve the last requests.
     """
 
     def __init__(self, group: Group) -> None:

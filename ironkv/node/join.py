@@ -1,8 +1,8 @@
 """Join: a node with an empty data directory asks a member of a running cluster to add it.
 
 The node connects to that member's client port, and the member passes the request on to the leader. The node
-identifies itself with the cluster secret (`features.cluster.joining`). Only if one of the two has no secret,
-or the member runs version 0.7.0, does the node log in as the default user and send RAFT ADD.
+identifies itself with the cluster secret (`features.cluster.joining`). If the node or the member has no
+secret, or the member runs version 0.7.0, the node instead logs in as the default user and sends RAFT ADD.
 
 The new data directory begins with the members and addresses from the reply. Once the log arrives, the
 configuration in the log takes precedence.
@@ -184,7 +184,10 @@ def _log_in(settings: Settings) -> Client:
 
 
 def _access(settings: Settings) -> Access:
-    """Return the address of the member to ask. It is assumed to use TLS if this node's client port does."""
+    """Return how to connect to the member that `cluster.join` names.
+
+    The member is assumed to use TLS if this node's own client port does.
+    """
     host, _, port = settings.cluster.join.rpartition(":")
     encrypted = settings.tls.port == settings.server.port
     context = tls.client_context(settings.tls.files) if encrypted else None

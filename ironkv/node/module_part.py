@@ -15,10 +15,11 @@ from ironkv.server.states import Gate
 
 
 class ModulePart:
-    """Base of the class that `Module.parts` names. Every member is optional.
+    """Base class of a module's part. A subclass overrides only the attributes and methods that it needs.
 
-    The constructor builds the module's features, which register themselves as those of the core do
-    (`server.feature`):
+    The module names its subclass in `Module.parts`. The constructor builds the module's features, which
+    register their own commands and INFO fields (`server.feature`). In this example, `gates` adds a check on
+    requests that runs after the ACL check, `Guard`:
 
         class CountersPart(ModulePart):
             gates = {CounterGate: Guard}
@@ -91,10 +92,11 @@ T = TypeVar("T")
 
 
 def merged(order: Sequence[T], places: Sequence[Mapping[T, T]]) -> tuple[T, ...]:
-    """Insert the modules' gates or wrappers into the core's `order`, and return the result.
+    """Insert the modules' items into the core's `order`, and return the result.
 
-    `places` has one mapping for each module, such as `ModulePart.gates`. For example, the order (A, B) and
-    the mapping {X: A} give (A, X, B).
+    The items are gates, which check a request, or wrappers, which surround its execution. `places` has one
+    mapping for each module, such as `ModulePart.gates`, from each new item to the item that it must follow.
+    For example, the order (A, B) and the mapping {X: A} give (A, X, B).
     """
     followers: dict[T, list[T]] = {each: [] for each in order}
     for of_module in places:

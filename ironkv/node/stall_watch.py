@@ -115,8 +115,9 @@ def _running(items: Sequence[Any], replies: Sequence[object] | None) -> tuple[st
     """Return a description of the command that is stuck, and its position in the log entry.
 
     `items` are the requests that are being applied, and `replies` are the replies so far, so the first item
-    without a reply is the stuck one. Positions start at 1, and 0 means that the work is not part of the
-    entry. The description omits the command's arguments, which may be secret.
+    without a reply is the stuck one. Positions start at 1, and 0 means that the node is stuck in work that is
+    not logged, such as a read between the writes of a pipeline. The description omits the command's
+    arguments, which may be secret.
     """
     answered = [item for item in items if type(item) is not int]
     if replies is None or len(replies) >= len(answered):

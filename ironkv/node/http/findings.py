@@ -48,8 +48,8 @@ class HealthVerdict(NamedTuple):
     def for_metrics(self) -> dict[str, Any]:
         """Return the number of findings for each combination of level, subject, shard and node.
 
-        The texts are left out, because their figures change. In a label, that would restart the timer of a
-        Prometheus alert at each scrape.
+        The findings' texts are left out, because they contain figures that change. As a Prometheus label,
+        each new text would start a new time series, and so restart the `for` timer of an alert.
         """
         counts = Counter((each.level.label, each.subject, each.shard, each.node) for each in self.findings)
         return {
@@ -62,7 +62,7 @@ class HealthVerdict(NamedTuple):
         }
 
     def errors(self) -> dict[str, str]:
-        """Return the first sentence of each error, grouped by shard and subject.
+        """Return the first sentence of each finding that is an error, grouped by shard and subject.
 
         The remedy after the first sentence is left out, because it names commands and directories, and
         /health may be readable without a token.

@@ -47,7 +47,10 @@ def readiness(stats: Mapping[str, Any]) -> Checks:
 
 
 def _leader(stats: Mapping[str, Any]) -> str:
-    """Return why the node has no leader, or "" if it has one. A cluster's only voter needs none for reads."""
+    """Return why the node is not ready for lack of a leader, or "" if it has a leader or needs none.
+
+    A cluster's only voter needs no leader to serve reads.
+    """
     if stats["raft"]["leader"] or stats["raft"]["reads_alone"]:
         return ""
     if stats["snapshot"]["journal_waits"]:

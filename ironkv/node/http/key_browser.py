@@ -194,7 +194,9 @@ async def _page(
 ) -> tuple[Page, int, int]:
     """Return one page of a value, the size of a full page, and the length of the whole value.
 
-    The size and the length count bytes for a string, and elements for a collection.
+    The size and the length count bytes for a string, and elements for a collection. `form` says how to read
+    the value's type. `memory` is the value's size in bytes, from which the number of elements per page is
+    estimated.
     """
     if form.paging is Paging.NONE:
         return await _only_page(run, asked, form)

@@ -1,8 +1,8 @@
-"""Survey of the keys: the biggest ones, and counts and memory by prefix.
+"""Survey of the keys for the web console: finds the biggest keys, and adds up keys and memory by prefix.
 
-It advances only while a console is open. One pass visits each slot once, in an order that is unrelated to
-names. So what it has seen at any time is a random sample, and the counts are projected from it until the pass
-is complete.
+The survey runs only while somebody has the console open. One pass visits each hash slot once. A key's slot is
+a hash of its name, so the keys that were seen so far are a random sample. Until the pass is complete, the
+totals are extrapolated from that sample.
 """
 
 from __future__ import annotations
@@ -35,9 +35,10 @@ _LEADING_WORDS: Final = re.compile(rb"_?(?:(?![a-f]{8}-)[a-z]{1,40}[-_./]){1,8}"
 
 
 def prefix_of(key: bytes) -> bytes:
-    """Return a key up to its first colon, or else its leading words, as in `celery-task-meta-`.
+    """Return the prefix of a key, including its separator, or an empty string if the key has none.
 
-    The prefix includes its separator, and is empty if the key has none.
+    The prefix ends at the first colon, so `user:17:name` has the prefix `user:`. In a key without a colon,
+    the prefix is the leading words, so `celery-task-meta-4f2a` has the prefix `celery-task-meta-`.
     """
     name, colon, _ = key.partition(b":")
     if colon:

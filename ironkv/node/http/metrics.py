@@ -56,10 +56,11 @@ def _histogram(
 
 
 def _buckets(seen: Sequence[Sequence[int]], unit: float, doublings: range) -> list[tuple[str, float]]:
-    """Return the cumulative counts of a histogram for a fixed list of upper bounds.
+    """Return (upper bound, cumulative count) for each bucket of a Prometheus histogram.
 
-    The bounds must be the same at every scrape, because Prometheus treats each bucket as a separate time
-    series.
+    `seen` has such pairs for the node's own buckets. The result has the bound (2**n - 1) / `unit` for each n
+    in `doublings`, and then `+Inf`. The bounds must be the same at every scrape, because Prometheus treats
+    each bucket as a separate time series.
     """
     buckets = []
     at = 0

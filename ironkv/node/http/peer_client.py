@@ -28,7 +28,8 @@ class PeerClient:
     def __init__(self, tokens: Sequence[str], authority: str | None = None) -> None:
         """Prepare the client.
 
-        `authority` is the CA file for TLS, "" for the system's CA files, or None for plain HTTP.
+        `tokens` has the current HTTP token, and then the previous one for nodes that do not know the current
+        one yet. `authority` is the CA file for TLS, "" for the system's CA files, or None for plain HTTP.
         """
         self._tokens = tokens
         """The current token, and the previous one for nodes that do not know the current one yet."""

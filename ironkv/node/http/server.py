@@ -45,10 +45,11 @@ STATS_PAUSE_S: Final = 0.05
 
 
 class _Arrival(asyncio.Protocol):
-    """Placeholder protocol that passes a connection on once it is established, including its TLS handshake.
+    """Placeholder asyncio protocol that hands a connection to the HTTP server after its TLS handshake.
 
-    asyncio never tells a protocol about a failed handshake. Anything that was counted or allocated for the
-    connection before the handshake would therefore leak. `Port` limits the number of unfinished handshakes.
+    asyncio never tells a protocol about a failed handshake. If the HTTP server counted a connection or
+    allocated anything for it before the handshake, that would never be released. `Port` limits the number of
+    unfinished handshakes.
     """
 
     def __init__(self, admit: Callable[[asyncio.BaseTransport], None]) -> None:
