@@ -218,9 +218,10 @@ def directive_of_option(option: str) -> str | None:
 
 
 def settings_of_option(directive: str, text: str) -> dict[str, object]:
-    """Return the settings for a directive that `directive_of_option` has returned, with the value `text`.
+    """Return the settings for an option of a Redis module, such as ON_TIMEOUT, with the value `text`.
 
-    The result is empty if the directive has no effect. Raises InvalidParameter if the value is refused.
+    `directive` is the option's name as a directive, such as `search-on-timeout` (`directive_of_option`). The
+    result is empty if the directive has no effect. Raises InvalidParameter if the value is refused.
     """
     if directive in PARAMETERS:
         return PARAMETERS[directive].changes(text, Settings())
@@ -332,9 +333,10 @@ class Translation:
         return {"server.users": "\n".join(self._user_lines)}
 
     def _is_default_user(self, words: tuple[str, ...]) -> bool:
-        """Return whether a `user` line only restates the default user with `requirepass` and all permissions.
+        """Return whether a `user` line just gives the default user all permissions and its usual password.
 
-        Redis's CONFIG REWRITE adds such a line, which IronKV can ignore.
+        The usual password is that of `requirepass`, or `nopass` without one. Redis's CONFIG REWRITE adds such
+        a line, which IronKV can ignore.
         """
         password = self._last.get("requirepass", "").encode("utf-8", "surrogateescape")
         login = f"#{hashlib.sha256(password).hexdigest()}" if password else "nopass"

@@ -88,7 +88,8 @@ _DATABASE_POLICY: Final = r"([0-9]|1[0-5]) +((allkeys|volatile)-(lru|lrm|lfu|ran
 def _accepted(current: str, previous: str) -> tuple[str, ...]:
     """Return the valid values of a password or a token: the current one, then the previous one.
 
-    Empty values are left out. If the current value is empty, the previous one is ignored, too.
+    Both values are valid while a password is being rotated. Empty values are left out. If the current value
+    is empty, the previous one is ignored, too.
     """
     return tuple(dict.fromkeys(filter(None, (current, previous)))) if current else ()
 
@@ -515,9 +516,11 @@ def _conflicts(settings: Settings) -> Iterator[tuple[Path, str]]:
 
 
 def _misfits(settings: Settings) -> Iterator[tuple[Path, str]]:
-    """Yield the settings that do not fit this node's entry in cluster.nodes, each with its allowed values.
+    """Yield (setting, allowed values) for each setting that contradicts this node's entry in cluster.nodes.
 
-    This also demands a secret or TLS if other machines can reach the cluster port.
+    For example, `server.port` must be the port in that entry. `cluster.secret` is yielded too, if other
+    machines can reach the cluster port and it has neither a secret nor TLS, unless `cluster.allow_insecure`
+    is set.
     """
     cluster = settings.cluster
     if not cluster.nodes:
@@ -600,7 +603,9 @@ def _conflicts_among_valid(tree: Tree, invalid: Sequence[Problem]) -> list[Probl
 def validate(tree: Tree, layers: Sequence[Layer] = ()) -> Settings:
     """Check the values in `tree`, and return them as settings.
 
-    Raises ConfigError with one line for each problem. `layers` only serves to name each value's source there.
+    Raises ConfigError with one line for each problem. `tree` has the values by section and key. `layers` are
+    the sources from which `tree` was merged, such as the file and the command line. They are used only to
+    name each value's source in the error.
     """
     validator = Validator(Settings)
     settings: Settings = validator.convert(tree, Settings)

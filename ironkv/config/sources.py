@@ -66,9 +66,9 @@ For a Service named `ironkv-http`, one of these is IRONKV_HTTP_PORT, which must 
 def load_here(argv: Sequence[str], environ: Mapping[str, str], directory: Path = Path()) -> Settings:
     """Return the settings for `ironkv serve` with the working directory `directory`. Raises ConfigError.
 
-    Usually the result is the same as that of `load`. But if the node belongs to a local cluster in that
-    directory, it also gets its settings file, the cluster secret and the console's token from there, as if
-    `ironkv cluster start` had started it.
+    Usually the directory makes no difference. But if `ironkv cluster start` has created a cluster there, and
+    this node belongs to it, the node also gets its settings file, the cluster secret and the console's token
+    from that directory.
     """
     settings = load(argv, environ)
     node = settings.node
@@ -119,7 +119,7 @@ def _file(name: str) -> tuple[list[Directive], Layer]:
     """Read the settings file `name`, or standard input if the name is `-`. Raises ConfigError.
 
     For a TOML file, return an empty list and the file's settings. For a redis.conf, return the file's
-    directives and `REDIS_DEFAULTS`.
+    directives, and Redis's defaults for `bind` and `dir` (`REDIS_DEFAULTS`).
     """
     if not name:
         return [], Layer({}, {})
@@ -180,8 +180,11 @@ def well_known_nodes() -> list[Tree]:
 def _complete(tree: Tree, well_known: bool) -> None:
     """Fill in defaults that depend on other settings or on the machine.
 
-    data_dir follows from the id, ports follow from cluster.nodes and from each other, and maxmemory follows
-    from the memory of the machine or the container.
+    `node.data_dir` follows from the node's id, ports follow from cluster.nodes and from each other, and
+    maxmemory follows from the memory of the machine or the container.
+
+    `well_known` is True if there is no settings file. A cluster node that lists no members then gets the
+    default list of members (`well_known_nodes`).
     """
     _complete_ports(tree, well_known)
     server, http, limits = (tree.setdefault(name, {}) for name in ("server", "http", "limits"))
