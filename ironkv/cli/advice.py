@@ -26,10 +26,11 @@ _LOGIN_AND_TLS: Final = ("user", "tls", "sni", "cacert", "cacertdir", "insecure"
 
 
 def with_connection(message: str, options: argparse.Namespace) -> str:
-    """Return a message in which each complete command for a cluster has the connection options of `options`.
+    """Add the connection options in `options` to the commands in `message` that connect to a cluster.
 
-    For example, `ironkv shards cancel` becomes `ironkv shards cancel --host node1 --tls`. A password becomes
-    --askpass. Values from the environment are left out, because the next command will find them there, too.
+    For example, `ironkv shards cancel` becomes `ironkv shards cancel --host node1 --tls`. A password is never
+    printed: the command gets --askpass instead. Values from the environment are left out, because the next
+    command will find them there, too.
     """
     if "has_connection_options" not in options:
         return message

@@ -181,7 +181,11 @@ class UnixMs(int):
 
 
 def index_or_time(text: str) -> int:
-    """Parse a log index, or a time, which becomes a `UnixMs`. A number from 10^11 on is a time in ms."""
+    """Parse a log index such as `4711`, or a time such as `2026-11-23T10:15:00Z`.
+
+    A time is returned as a `UnixMs`, the integer type for milliseconds since 1970. A number of 10^11 or more
+    is taken as such a time, too.
+    """
     if text.isdecimal() and text.isascii():
         return int(text) if int(text) < 10**11 else UnixMs(min(int(text), (1 << 62) - 1))
     try:
@@ -194,9 +198,9 @@ def index_or_time(text: str) -> int:
 
 
 def log_position(text: str) -> tuple[int, int]:
-    """Parse `4711:2` into a log index and the position of a command in that entry. `4711` has position 0.
+    """Parse `4711:2`, the second command of log entry 4711, into (4711, 2). A bare `4711` gives (4711, 0).
 
-    The `?` with which `dump --log` marks an unconfirmed entry is ignored.
+    A trailing `?` is ignored. `ironkv dump --log` prints it after an entry that may not be committed.
     """
     if not (found := re.fullmatch(r"([0-9]{1,18})(?::([1-9][0-9]{0,9}))?\??", text)):
         raise argparse.ArgumentTypeError("must be a log index such as 4711, or 4711:2 for its second command")

@@ -26,7 +26,8 @@ _is_closed = re.compile("closed the connection|reset by peer").search
 class Refused(Exception):
     """An expected failure of a subcommand, whose message is printed as one line for the operator.
 
-    `status` is the exit status. If it is None, the status follows from the exception's `__cause__`, or is 1.
+    `status` is the exit status. If it is None, the status depends on the error that caused this exception
+    (`__cause__`), and is 1 by default.
     """
 
     def __init__(self, message: str, status: int | None = None) -> None:

@@ -19,9 +19,11 @@ class Heading(StrEnum):
 
 
 class Subcommand(NamedTuple):
-    """A subcommand. A module lists its own in `cli/__init__.py`, for `Module.subcommands`.
+    """One subcommand of `ironkv`, such as `ironkv status`.
 
-    For example:
+    An optional module lists its subcommands in its own `cli/__init__.py`, and names that list in
+    `Module.subcommands`. Each has a heading in the help, a name, the Python module that implements it, and a
+    summary:
 
         SUBCOMMANDS = (Subcommand(Heading.MANAGE, "counters", f"{__name__}.counters", "Show all counters"),)
     """

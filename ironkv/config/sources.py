@@ -183,8 +183,8 @@ def _complete(tree: Tree, well_known: bool) -> None:
     `node.data_dir` follows from the node's id, ports follow from cluster.nodes and from each other, and
     maxmemory follows from the memory of the machine or the container.
 
-    `well_known` is True if there is no settings file. A cluster node that lists no members then gets the
-    default list of members (`well_known_nodes`).
+    `well_known` is True if there is no settings file. With `--cluster` and no list of members, the members
+    are then node1 to node3 on 127.0.0.1.
     """
     _complete_ports(tree, well_known)
     server, http, limits = (tree.setdefault(name, {}) for name in ("server", "http", "limits"))

@@ -221,9 +221,9 @@ class ClusterDirectory:
     def share_token(self, cluster: NodeSet) -> str:
         """Add the console's token to each node's environment, and return the token.
 
-        A new cluster gets a random token. Returns an empty string if the user has configured a token, or if
-        the cluster has already run without one. /metrics requires the token too, so adding one to an existing
-        cluster would break its monitoring.
+        A new cluster gets a random token. Nothing is added, and the result is empty, if the user has
+        configured a token, or if there is no token yet and the cluster has members elsewhere or has already
+        run. /metrics requires the token too, so adding one to an existing cluster would break its monitoring.
         """
         if os.environ.get(TOKEN) or any(node.settings.has_token for node in cluster.nodes):
             return ""
@@ -271,7 +271,8 @@ def _node_files(
 
     The ids begin at `node<number>`, each node takes two of the `ports`, and the chosen HTTP ports are
     appended to `reserved`. `index` is the shard's position, and selects its preferred leader: the first shard
-    prefers its first node, the second shard its second node, and so on, as shards on shared machines should.
+    prefers its first node, the second shard its second node, and so on. If shards share machines, this
+    pattern spreads the leaders over them.
     """
     members = [(f"node{each}", port, port + 1) for each, port in enumerate(ports[::2], number)]
     http_ports: dict[str, int] = {}
@@ -308,7 +309,7 @@ def _inherited(node: Node) -> Sections:
 
 
 def _free_port(client_port: int, offset: int, reserved: Sequence[int], purpose: str) -> int:
-    """Return the port at an offset from a client port, or the next free one if another program has that."""
+    """Return the port `client_port + offset`, or the next free port if that one is in use or `reserved`."""
     usual = client_port + offset
     candidates: list[int] = [*range(usual, PORT_MAX + 1), *range(client_port - offset, 1024, -1)]
     for port in candidates:

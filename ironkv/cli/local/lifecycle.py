@@ -201,7 +201,7 @@ def start_proxy(proxy: LocalProxy) -> None:
 
 
 def _print_console(node: Node, token: str) -> None:
-    """Print the link to a node's console. The token is in the fragment, which a browser does not send.
+    """Print the link to a node's console. The token follows a `#`, so a browser does not send it.
 
     The node itself is asked for its HTTP settings, because environment variables may override its file.
     """
@@ -237,8 +237,9 @@ def _short(path: Path) -> str:
 def _make_preferred_lead(cluster: NodeSet, started: Sequence[Node]) -> None:
     """Transfer leadership to the node with the highest `raft.priority`, if that node has just been started.
 
-    The cluster would do this by itself, but only after the node has been stable for a while. A normal RAFT
-    TRANSFER counts as the operator's choice, and keeps the new leader even if it stalls. NOPIN avoids that.
+    The cluster would do this by itself, but only after the node has been stable for a while. The RAFT
+    TRANSFER has the option NOPIN. Without that option, the new leader would count as the operator's choice,
+    and would not hand the leadership on if it stalls.
     """
     preferred = max(cluster.nodes, key=lambda node: node.settings.priority)
     if preferred not in started:

@@ -218,7 +218,7 @@ def _prefix() -> str:
 
 
 def _prefix_in(leader: Node) -> str | None:
-    """Return a prefix whose hash tag is in a slot of this leader's shard; None if it has no slots."""
+    """Return a key prefix whose hash tag puts keys on this leader's shard; None if it owns no slots."""
     with leader.connect(TIMEOUT) as client:
         ranges: Any = client.call("CLUSTER", "SLOTS")
     for first, last, (_, port, *_), *_ in ranges:

@@ -424,7 +424,7 @@ def _padded(text: str, width: int) -> str:
 
 
 def leader_elsewhere(facts: Mapping[str, Facts | None]) -> str:
-    """Return the id of the nodes' common leader if that leader is not one of the local nodes; else ""."""
+    """Return the leader's id if all answering nodes follow one leader that is not local, or else ""."""
     followed = {seen.all.get("raft_leader", "") for seen in facts.values() if seen}
     return "".join(followed - facts.keys()) if len(followed) == 1 else ""
 

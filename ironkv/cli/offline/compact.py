@@ -245,8 +245,11 @@ def compact_into(
     """Write the compacted files to the empty directory `new`, and move the node's identity there.
 
     Returns the digest of the state in hexadecimal, or an empty string if no entry is known to be committed.
-    `step` and the errors are as for `compact`, except that a full disk raises no Refused. Also raises
-    WrongUsage or FileExistsError if `new` is not a suitable target.
+    `step` is called before each stage, so that tests can simulate a crash there.
+
+    Raises WrongUsage or FileExistsError if `new` is not a suitable target, and Refused if root runs the tool
+    on another user's directory. Raises FatalError if the directory is damaged, and OSError or lmdb.Error if
+    the disk fails.
     """
     node.must_be_owner()
     new.mkdir(parents=True, exist_ok=True)

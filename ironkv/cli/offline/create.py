@@ -73,7 +73,7 @@ def founders(
     """Return the Raft configuration of a new cluster with these nodes: its members and its cluster id.
 
     A single node becomes a standalone server without members or id, unless `joinable` is set so that other
-    nodes can join it later. A shard uses the id that the other shards have recorded for its log
+    nodes can join it later. A restored shard gets the cluster id that the other shards have recorded for it
     (`ownership.history_id`). Any other cluster gets a random id.
 
     The cluster needs an id from the start. Suppose that a node of the original cluster, or of an earlier
@@ -93,10 +93,10 @@ def new_history_id() -> int:
 
 
 def origins_after(source: Ancestry, manifest: Manifest) -> tuple[Origin, ...]:
-    """Return the origins of a new cluster that starts from a snapshot of the cluster `source`.
+    """Return the origins of a new cluster that starts from the snapshot `manifest` of the cluster `source`.
 
-    The origins list the earlier clusters from which the data comes, and up to which entry
-    (`storage.origins`).
+    An *origin* names an earlier cluster from which the data comes, and the last log entry that was taken from
+    it (`storage.origins`). The first origin is `source` itself, and the origins of `source` follow.
     """
     if cluster_id := manifest.membership[1].cluster_id:  # 0 for a standalone server
         source = Ancestry(shown_id(cluster_id), source.origins)
@@ -256,8 +256,9 @@ def write_snapshot(
 ) -> Manifest:
     """Create an LMDB environment at `path` with one snapshot of the whole state, and return its manifest.
 
-    `term` is the term of the last applied entry. `received` marks the snapshot as one that came from a
-    leader, which allows the journal to end before the snapshot. Raises FatalError.
+    `term` is the term of the last applied entry. Set `received` if the journal (the Raft log on disk) ends
+    before that entry. The snapshot is then marked like one that a leader has sent, because only such a
+    snapshot may be ahead of the journal. Raises FatalError.
     """
     path.mkdir(parents=True)
     snapshots = SnapshotStore(path)
@@ -295,8 +296,9 @@ def write_snapshot(
 def verify_parts(path: Path, index: int, digest: bytes, report: Report, backlog: int = 0) -> None:
     """Read the new snapshot and journal in `path` back from disk, and raise FatalError if they are wrong.
 
-    The snapshot must be at entry `index` and have this `digest`. `backlog` is the number of entries up to and
-    including `index` that the journal must hold for an archive.
+    The snapshot must be at entry `index` and have this `digest`. The journal (the Raft log on disk) must
+    begin at entry `index + 1 - backlog`. `backlog` is the number of entries that the snapshot covers, but
+    that are kept because a continuous backup still needs them.
     """
     snapshots = SnapshotStore(path / "snapshots", readonly=True)
     journal = Journal(path / "journal", readonly=True)

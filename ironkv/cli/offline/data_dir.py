@@ -1,7 +1,8 @@
 """Access to the data directory of a stopped node, on which all offline tools build.
 
-`OfflineNode` locks the directory, so that no node can start while a tool is working. It opens the files
-read-only, unless the tool asks for a writable journal.
+The directory holds snapshots, and the *journal*, which is the node's copy of the Raft log. `OfflineNode`
+locks the directory, so that no node can start while a tool is working. It opens the files read-only, unless
+the tool asks for a writable journal.
 
 A stopped node does not know exactly which of its entries are committed. The journal stores a commit index,
 but the node updates that index only every few writes, and when writes pause. For example, after a crash the
@@ -105,8 +106,9 @@ class OfflineNode(DataSource):
     def ancestry(self) -> Ancestry:
         """Return the earlier clusters from which this directory's data comes (`storage.origins`).
 
-        The result includes the node's own id only for a standalone server. The id of a cluster is stored in
-        the replicated state instead: see `cluster_id`.
+        The result also has a field for the id of the present cluster. That field is filled only for a
+        standalone server, whose id comes from its identity file. For a member of a cluster it is empty,
+        because the id is part of the replicated state. Use `cluster_id` to get it.
         """
         incarnation = self.identity.get("birth")
         if type(incarnation) is not int:
@@ -181,8 +183,9 @@ class OfflineNode(DataSource):
     def has_unconfirmed_writes(self, last: int) -> bool:
         """Return whether an unconfirmed entry up to `last` has a command of a client.
 
-        Other entries are often unconfirmed even after a clean stop. For example, if all nodes stop together,
-        the leader hands over to a node that logs a NOOP, and then exits too.
+        Entries without such commands do not count, because they are often unconfirmed even after a clean
+        stop. For example, if all nodes stop together, the leader hands over to another node, which logs an
+        empty entry (NOOP) and exits before that entry is committed.
         """
         try:
             entries = self.entries(self.committed + 1, last)
@@ -287,7 +290,8 @@ class OfflineNode(DataSource):
     def state_of_key(self, key: bytes, index: int, progress: Report = silent) -> StateMachine:
         """Return the state as of entry `index`, in which only the keys named `key` are sure to be present.
 
-        This is much faster than `state`, unless an entry makes the key depend on other keys (see `one_key`).
+        There can be one such key in each database. This is much faster than loading all keys with `state`,
+        unless a logged command such as RENAME makes the key depend on other keys (see `one_key`).
         """
         machine = self._load(self._snapshot_before(index), progress, key)
         try:

@@ -111,15 +111,19 @@ class DataSource(ABC):
         return self.first_entry - 1 + bisect_right(indexes, time_ms, key=self._time_from)
 
     def _time_from(self, index: int) -> int:
-        """Return the time of an entry in ms. An entry without a time, such as a NOOP, gets the next one's."""
+        """Return the time in ms of the log entry `index`, or of the next entry that has a time.
+
+        Some entries have no time, such as the empty entry (NOOP) of a new leader.
+        """
         batches = (entry for entry in self.entries(index) if entry.kind is BATCH)
         return next((entry_codec.decode(entry.data)[0] for entry in batches), _NEVER_MS)
 
     def chosen_index(self, at: int | None, *, certain: bool) -> int:
-        """Return the index of the last entry to apply, given the options `--at` and `--certain`.
+        """Return the index of the last log entry to apply.
 
-        Without either option, that is the last entry of the log. Raises Refused if the state as of `at`, an
-        index or a `UnixMs`, cannot be rebuilt.
+        `at` is the option `--at`: a log index, or a time as a `UnixMs`. Raises Refused if the state at that
+        point cannot be rebuilt. If `at` is None, the result is the last entry of the log, or with `certain`
+        the last entry that is known to be committed.
         """
         if at is None:
             return self.committed if certain else self.last
@@ -156,9 +160,9 @@ BackupOpener: TypeAlias = Callable[[Path, Sequence[Path]], DataSource | None]
 
 
 def open_backup(path: Path, key_files: Sequence[Path]) -> DataSource | None:
-    """Open a backup, or return None if `path` may be a data directory. Raises Refused, FatalError, OSError.
+    """Open `path` as a backup. Return None if it is no backup, and so may be a data directory.
 
-    `key_files` have the private keys for an encrypted backup.
+    `key_files` have the private keys for an encrypted backup. Raises Refused, FatalError and OSError.
     """
     openers: list[BackupOpener] = provided(lambda module: module.backup_openers)
     return next(filter(None, (opener(path, key_files) for opener in openers)), None)

@@ -249,8 +249,9 @@ def _print_entry(entry: _SelectedEntry, form: str, *, is_committed: bool) -> Non
 def _chosen_state(source: DataSource, key: bytes | None, options: argparse.Namespace) -> StateMachine:
     """Rebuild the state that the options ask for. Raises FatalError and Refused.
 
-    If an unconfirmed entry cannot be applied and --at was not given, print a warning and return the state
-    before that entry.
+    The last entries of the log may not be committed. If one of these cannot be applied, and the user has not
+    chosen an entry with --at, print a warning and return the state before the failing entry. If `key` is
+    given, the state may lack all other keys.
     """
     index = source.chosen_index(options.at, certain=options.certain)
     if options.without:

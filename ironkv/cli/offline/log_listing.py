@@ -1,4 +1,8 @@
-"""Listing of log entries for the tools: the commands in an entry, and those that concern certain keys."""
+"""Turns Raft log entries into the lines of `ironkv dump --log`, and selects the lines about certain keys.
+
+An entry holds a list of *items*, such as a write command, a transaction, or the writes of a script. Each
+command becomes one *line* of the listing.
+"""
 
 from __future__ import annotations
 
@@ -48,9 +52,9 @@ class LogLine(NamedTuple):
 def lines_of(entry: Entry) -> tuple[int, list[LogLine]]:
     """Return the entry's time in Unix ms (0 if it has none), and its lines. Raises FatalError.
 
-    An internal line has a pseudo-command: MEMBERS for a membership change, NOOP for the first entry of a
-    leader or a skipped entry, and TICK for an entry that only advances the time. `commands_in` and the
-    modules add further ones.
+    An entry without commands is shown as a pseudo-command: MEMBERS for a membership change, TICK for an entry
+    that only advances the time, and NOOP for a leader's first entry or an entry that `ironkv skip` has
+    removed. Internal items, including those of modules, are shown as further pseudo-commands.
     """
     if entry.kind is EntryKind.CONFIG:
         return 0, [LogLine(None, [b"MEMBERS", entry.data])]

@@ -9,8 +9,8 @@ applied as usual. For example, if the requested key is `a`:
     MSET a 1 b 2     becomes MSET a 1
     RENAME b a       raises NeedsAllKeys, because the result depends on `b`
 
-Any item that this module does not recognize raises NeedsAllKeys too. The caller then starts over with all
-keys, which is slower but always correct.
+Any part of an entry that this module does not recognize raises NeedsAllKeys too. The caller then starts over
+with all keys, which is slower but always correct.
 """
 
 from __future__ import annotations
@@ -92,9 +92,10 @@ def _reduce(items: list[Any], key: bytes, ownership: SlotOwnership | None) -> It
 
 
 def _reduce_write(args: Args, key: bytes, ownership: SlotOwnership | None) -> list[Args]:
-    """Return writes that affect only `key`, and in the same way as `args`.
+    """Return writes that have the same effect on `key` as the write `args`, but involve no other key.
 
-    Raises NeedsAllKeys if there are no such writes, and CommandError if `args` is malformed.
+    The list is empty if `args` does not affect `key`. Raises NeedsAllKeys if the effect depends on other
+    keys, and CommandError if `args` is malformed.
     """
     command = find(args)
     if command.for_all_shards:  # such a command changes only users, functions or settings

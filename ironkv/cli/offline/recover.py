@@ -1,9 +1,9 @@
 """`ironkv recover`: create a new single-node cluster after the old cluster has lost its majority for good.
 
-The tool applies the whole log of a surviving node, including the unconfirmed entries, because their clients
-may have received OK. It writes the result as a snapshot into a new directory (`create`). The old directory
-stays unchanged. The new cluster has another identity, so that nodes of the old cluster cannot join it with
-their old data.
+The tool applies the whole log of a surviving node, including the last entries that are not known to be
+committed, because their clients may have received OK. It writes the result as a snapshot into a new directory
+(`create`). The old directory stays unchanged. The new cluster has another identity, so that nodes of the old
+cluster cannot join it with their old data.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """The option `--accept-loss`: read what is intact in a damaged directory, and report what is lost.
 
-The salvaged state is the newest snapshot plus the following journal entries, up to the first damaged entry.
-If the newest snapshot is damaged, the tool first tries to rebuild it without loss, by replaying the journal
-from an older snapshot or from entry 1. If that is impossible, the tool loads only the intact chunks of the
-snapshot (`storage.snapshots.salvage`).
+The salvaged state is the newest snapshot plus the following entries of the *journal* (the Raft log on disk),
+up to the first damaged entry. If the newest snapshot is damaged, the tool first tries to rebuild it without
+loss, by replaying the journal from an older snapshot or from entry 1. If that is impossible, the tool loads
+only the intact chunks of the snapshot (`storage.snapshots.salvage`).
 
 A damaged page can make LMDB fail on a whole file. In that case, the records in the intact pages are first
 copied into a temporary LMDB file (`storage.lmdb_pages`).
@@ -179,7 +179,7 @@ class SalvagedNode(OfflineNode):
         return self.state(index, progress)
 
     def _ways_to(self, manifest: Manifest) -> Iterator[Manifest | None]:
-        """Yield each older snapshot from which a replay of the journal can rebuild this snapshot's state.
+        """Yield each older snapshot from which a replay of the journal can rebuild the snapshot `manifest`.
 
         None stands for a replay from entry 1.
         """

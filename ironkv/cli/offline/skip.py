@@ -1,5 +1,8 @@
 """`ironkv skip`: find the log entry that a node cannot apply, and remove the entry or one of its items.
 
+An *item* is one request in an entry, such as a command or a whole transaction. The *journal* is a node's copy
+of the Raft log on disk.
+
 All replicas apply the same log. So an entry that crashes one node usually crashes all of them, and does so
 again at every restart. The operator uses this tool in two passes:
 
@@ -155,9 +158,10 @@ def _find(options: argparse.Namespace) -> int:
 def _show(options: argparse.Namespace) -> int:
     """Print the entry that `--index` names, and the command that would skip it.
 
-    A node that hangs logs the index of the entry that it is applying. An offline replay may not hang at that
-    entry, because the replay omits work that only a running node does, such as updating search indexes and
-    waking blocked clients. So the printed command includes `--force`.
+    The operator gets the index from the log messages of a node that hangs while it applies the entry. An
+    offline replay may not hang at that entry, because the replay omits work that only a running node does,
+    such as updating search indexes and waking blocked clients. So the printed command includes `--force`,
+    which skips the entry even if the replay succeeds.
     """
     with OfflineNode(options.directory) as node:
         if not node.journal.first_index <= options.index <= node.journal.last_index:
@@ -178,7 +182,8 @@ def _show(options: argparse.Namespace) -> int:
 def _print_entry(options: argparse.Namespace, heading: str, entry: Entry, item: int, why: str | None) -> None:
     """Print an entry, or only one item of it, and the command that skips it.
 
-    `why` is the error from the replay, or None if the operator has chosen the entry.
+    `item` is the number of the item, or 0 for the whole entry. `why` is the error from the replay, or None if
+    the operator has chosen the entry.
     """
     command = (
         f"ironkv skip {shlex.quote(str(options.directory))} --index {entry.index} --term {entry.term} "
@@ -255,10 +260,12 @@ def _replay_in_child(directory: Path, timeout_s: float, quiet: bool, examined: i
 
 
 def _replay(directory: Path, examined: int, applying: _Position, sender: Connection) -> None:
-    """Apply the entries after the newest snapshot. Send the first error message to the parent, or None.
+    """In a child process, apply the entries after the newest snapshot, and report the first error.
 
-    Before each entry, its index is stored in `applying`, where the parent can read it. For the entry with the
-    index `examined`, the number of each item is stored too, and the replay stops after that entry.
+    The error's message, or None if all entries succeed, goes to the parent through `sender`. Before each
+    entry, its index is stored in `applying`, where the parent can read it even if the child crashes or hangs.
+    For the entry with the index `examined`, the number of each item is stored too, and the replay stops after
+    that entry.
     """
     try:
         with OfflineNode(directory) as node:

@@ -43,7 +43,11 @@ _EMPTY_REPLIES: Final = frozenset(map(hash, (encode(None), encode(NULL_ARRAY), e
 
 
 class Omission(NamedTuple):
-    """A command to leave out: the index of its entry, its position there from 1, and its line in the log."""
+    """A command to leave out of the replay.
+
+    It has the index of its log entry, its position in that entry (1 for the first command), and its line as
+    `ironkv dump --log` shows it.
+    """
 
     entry: int
     position: int
@@ -107,7 +111,8 @@ def replay_without(
 ) -> Undone:
     """Rebuild the state as of entry `last` without some commands. Raises Refused and FatalError.
 
-    `places` are (entry, position) as in `arguments.log_position`. Without any, this is an ordinary replay.
+    `places` names the commands to leave out: (4711, 2) is the second command of entry 4711, and (4711, 0) is
+    that entry's only command. If `places` is empty, this is an ordinary replay.
     """
     if not places:
         return Undone(source.state(last, report), [], [], [])
@@ -188,9 +193,12 @@ def _replay(
 ) -> Iterator[_Result]:
     """Apply the entries up to `last` to `machine`, and yield the result of each write in them.
 
-    For the unchanged replay, `old_replies` is None, and all writes are applied. For the second replay, it has
-    the reply hashes of the first. That replay leaves out the `omissions`. It also leaves out pops that
-    originally found nothing, because they would now remove rescued elements that no client has received.
+    For the unchanged replay, `old_replies` is None, and all writes are applied. For the second replay,
+    `old_replies` has the hashes of the first replay's replies, and the mistaken commands in `omissions` are
+    left out.
+
+    The second replay also leaves out pops that originally found nothing. For example, an LPOP after the
+    mistaken FLUSHALL got nil. Without the flush, it would remove an element that no client has received.
     """
     machine.handlers = {**machine.handlers, EFFECTS: _apply_effects}
     doing = "replaying the journal" + ("" if old_replies is None else " without the command")
@@ -220,10 +228,11 @@ def _replay(
 
 
 def _is_skipped_if_empty(write: list[Any]) -> bool:
-    """Return whether this write pops an element, as LPOP does, and is left out if it originally got none.
+    """Return whether this write, like LPOP, must be left out of the replay if it originally found nothing.
 
-    GETSET is never left out, because it writes a value even if it replies nil. Neither is GETDEL, because its
-    client wanted that particular key to be deleted.
+    Without the mistake, such a write would remove an element that no client has received. GETSET is never
+    left out, because it writes a value even if it replies nil. Neither is GETDEL, because its client wanted
+    that particular key to be deleted.
     """
     command = command_named(write[0])
     if command is None or REPEATED_BY_UNDO in command.own_traits:

@@ -1,8 +1,8 @@
 """`ironkv verify`: check the data directories of stopped nodes or backups, and compare them with each other.
 
-Each directory is first checked alone: the checksums and terms of all journal entries, and the digest of each
-snapshot. Directories without problems are then compared in pairs, entry by entry where both journals have the
-entries, and by the digest of the rebuilt state.
+Each directory is first checked alone: the checksums and terms of all entries in its *journal* (the Raft log
+on disk), and the digest of each snapshot. Directories without problems are then compared in pairs, entry by
+entry where both journals have the entries, and by the digest of the rebuilt state.
 """
 
 from __future__ import annotations
@@ -277,8 +277,9 @@ def compare(found: Sequence[Findings], key_files: Sequence[Path]) -> list[str]:
 def _too_far_behind(found: Sequence[Findings]) -> list[str]:
     """Return the directories that lag too far to be compared.
 
-    A directory lags too far if no directory with a higher commit index can rebuild the state at the lagging
-    directory's commit index, because all of them have already trimmed their journals.
+    For example, directory A is at entry 100, and B at entry 900. To compare them, B must rebuild its state as
+    of entry 100, which is impossible if B has already trimmed those entries from its journal. A lags too far
+    if none of the directories that are ahead of it can be compared with it.
     """
     behind = []
     for one in found:

@@ -123,9 +123,13 @@ class _SetFromUrl(argparse.Action):
 
 
 def add_options(parser: argparse.ArgumentParser, *, with_dir: bool = True) -> None:
-    """Add the connection options to a parser. They have no defaults, so its parent may have them, too.
+    """Add the connection options, such as --host, to a parser.
 
-    `with_dir` is False for a command that reads or writes data directories, where --dir would be ambiguous.
+    The options have no argparse defaults. So a command and its subcommand can both have them, and the
+    subcommand's defaults do not overwrite what the user gave before the subcommand.
+
+    The option --dir names the directory of a local cluster. `with_dir` is False for a command that reads or
+    writes data directories, where --dir would be ambiguous.
     """
     parser.set_defaults(has_connection_options=True)
     option = parser.add_argument_group("connection", argument_default=argparse.SUPPRESS).add_argument
@@ -158,8 +162,9 @@ def with_environment(options: argparse.Namespace) -> argparse.Namespace:
     """Return a copy of the parsed options, completed from the environment and then from `DEFAULTS`.
 
     The result also has `endpoints`, the hosts and ports in IRONKV_ENDPOINTS. An empty variable counts as
-    unset. A local cluster's directory describes its own addresses and TLS, so with --dir only the login is
-    taken from the environment. Raises WrongUsage if IRONKV_ENDPOINTS is invalid.
+    unset. The option --dir names the directory of a local cluster, whose files give the addresses and the TLS
+    settings. So with --dir, only the login is taken from the environment. Raises WrongUsage if
+    IRONKV_ENDPOINTS is invalid.
     """
     environment: dict[str, object] = {
         "user": os.environ.get(USER, ""),

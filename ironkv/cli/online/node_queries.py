@@ -102,10 +102,10 @@ def ask_node(
 
 
 def _is_outage_of_proxy(reply: object) -> bool:
-    """Return whether a reply to AUTH or PING is a proxy's error in an outage, which gives the reason.
+    """Return whether a reply to AUTH or PING is the error with which a proxy says why it has no leader.
 
-    The proxy uses the code LOADING so that libraries retry. Only the text distinguishes that error from the
-    one of a loading node.
+    The proxy gives that error the code LOADING, so that client libraries retry. A node that is loading its
+    data uses the same code, so only the text tells the two errors apart.
     """
     return isinstance(reply, ErrorReply) and str(reply).startswith(
         ("LOADING the proxy", "LOADING the leader")

@@ -32,10 +32,10 @@ def shard_of(nodes: Sequence[NodeStatus]) -> str:
 def _read_shards(
     access: Access, nodes: Sequence[NodeStatus], *sections: str, parameters: Sequence[str] = ()
 ) -> AllShards | None:
-    """Query the nodes of all other shards, given the replies of one shard. Return None without shards.
+    """Query the nodes of all other shards, given one shard's replies in `nodes`.
 
-    `sections` and `parameters` are as for `read_status`. Raises Unreachable if none of `nodes` answers SHARDS
-    STATUS.
+    Return None if the cluster has no shards. `sections` are the arguments for INFO, and `parameters` are the
+    patterns for CONFIG GET. Raises Unreachable if none of `nodes` answers SHARDS STATUS.
     """
     if not (own := shard_of(nodes)):
         return None

@@ -36,9 +36,10 @@ STYLES: Final = {LEADER: "bold green", "follower": "", "unreachable": "bold red"
 
 
 class ClusterView:
-    """Facts about a cluster with the findings for them, as tables or as JSON.
+    """The state of a cluster and the results of its health checks, shown as tables or as JSON.
 
-    `options` is the parsed command line, whose connection options are added to recommended commands.
+    `options` is the parsed command line, whose connection options, such as --host, are added to any `ironkv`
+    command that a result recommends.
     """
 
     def __init__(self, facts: ClusterFacts, options: argparse.Namespace) -> None:
@@ -181,7 +182,8 @@ def _watch(options: argparse.Namespace) -> int:
 def _read_again(known: list[Access]) -> tuple[ClusterFacts | None, list[Access], str]:
     """Query the known nodes in turn until one answers.
 
-    Returns the facts or None, the nodes to query next time, and the reason if none answered.
+    Returns (the cluster's state, the nodes to query next time, ""). If no node answers, returns (None,
+    `known`, the first error message).
     """
     why = ""
     for access in known:

@@ -251,9 +251,11 @@ class SubscriptionLink(LinkOwner):
     def _on_error(self, wire: bytes) -> None:
         """Fail the link after an error from the node, except for LIMITED or BUSY on a working link.
 
-        Replacing a link that already works could cost the client messages, whereas a new link has nothing to
-        lose. The rejected change is retried without further action here. The IRONKV FEED that follows it
-        never gets LIMITED or BUSY, and when its reply arrives, `_end_change` sends the change again.
+        LIMITED (a rate limit) and BUSY (a running script) are temporary. Replacing a working link because of
+        them could cost the client messages, whereas a new link has nothing to lose.
+
+        This method need not retry the rejected change. The IRONKV FEED that follows the change never gets
+        these errors, and the change is sent again when the reply to IRONKV FEED arrives.
         """
         self.is_refused = is_passing(wire)
         self.is_denied = wire.startswith(_DENIED)
