@@ -17,8 +17,11 @@ class Cluster(NodeSet):
     """A cluster of real nodes for a test, in child processes, on free ports and in a temporary directory.
 
     `with Cluster(3) as cluster:` starts three nodes and waits for a leader. Leaving the block kills the nodes
-    and deletes their data. `cluster.start()` restarts any nodes that the test has stopped. `parent`,
-    `settings` and `environment` are as for `Server`, and apply to every node.
+    and deletes their data. `cluster.start()` restarts any nodes that the test has stopped.
+
+    The temporary directory is created in `parent`. `settings` has the sections of a TOML file, such as
+    `{"limits": {"maxmemory": "64mb"}}`, and `environment` has additional environment variables. Both apply to
+    every node.
     """
 
     def __init__(

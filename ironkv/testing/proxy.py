@@ -13,7 +13,10 @@ from ironkv.testing.workspace import Workspace
 
 
 class Proxy:
-    """A proxy for some nodes in a child process, on a free port. It speaks TLS if the nodes do."""
+    """An `ironkv proxy` in front of a test's nodes. It runs in a child process, on a free port.
+
+    It uses TLS if the nodes do.
+    """
 
     def __init__(self, workspace: Workspace, nodes: Sequence[Node]) -> None:
         """Start the proxy, and wait until it listens. Raises RuntimeError with its log."""

@@ -22,8 +22,11 @@ class ShardedCluster:
 
     `with ShardedCluster(3) as cluster:` starts the shards `shard1` to `shard3`, with `size` nodes each.
     Leaving the block kills them and deletes their data. Redis Cluster clients connect to `url`, and other
-    clients to `proxy().url`. `parent`, `settings` and `environment` are as for `Server`, and apply to every
-    node.
+    clients to `proxy().url`.
+
+    The temporary directory is created in `parent`. `settings` has the sections of a TOML file, such as
+    `{"limits": {"maxmemory": "64mb"}}`, and `environment` has additional environment variables. Both apply to
+    every node.
     """
 
     def __init__(

@@ -3,7 +3,8 @@
 Guarantees
     A connection never repeats a command, so its caller always knows whether a write may have been sent. The
     client of a cluster repeats a command only if nothing was done, or if the caller says that this is safe.
-    It never sends a command to a third leader. All but `shard_status` work without installed packages.
+    If two leaders have failed while running a command, the client does not send it to a third. All files
+    except `shard_status` need only the standard library.
 
 Reading order
     connection       one connection: requests and replies

@@ -46,10 +46,11 @@ class Access:
         return replace(self, host=host, port=port, name=name)
 
     def connect(self, host: str = "", port: int = 0, name: str = "", timeout: float = 10.0) -> Client:
-        """Open a connection and log in: at `host` and `port` if they are given, and otherwise at this node.
+        """Open a connection and log in, at `host` and `port`, or by default at this object's own address.
 
-        `name` is the id of that node. With TLS, its certificate must be for the host or for the id. `timeout`
-        is the number of seconds for which each later command waits for its reply. Raises Unreachable.
+        `name` is the id of the node at that address. With TLS, the node's certificate must be for the host or
+        for the id. `timeout` is the number of seconds for which each later command waits for its reply.
+        Raises Unreachable.
         """
         host = host or self.host
         port = port or self.port

@@ -80,10 +80,11 @@ class _LeaderSearch:
 class ClusterClient:
     """A blocking client for one cluster or shard. It connects at its first call, and is not thread-safe.
 
-    The client first tries the nodes in `members`, or else the node of `access`, and learns the addresses of
-    the other members from RAFT STATUS. Without `members`, a failure to connect to the first node is raised
-    immediately, because the address or the password is probably wrong. If `name` is given, nodes with a
-    different `cluster.name` are skipped.
+    The constructor takes `access`, which has one node's address and the login, and optionally `members`, a
+    list of known nodes. The client first tries the nodes in `members`, or else the node of `access`, and
+    learns the addresses of the other members from RAFT STATUS. Without `members`, a failure to connect to the
+    first node is raised immediately, because the address or the password is probably wrong. If `name` is
+    given, nodes with a different `cluster.name` are skipped.
 
     By default, commands go only to the leader, because a follower would answer INFO or SHARDS STATUS with its
     own, possibly older view. With `any_node`, the client uses any node that accepts the commands, and follows
@@ -163,13 +164,13 @@ class ClusterClient:
         errors, only the failed commands are sent again, so no command may depend on an earlier one.
 
         If a connection breaks, nobody knows whether the commands have run. `repeatable` commands are then
-        sent again, and may run twice. Otherwise the error is raised, and `outcome_of` classifies it as
-        UNKNOWN. A caller that then retries by itself should pass the same `attempts` each time, so that the
-        limit of two lost leaders still applies.
+        sent again, and may run twice. Without `repeatable`, the connection's error is raised (`outcome_of`
+        classifies it as UNKNOWN). A caller that then retries by itself should pass the same `attempts` each
+        time, so that the limit of two lost leaders still applies.
 
-        Raises NoLeader after `patience_s`, and ErrorReply if two leaders were lost or a node refuses RAFT
-        STATUS or SELECT. Raises OSError or InvalidReply if the client has never reached any node, and was
-        given no `members`.
+        Raises NoLeader if no usable node is found within the client's `patience_s` seconds, and ErrorReply if
+        two leaders were lost or a node refuses RAFT STATUS or SELECT. Raises OSError or InvalidReply if the
+        client has never reached any node, and was created without a list of `members`.
         """
         attempts = attempts or CommandAttempts()
         search = _LeaderSearch(self.patience_s)
@@ -302,8 +303,8 @@ def _send(
     """Send the commands with the indexes in `places`, and store each reply at the same index of `replies`.
 
     Returns the errors after which a retry may be possible, by index. Raises ErrorReply if a node reports that
-    one of the commands has already seen two leaders die. No command of the pipeline may then be retried,
-    because any of them could be the cause.
+    two leaders have already failed while running one of the commands. No command of the pipeline may then be
+    retried, because any of them could be the cause.
     """
     try:
         answers = client.pipeline([commands[place] for place in places])

@@ -1,8 +1,8 @@
 """The decoded reply to SHARDS STATUS, from which a tool learns the shards of a cluster and their nodes.
 
 The *slot map*, or just the map, says which shard owns each hash slot. It has a version number, and the first
-shard is its authority. Tools treat a cluster without shards as the single shard `ONLY_SHARD`, so that the
-same code handles both kinds of cluster.
+shard holds the authoritative copy. Tools treat a cluster without shards as the single shard `ONLY_SHARD`, so
+that the same code handles both kinds of cluster.
 """
 
 from __future__ import annotations

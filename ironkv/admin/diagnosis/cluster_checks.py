@@ -233,7 +233,7 @@ def _leader_without_answer(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]
     """Return the id of a leader that did not answer, but that all answering nodes follow; else None.
 
     This happens when the leader has reached maxclients, for example. It still commits writes, so the cluster
-    must not be reported as leaderless. `_reach` reports that the node did not answer.
+    must not be reported as leaderless. Another check (`_reach`) reports that the node did not answer.
     """
     for node in nodes:
         is_followed = all(
@@ -247,7 +247,10 @@ def _leader_without_answer(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]
 
 
 def _elections(up: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """Count the recent leaders. Each node misses those during its own downtime, so all nodes are asked.
+    """Warn if the leader has changed too often recently.
+
+    The check combines the reports of all nodes, because a node does not know of the changes during its own
+    downtime.
 
     The findings are only warnings, because they are about the past. An error would make `ironkv status` fail,
     and so hold up a rolling restart of healthy nodes. `_leader` reports a cluster that has no leader now.

@@ -22,7 +22,7 @@ Each name becomes a time series in Prometheus, and anybody who reaches a client 
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """Warn about each busy node of one shard. If none is busy, show the current use of all of them."""
+    """Warn about each node of a shard whose CPU use stays high. If there is none, report each node's use."""
     busy = [node for node in nodes if node.number("host_cpu_sustained_percent") > BUSY_PERCENT]
     for node in busy:
         remedy = "Send it fewer reads, or use a faster CPU or more shards"

@@ -83,9 +83,11 @@ def _rotation(there: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 
 def _outdated_settings(there: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """Explain why an edit of the users in the settings has no effect.
+    """Report the ACL users whose definition in the nodes' settings differs from that in the cluster.
 
-    The settings differ from the cluster after every ACL SETUSER, so that is only advice.
+    The settings only provide the initial users, so a later edit there has no effect, which may surprise the
+    operator. The finding is only advice, and not a warning, because every ACL SETUSER causes such a
+    difference, too.
     """
     differing = {node.id: names for node in there if (names := node.info.get("users_differing_from_file"))}
     if differing:
@@ -112,8 +114,9 @@ def certificate_rejection(node: NodeStatus) -> str:
     """Return why the other nodes reject this node's certificate, with the remedy; empty if they do not.
 
     A node tests its certificate against its own trusted CAs and the names that it knows for itself. The other
-    nodes may be configured differently, so a failed test is often only a suspicion. A suspicion is reported
-    only while the node is connected to no other member.
+    nodes may be configured differently, so a failed test often does not prove that they reject the
+    certificate. Unless the node is certain, the failure is reported only while the node is connected to no
+    other member.
     """
     others = [each for each in node.members if each["id"] != node.id]
     is_cut_off = bool(others) and not any(each["online"] for each in others)

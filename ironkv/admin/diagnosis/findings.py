@@ -27,7 +27,10 @@ class Level(IntEnum):
 
     @property
     def rank(self) -> int:
-        """0 without a problem, 1 for a warning and 2 for an error, as in the exit status of the doctor."""
+        """The level as a number: 0 for no problem, 1 for a warning and 2 for an error.
+
+        `ironkv doctor` uses the same numbers for its exit status.
+        """
         return max(self - Level.ADVICE, 0)
 
     @property

@@ -35,9 +35,10 @@ NodesCheck: TypeAlias = Callable[[Sequence[NodeStatus]], Iterable[Finding]]
 
 
 class HealthChecks(NamedTuple):
-    """Checks, by the facts that they get. A module names one such object in `Module.checks`.
+    """Lists of health checks, grouped by the input that the checks take.
 
-    For example:
+    A check is a function that yields findings. An optional module names one such object in `Module.checks`.
+    For example, this check gets the status of all nodes that have loaded their data:
 
         def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
             if any(node.number("counters_full") > 0 for node in nodes):

@@ -62,7 +62,7 @@ class ClusterFacts(NamedTuple):
 
 
 def judge(cluster: ClusterFacts) -> list[Finding]:
-    """Run all checks, and return their findings, including those of the level FINE.
+    """Run all checks, and return their findings, including those that report a passed check.
 
     Errors about certificates and secrets come first. They keep the nodes from connecting, so the errors about
     the leader and the links are usually only their consequences.
@@ -104,9 +104,10 @@ def _of_shard(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 
 def _in_brief(shard: str, nodes: Sequence[NodeStatus], found: Sequence[Finding]) -> list[Finding]:
-    """Label a shard's findings with the shard's name, and drop the passed checks other than CPU use.
+    """Label a shard's findings with the shard's name, and drop those that only report a passed check.
 
-    If the shard has no problem, one summary line takes the place of the dropped findings.
+    The finding that shows the CPU use is always kept. If the shard has no problem, one summary line takes the
+    place of the dropped findings.
     """
     brief = [
         each._replace(shard=shard) for each in found if each.level is not Level.FINE or each.subject == CPU

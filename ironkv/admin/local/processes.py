@@ -109,7 +109,10 @@ def _held(pid: int) -> Iterator[int | None]:
 
 
 def _born(pid: int) -> str | None:
-    """Return the start time as a string that no later process with this pid has; None if there is none."""
+    """Return the start time of the process `pid`, or None if that process has exited or does not exist.
+
+    The result is an opaque string, which tells the process from a later one with the same pid.
+    """
     if not IS_LINUX:
         state_and_start = output_of("ps", "-o", "state=,lstart=", "-p", str(pid)).split(maxsplit=1)
         if len(state_and_start) < 2 or state_and_start[0].startswith("Z"):

@@ -41,9 +41,10 @@ class LocalProxy(BackgroundProgram):
 
 
 def proxy_command_line(port: int, node: Node) -> list[str]:
-    """Return the words that start a proxy on the loopback interface. The caller must add the nodes.
+    """Return the command line that starts a proxy on `port` of the loopback interface.
 
-    If `node` accepts only TLS, the proxy does, too. It uses that node's files, and must run in its directory.
+    The caller must append the options that name the nodes. If `node` accepts only TLS, so does the proxy. The
+    proxy then uses that node's certificate files, and must be started in that node's directory.
     """
     words = [sys.executable, "-m", "ironkv.cli", "proxy", "--bind", HOST, "--port", str(port)]
     tls = node.settings.tls
