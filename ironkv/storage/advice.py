@@ -10,13 +10,27 @@ from __future__ import annotations
 
 import json
 import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
+
+from ironkv.errors import FatalError
 
 FULL_DISK_GUIDE: Final = "docs/guides/repair.md#a-full-disk"
 GUIDE: Final = "docs/guides/repair.md#a-node-whose-disk-is-lost-or-damaged"
 KEEP_DIRECTORY: Final = f"Nothing was changed. Keep the data directory, and see {GUIDE}"
 """Advice that is safe for any node. Use it where the path of the data directory is not known."""
+
+
+@contextmanager
+def naming_file(path: Path | str) -> Iterator[None]:
+    """Put `path` in front of the message of a FatalError from a decoder, which sees only bytes."""
+    try:
+        yield
+    except FatalError as fault:
+        fault.args = (f"{path}: {fault}",)
+        raise
 
 
 def is_single_server(directory: Path) -> bool:

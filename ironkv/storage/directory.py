@@ -38,6 +38,7 @@ from typing import Any, BinaryIO, Final
 
 from ironkv.errors import FatalError
 from ironkv.raft.configuration import ALONE, Configuration, addresses_of
+from ironkv.storage.advice import GUIDE
 from ironkv.storage.disk_space import NETWORK, filesystem
 from ironkv.storage.flush import flush, sync_directory, sync_own_name
 
@@ -77,7 +78,10 @@ class DataDirectory:
                 f"data directory {path} is in use by another process: choose another with --dir"
             ) from error
         except OSError as error:
-            raise FatalError(f"data directory {path}: {error.strerror}") from error
+            raise FatalError(
+                f"data directory {path} cannot be created or locked: {error.strerror}. Check the path and "
+                "its permissions, or choose another directory with --dir"
+            ) from error
         try:
             self._identify(node_id, cluster)
             _warn_if_readable(path)
@@ -104,9 +108,9 @@ class DataDirectory:
             self._identity(node_id, cluster)
             return
         except ValueError as error:
-            raise FatalError(f"{file} cannot be read: {error}") from error
+            raise _damaged_identity(file, error) from error
         if not isinstance(found, dict):
-            raise FatalError(f"{file} cannot be read: it holds no JSON object")
+            raise _damaged_identity(file, "it holds no JSON object")
         for key, value in mine.items():
             if found.get(key) != value:
                 raise FatalError(
@@ -116,7 +120,7 @@ class DataDirectory:
         try:
             self.first = first_of(found)
         except FatalError as fault:
-            raise FatalError(f"{file} cannot be read: {fault}") from fault
+            raise _damaged_identity(file, fault) from fault
         # Without its journal, the node has forgotten its promises, so this is a new incarnation.
         if not (self.path / "journal" / "data.mdb").exists():
             self._identity(node_id, cluster)
@@ -147,6 +151,13 @@ class DataDirectory:
     def close(self) -> None:
         """Unlock the directory for other processes."""
         release(self._locks)
+
+
+def _damaged_identity(file: Path, reason: Exception | str) -> FatalError:
+    return FatalError(
+        f"{file} cannot be read: {reason}. The file says to which node and cluster the data directory "
+        f"belongs. If it was edited, undo the change. Otherwise keep the directory, and see {GUIDE}"
+    )
 
 
 def refuse_if_moved(path: Path) -> None:

@@ -54,7 +54,10 @@ def read_table(file: Path, name: bytes) -> Iterator[tuple[bytes, bytes]]:
         reader = _TreeReader(opened.fileno())
         tree = dict(reader.records(reader.tables)).get(name, b"") if reader.tables else b""
         if len(tree) != _TREE.size:
-            raise FatalError(f"{file} has lost the list of its tables")
+            raise FatalError(
+                f"{file} has lost the list of its tables, so nothing can be read from it. Use the data "
+                "directory of another node, or restore a backup"
+            )
         yield from reader.records(tree)
 
 

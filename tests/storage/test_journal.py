@@ -192,6 +192,19 @@ def test_truncated_records_are_noticed(journal: Journal, path: Path, length: int
     reopen(journal)
 
 
+@pytest.mark.parametrize(("table", "key"), [(b"entries", codec.key_of(2)), (b"node", b"hard")])
+def test_an_error_names_the_journal_and_a_remedy(
+    journal: Journal, path: Path, table: bytes, key: bytes
+) -> None:
+    journal.write(persist(*entries(1, 3)))
+    journal.close()
+    change(path, table, key, bytes(40))
+    with pytest.raises(FatalError, match=r"docs/guides/repair\.md") as caught:
+        held(reopen(journal))
+    assert str(caught.value).startswith(f"{path}: ")
+    assert str(caught.value).count(str(path)) == 1
+
+
 def test_swapped_records_are_noticed(journal: Journal, path: Path) -> None:
     journal.write(persist(*entries(1, 4, data=b"same")))
     journal.close()

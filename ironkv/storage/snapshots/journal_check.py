@@ -24,14 +24,15 @@ def find_mismatch(journal: Journal, snapshots: SnapshotStore) -> str | None:
         return None
     if journal.last_index < newest.index:
         return (
-            f"the journal (the Raft log on disk) ends at entry {journal.last_index}, but held entry "
-            f"{newest.index} when this node took its newest snapshot. The journal must be an older copy, so "
-            "later votes and entries are lost"
+            f"the journal {journal.path} (the Raft log on disk) ends at entry {journal.last_index}, but held "
+            f"entry {newest.index} when this node took its newest snapshot. The journal must be an older "
+            "copy, so later votes and entries are lost"
         )
     held = journal.first_index <= newest.index + 1 and journal.commit >= newest.index
     if held and journal.term(newest.index) != newest.term:
         return (
-            f"entry {newest.index} has term {journal.term(newest.index)} in the journal, but term "
-            f"{newest.term} in the newest snapshot: they belong to different clusters"
+            f"entry {newest.index} has term {journal.term(newest.index)} in the journal {journal.path}, but "
+            f"term {newest.term} in the newest snapshot in {snapshots.path}: they belong to different "
+            "clusters"
         )
     return None

@@ -22,6 +22,7 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import DATABASES, Keyspace
 from ironkv.state.slot_ranges import bits_of
 from ironkv.state.tables import feature_level
+from ironkv.storage.advice import naming_file
 from ironkv.storage.integrity_check import DATA
 from ironkv.storage.lmdb_pages import read_table
 from ironkv.storage.snapshots.store import (
@@ -67,7 +68,8 @@ def load_intact_chunks(path: Path, manifest: Manifest, keyspace: Keyspace) -> Sn
         keyspace.tables.feature_level = feature_level.LEVEL  # the initial level would refuse later entries
     else:
         tables = b"".join(open_record(path, *extras)[1::2])
-        slot_codec.decode_globals(keyspace, tables)
+        with naming_file(path):
+            slot_codec.decode_globals(keyspace, tables)
         if not loss.slots:
             held = {group: digest for group, digest in digests.items() if digest}
             digest = slot_codec.digest_of_state(held, tables, manifest.stamp_ms)
@@ -169,12 +171,13 @@ def _load_image(path: Path, group: SlotGroup, image: Image, keyspace: Keyspace, 
             loss.add(database, last_slot, content[0] if content else slots[-1])
             loader.skip_gap()
         digest.add(content)
-        for slot, part in zip(content[::2], content[1::2], strict=True):
-            loader.add(slot, part)
-            last_slot = slot
-        if is_last(record):
-            loader.end()
-            break
+        with naming_file(path):
+            for slot, part in zip(content[::2], content[1::2], strict=True):
+                loader.add(slot, part)
+                last_slot = slot
+            if is_last(record):
+                loader.end()
+                break
     else:
         loss.add(database, last_slot, slots[-1])
     return digest.value()

@@ -183,8 +183,9 @@ class SnapshotSender:
             if offer.manifest != self._snapshots.newest:
                 log.warning(
                     "not enough disk space to keep the journal for the snapshot transfer to %s: restarting "
-                    "the transfer with a newer snapshot",
+                    "the transfer with a newer snapshot. If this repeats, free space on the disk of %s",
                     peer,
+                    self._snapshots.path,
                 )
                 del self._offered[peer]
 
@@ -247,7 +248,10 @@ class SnapshotSender:
             raise (
                 error
                 if isinstance(error, FatalError)
-                else FatalError(f"snapshot {manifest.index}: {error!r}")
+                else FatalError(
+                    f"snapshot {manifest.index} in {self._snapshots.path} could not be read for sending it "
+                    f"to {peer}: {error!r}. Check the disk before starting again"
+                )
             )
         part: list[list[bytes]] = []
         size = 0
@@ -307,7 +311,10 @@ class SnapshotReceiver:
         except FatalError as fault:  # perhaps from a newer version, which must not crash this node
             raise Damaged(str(fault)) from fault
         if manifest.term > term:
-            raise Damaged(f"it ends with an entry of term {manifest.term}, but the current term is {term}")
+            raise Damaged(
+                f"the offered snapshot ends with an entry of term {manifest.term}, but the current term is "
+                f"{term}"
+            )
         if manifest.index != index or index <= applied or self._loading:
             return
         mine = self._manifest

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -467,3 +468,11 @@ def test_an_empty_chunk_marks_an_empty_group(disk: Disk) -> None:
     disk.snapshots.put(5, [Chunk((0, 7), 0, [], last=True)])
     ((key, record),) = disk.snapshots.records((0, 7), 5)
     assert open_record(disk.snapshots.path, key, record) == []
+
+
+def test_keys_that_cannot_be_decoded_are_reported_with_the_file_and_a_remedy(tmp_path: Path) -> None:
+    with closing(SnapshotStore(tmp_path / "snapshots")) as store, closing(Keyspace()) as keyspace:
+        store.put(1, [Chunk((0, 0), 0, [7, b"\xc1"], last=True)])
+        with pytest.raises(FatalError, match="use that version") as caught:
+            list(store.load(Manifest(1, 1, 1, 0, b""), keyspace))
+    assert str(caught.value).startswith(f"{store.path}: the keys of hash slot 7 cannot be decoded")

@@ -90,7 +90,9 @@ def listed(location: str, keys: Keys = ()) -> list[History]:
     """Return the histories of an archive, the oldest first. Raises Refused if there is none, and OSError."""
     found = histories.read_histories(bucket.Bucket(location), keys)
     if not found:
-        raise Refused(f"there is no archive at {location}", exit_status.NO_INPUT)
+        raise Refused(
+            f"there is no archive at {location}: check the URL, including its prefix", exit_status.NO_INPUT
+        )
     return found
 
 

@@ -279,7 +279,7 @@ def _first_pass(logs: list[ShardLog], report: Report) -> dict[str, SurveyedShard
             if other.excerpt.point.sharding.map.id != sharding.map.id:
                 raise Refused(
                     f"{other.log.where} and {log.where} are shards of different clusters, and cannot be "
-                    "restored together"
+                    "restored together: move the data of the other cluster away"
                 )
         if sharding.name in found:
             raise Refused(
@@ -306,7 +306,7 @@ def _check_begun(found: Mapping[str, SurveyedShard], at_ms: int) -> None:
         if history is not None and at_ms < history.began_ms:
             raise Refused(
                 f"--at is before {name} was restored, at {shown_time(history.began_ms)}, and this archive "
-                "has no data of the shard from before that restore"
+                "has no data of the shard from before that restore: choose a later time"
             )
 
 
@@ -388,7 +388,10 @@ def _new_map(
     newest = _newest_map(found)
     first = newest.shards[0].name
     if first not in found:
-        raise Refused(f"there is no data for the first shard, {first}, which stores the users and functions")
+        raise Refused(
+            f"there is no data for the first shard, {first}, which stores the users and functions: add its "
+            "backup file or data directory to the folder"
+        )
     slots = dict.fromkeys((*(each.name for each in newest.shards), *found), 0)
     for copy in copies:
         slots[copy.shard] |= copy.slots

@@ -34,6 +34,7 @@ from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.modules.shards.state.sharding import SHARDING, Sharding
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import GROUPS, KeyLoader, SlotLoader, table_in
+from ironkv.storage.advice import naming_file
 from ironkv.storage.origins import Ancestry
 from ironkv.storage.snapshots.store import (
     EXTRAS,
@@ -112,7 +113,7 @@ class Reader:
         self._file = stream
         self._sum = sha256()
         if stream.read(len(MAGIC)) != MAGIC:
-            raise FatalError(f"{name} is not an IronKV backup")
+            raise FatalError(f"{name} is not an IronKV backup: name a file that `ironkv backup` has written")
         self.offset = len(MAGIC)
         """Number of bytes that have been read."""
         self.header = self._header(self._frame())
@@ -121,25 +122,29 @@ class Reader:
         at = self.offset
         head = self._file.read(_HEAD.size)
         if len(head) < _HEAD.size:
-            raise FatalError(f"{self.name} is truncated at byte {at}: the backup is incomplete")
+            raise self._damaged(f"is truncated at byte {at}: the backup is incomplete")
         length, crc = _HEAD.unpack(head)
         body = self._file.read(length) if length <= FRAME_MAX else b""
         self.offset += _HEAD.size + len(body)
         if len(body) < length <= FRAME_MAX:
-            raise FatalError(f"{self.name} is truncated at byte {self.offset}: the backup is incomplete")
+            raise self._damaged(f"is truncated at byte {self.offset}: the backup is incomplete")
         if len(body) < length or crc32(body) != crc:
-            raise FatalError(f"{self.name} is corrupt at byte {at} (checksum mismatch)")
+            raise self._damaged(f"is corrupt at byte {at} (checksum mismatch)")
         try:
             content = unpack(body)
         except (ValueError, UnpackError) as error:  # the crc of an empty frame matches zeros
-            raise FatalError(f"{self.name} is corrupt at byte {at}: {error}") from error
+            raise self._damaged(f"is corrupt at byte {at}: {error}") from error
         if type(content) is not dict or "sha256" not in content:
             self._sum.update(body)
         return content
 
+    def _damaged(self, finding: str) -> FatalError:
+        return FatalError(f"{self.name} {finding}. Copy the file again, or use another backup")
+
     def _header(self, plain: Any) -> Header:
         try:
-            manifest = Manifest.unpacked(plain["manifest"])
+            with naming_file(self.name):
+                manifest = Manifest.unpacked(plain["manifest"])
             ancestry = msgspec.json.decode(plain.get("ancestry", b"{}"), type=Ancestry)
             return Header(manifest, plain["cluster"], plain["version"], plain["made_ms"], ancestry)
         except (TypeError, LookupError, msgspec.MsgspecError) as error:
@@ -161,10 +166,7 @@ class Reader:
             count += len(content) // 2
             yield list(zip(content[::2], content[1::2], strict=True))
         if content.get("records") != count or content.get("sha256") != self._sum.digest():
-            raise FatalError(
-                f"{self.name} is incomplete: the record count or the hash at its end does not match. Copy "
-                "the file again, or use another backup"
-            )
+            raise self._damaged("is incomplete: the record count or the hash at its end does not match")
         if self._file.read(1):
             raise FatalError(
                 f"{self.name} has extra data after the end of the backup, so the file may be corrupt: copy "
@@ -232,9 +234,9 @@ def _is_extra(record: Record) -> bool:
 
 def sharding_of(path: Path, extras: list[Record]) -> Sharding | None:
     """Return a snapshot's sharding state, or None. `extras` has the snapshot's records that hold no keys."""
-    return table_in(
-        SHARDING, b"".join(part for record in extras for part in open_record(path, *record)[1::2])
-    )
+    image = b"".join(part for record in extras for part in open_record(path, *record)[1::2])
+    with naming_file(path):
+        return table_in(SHARDING, image)
 
 
 def read_sharding(reader: Reader) -> Sharding | None:

@@ -326,7 +326,10 @@ class Catalog:
         if not self.ranges:
             if problems := self.problems():
                 raise FatalError(f"nothing can be restored: {problems[0]}")
-            raise OutOfReach("the archive has no snapshot yet, so nothing can be restored")
+            raise OutOfReach(
+                "the archive has no snapshot yet, so nothing can be restored: check the URL, and whether "
+                "`ironkv doctor` reports that uploads fail"
+            )
 
         def is_reached(point: Point) -> bool:
             return point.entry <= index and point.time_ms <= time_ms

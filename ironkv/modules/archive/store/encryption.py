@@ -84,9 +84,12 @@ def _decryption(keys: Keys, name: str) -> Iterator[Any]:
     except (age.DecryptError, OSError) as error:
         if "No matching keys" in str(error):
             raise PermissionError(
-                f"{name} is encrypted with another key than the one in --identity"
+                f"{name} is encrypted with another key than the one in --identity: give the private key of "
+                "one of the recipients for which it was encrypted"
             ) from None
-        raise FatalError(f"{name} is corrupt, and cannot be decrypted: {error}") from None
+        raise FatalError(
+            f"{name} is corrupt, and cannot be decrypted: {error}. Copy it again, or use another backup"
+        ) from None
 
 
 @contextmanager

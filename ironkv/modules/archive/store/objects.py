@@ -346,18 +346,18 @@ class Archive:
         data = memoryview(self.bucket.get(name, size))
         where = self.bucket.where(name)
         if data[: len(MAGIC)] != MAGIC:
-            raise FatalError(f"{where} is corrupt, or is not an object of an IronKV archive")
+            raise _unusable(f"{where} is corrupt, or is not an object of an IronKV archive")
         frames: list[Frame] = []
         at = len(MAGIC)
         while at < len(data) or not frames:
             length, crc = _HEAD.unpack_from(data, at) if at + _HEAD.size <= len(data) else (0, -1)
             body = data[at + _HEAD.size : at + _HEAD.size + length]
             if len(body) < length or crc32(body) != crc:
-                raise FatalError(f"{where} is corrupt at byte {at} (checksum mismatch)")
+                raise _unusable(f"{where} is corrupt at byte {at} (checksum mismatch)")
             try:
                 frames.append(_unpack_frame(body))
             except (ValueError, Mismatch) as error:  # the crc of an empty frame matches zeros
-                raise FatalError(f"{where} is corrupt at byte {at}: {error}") from None
+                raise _unusable(f"{where} is corrupt at byte {at}: {error}") from None
             self.cluster_id = self.cluster_id or frames[-1].cluster_id
             if frames[-1].cluster_id != self.cluster_id:
                 raise FatalError(
@@ -374,17 +374,15 @@ class Archive:
         reached = segment.first - 1
         for frame in frames:
             if isinstance(frame.place, str) or frame.place[0] > reached + 1:
-                raise FatalError(
+                raise _unusable(
                     f"{self.bucket.where(segment.name)} does not match its name: it contains "
-                    f"{_shown(frame)}. This object of the archive was renamed or overwritten, and cannot be "
-                    "restored"
+                    f"{_shown(frame)}. This object of the archive was renamed or overwritten"
                 )
             reached = max(reached, frame.place[1])
         if reached != segment.end.entry:
-            raise FatalError(
+            raise _unusable(
                 f"{self.bucket.where(segment.name)} does not match its name: it ends with "
-                f"{_shown(frames[-1])}. This object of the archive was truncated or overwritten, and cannot "
-                "be restored"
+                f"{_shown(frames[-1])}. This object of the archive was truncated or overwritten"
             )
         return frames
 
@@ -392,9 +390,9 @@ class Archive:
         name = snapshot.part(number)
         frames = self._frames(name, snapshot.sizes[number])
         if [frame.place for frame in frames] != [name]:
-            raise FatalError(
+            raise _unusable(
                 f"{self.bucket.where(name)} does not match its name: it contains {_shown(frames[-1])}. This "
-                "object of the archive was renamed or overwritten, so its snapshot cannot be restored"
+                "object of the archive was renamed or overwritten"
             )
         return frames[0]
 
@@ -432,7 +430,7 @@ class Archive:
                             after = entry.index
                             if after == last:
                                 return
-                raise FatalError(f"{self.bucket.where('log')}/{after + 1:016}-* is missing")
+                raise _unusable(f"{self.bucket.where('log')}/{after + 1:016}-* is missing")
             except Missing:  # an uploader has joined it with its neighbours
                 if relisted_at == after:
                     raise
@@ -456,9 +454,9 @@ class Archive:
         try:
             entries = unpack_entries(zstandard.decompress(self._plain(frame, segment.name)))
         except (zstandard.ZstdError, ValueError, Mismatch) as error:
-            raise FatalError(f"{where} is corrupt: {error}") from None
+            raise _unusable(f"{where} is corrupt: {error}") from None
         if [entry.index for entry in entries] != [*range(first, last + 1)]:
-            raise FatalError(f"{where} is corrupt: it does not contain {_shown(frame)}")
+            raise _unusable(f"{where} is corrupt: it does not contain {_shown(frame)}")
         overlap = after + 1 - first
         if previous is not None:
             fits = entries[overlap - 1] == previous if overlap else frame.after_ms in (0, stamp_of(previous))
@@ -480,10 +478,19 @@ def _continues_start(frame: Frame, after: int, starts: Sequence[Point]) -> bool:
     return not times or frame.place[0] != after + 1 or frame.after_ms in (0, *times)
 
 
+def _unusable(finding: str) -> FatalError:
+    """Return the error for an object that is missing or corrupt, with the remedy."""
+    return FatalError(
+        f"{finding}. If the store keeps old versions, put the original object back. Otherwise only the "
+        "points in time that do not need this object can be restored (`ironkv restore --at`)"
+    )
+
+
 def _diverged(where: str, after: int) -> FatalError:
     return FatalError(
         f"{where} does not continue entry {after}: it was written by a diverged copy of the cluster, such "
-        "as one that was started from a copy of the nodes' disks"
+        f"as one that was started from a copy of the nodes' disks. To restore the data before that object, "
+        f"use --at {after}"
     )
 
 

@@ -81,7 +81,8 @@ def _standing_at(folder: Folder, snapshot: Snapshot) -> _Standing:
     sharding = backup_file.read_sharding(reader)
     if sharding is None:
         raise FatalError(
-            f"{reader.name} is not the snapshot of a shard, although it is in a shard's folder of the archive"
+            f"{reader.name} is not the snapshot of a shard, although it is in a shard's folder of the "
+            "archive: move that folder out of the archive"
         )
     if (history := sharding.history_of(sharding.token)) is not None:
         return _Standing(history.place, history.began_ms, True, sharding.map.id, folder)

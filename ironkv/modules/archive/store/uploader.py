@@ -251,7 +251,7 @@ class Uploader:
         if uploaded > (catalog.end.entry if catalog.end else 0):
             left = f"it ends with {catalog.end}" if catalog.end else "nothing can be restored"
             loss = f"{url} has lost objects: it had entry {uploaded}, and now {left}"
-            log.error("%s", loss)
+            log.error("%s. Find out what deleted them, for example a lifecycle rule of the bucket", loss)
             source.tell(self._name, "LOST", loss)
         if described is None or described.cluster_id != source.cluster_id:
             archive.describe(0, source.map_id)  # this takes the folder, unless a rival was faster
@@ -430,8 +430,9 @@ class Uploader:
             log.error(
                 "the archive has a gap after %s: the nodes deleted later log entries before they were "
                 "uploaded, because the backlog exceeded journal.max_archive_backlog or the disk space, or "
-                "because an entry was corrupt. Starting over with a snapshot",
+                "because an entry was corrupt. Starting over with a snapshot in %s",
                 before,
+                self.archive.bucket.url,
             )
         self._update_description()
         self._report(reading.applied)

@@ -46,7 +46,10 @@ def verify(archive: Archive, catalog: Catalog, report: Report, *, latest: bool =
     """
     verdict = Verdict(catalog.problems())
     if archive.description is None:
-        verdict.problems.append(f"{DESCRIPTION} is missing or corrupt")
+        verdict.problems.append(
+            f"{archive.bucket.where(DESCRIPTION)} is missing or corrupt. The file holds no data, and a "
+            "running uploader writes it again"
+        )
     legs: list[tuple[Snapshot, Snapshot | None, int]] = []
     for one in catalog.ranges:
         for snapshot, following in zip(one.snapshots, [*one.snapshots[1:], None], strict=True):
@@ -90,6 +93,7 @@ def _replay(
     if header.version != __version__:  # another version may encode the same state differently
         return False
     raise FatalError(
-        f"replaying the log after {snapshot.name} gives other data than the cluster had in the next "
-        f"snapshot, {following.name}"
+        f"replaying the log after {archive.bucket.where(snapshot.name)} gives other data than the cluster "
+        f"had in the next snapshot, {following.name}. A restore to a time between the two may give wrong "
+        "data. Keep the archive, and report this as a bug"
     )
