@@ -82,7 +82,8 @@ def any_message(draw: random.Random, core: RaftCore) -> Message:
     """Return a well-formed message that need not follow the protocol."""
     sender = draw.choice("bbc")
     term = max(core.term + draw.choice((-1, 0, 0, 0, 0, 0, 1)), 0)
-    index = max(core.last_index + draw.randint(-3, 1), 0)
+    # Contradicting a committed entry is a fatal error of its own, which would end most runs early.
+    index = max(core.last_index + draw.randint(-3, 1), core.commit)
     prev_term = core.log.term(index) if core.log.knows(index) else term
     new_term = draw.randint(min(prev_term, term), term)
     new = tuple(Entry(index + 1 + n, new_term, BATCH, b"x") for n in range(draw.randrange(4)))
@@ -126,7 +127,7 @@ def test_no_peer_can_cause_a_violation(seed: int, tmp_path: Path) -> None:
             run_among_faulty_peers(random.Random(seed), journal)
         except InvariantViolation:
             raise
-        except FatalError:  # such as a second leader, or one that contradicts a committed entry
+        except FatalError:  # a second leader in this node's term
             pass
 
 
