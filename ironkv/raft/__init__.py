@@ -4,8 +4,8 @@ Guarantees
     1. At most one leader per term.
     2. A committed entry is in the log of every later leader, at the same index.
     3. Every node applies the committed entries in the same order, without gaps, each once.
-    4. A read that is granted at an index sees every write that was acknowledged before the read began.
-    5. Writes continue while a majority of nodes can reach each other and their disks answer. After the loss
+    4. A read that the core allows sees every write that was acknowledged before the read began. 5. Writes
+    continue while a majority of nodes can reach each other and their disks answer. After the loss
        of a leader, they resume within about two election timeouts.
 
     Guarantees 1 to 4 hold however the network, the disks and the schedulers behave, as long as no disk loses
@@ -86,11 +86,11 @@ The path of a write
 
 Vocabulary
     term            a numbered period with at most one leader (§5.1)
-    commit          the highest index whose entry is final
+    commit          the highest index whose entry can no longer be lost or replaced
     match           the highest index up to which a follower has the leader's log on disk
     round           a numbered heartbeat of the leader. A reply repeats the number, which proves that the
                     follower still followed this leader after the heartbeat was sent
-    lease           the time after a majority's replies in which the leader may read without another round
+    lease           the time after a majority has answered a round, in which reads need no further round
     stickiness      the rule that a node does not vote within an election timeout of hearing from a leader.
                     Leases depend on this rule
     hard state      the term and the vote. They are on disk before any message that depends on them is sent

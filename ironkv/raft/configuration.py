@@ -9,9 +9,10 @@ The *founders* are the nodes with which the cluster was bootstrapped. An *incarn
 node's data directory, which changes if the node loses its disk. A node is *recovering* from a start with an
 empty directory until it has caught up (voters.py).
 
-Raft's single-server changes have a known bug, in which two leaders each begin a change on top of an
-uncommitted entry. That cannot happen here. A leader begins a change only after it has committed an entry of
-its own term, which also commits every earlier configuration.
+Raft's other method, which changes one server at a time, has a known bug: a new leader can begin a change
+while its predecessor's change is still uncommitted, and the two configurations may then have majorities that
+do not overlap. That cannot happen here. A leader begins a change only after it has committed an entry of its
+own term, which also commits every earlier configuration in its log.
 """
 
 from __future__ import annotations

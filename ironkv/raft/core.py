@@ -85,7 +85,8 @@ class RaftCore:
 
         After a restart, a node must not vote for one election timeout, because a leader's lease may depend on
         that. The timeout counts from `since`, which can be any time at which the previous process had already
-        exited. The default is `now`, and an earlier time lets the time for loading the data count.
+        exited. The default is `now`. With an earlier time, the node may vote sooner, because the time that it
+        has spent loading its data counts toward the timeout.
         """
         since = now if since is None else since
         self._config = config
@@ -257,8 +258,8 @@ class RaftCore:
         A node that restarts on a full disk cannot store a new term, so it stays a candidate and commits
         nothing. If it is the only voter, this call commits the entries on its disk and allows reads. That is
         safe, because no other node can be elected without this node's log, or commit without this node's
-        disk. So those entries are final, and include every acknowledged write. The node appends and sends
-        nothing in the new term, since a restart may forget that term.
+        disk. So the entries on this disk can never be replaced, and they include every acknowledged write.
+        The node appends and sends nothing in the new term, since a restart may forget that term.
 
         The call does nothing while the membership change that made this node the only voter is uncommitted,
         because the previous voters could still elect a leader.
@@ -680,8 +681,9 @@ class RaftCore:
     def _is_only_voter(self) -> bool:
         """Whether this node can elect itself, because the cluster has no other voter.
 
-        A sole voter that has lost its disk cannot, because its log may be missing committed entries
-        (voters.py). A node with an empty disk that is bootstrapping a new cluster can.
+        The value is False for a sole voter that has lost its disk, because its log may be missing committed
+        entries (voters.py). It is True for a sole voter whose disk is empty because it is bootstrapping a new
+        cluster.
         """
         return self._members.voters.alone and (self._may_found or not self._hard.recovering)
 

@@ -3,16 +3,17 @@
 Raft's CheckQuorum only asks whether the followers respond. Heartbeats are small, so they still get through a
 tunnel with a wrong MTU, while an entry of 3 kB never does. The leader would stay forever, and all writes
 would hang, although the other nodes could serve them. So the leader also watches whether each follower stores
-new entries. The leader steps down if the followers that still count are no majority:
+new entries. The table says which followers *count* as working. The leader steps down if it and these
+followers together are not a majority.
 
     the follower                                    does it count?
     has all entries, or is storing more of them     yes
-    needs a snapshot                                yes, because a new leader would start the transfer again
+    needs a snapshot                                yes: a new leader would only restart the snapshot transfer
     is alive, but its replies are outstanding       yes: it is busy, or the entry is still on a slow link
-      and its connection breaks again and again     only for `STORE_MS`, because each break loses that entry
+      the same, but its connection keeps breaking   only for `STORE_MS`: each break loses the entry in transit
     answers heartbeats, but stores nothing          only for `STORE_MS`
     shows no sign of life                           only for `AWAY_TIMEOUTS` election timeouts
-    has a connection that carries no data           no, for `DEAD_LINK_MS` after that was detected
+    has a connection that carries no data           no, until `DEAD_LINK_MS` after that was detected
 
 Stepping down is always safe, so no safety guarantee depends on these rules.
 """

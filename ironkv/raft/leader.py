@@ -244,8 +244,9 @@ class Leader:
         """Take the next step of a membership change, once the current configuration is committed.
 
         The leader stops replicating to removed members. If the configuration is joint (§6), and so has both
-        the old and the new voters, the leader appends the final configuration with only the new ones. Once a
-        final configuration in which this node is no voter is committed, the flag `removed` is set.
+        the old and the new voters, the leader appends the final configuration with only the new ones. If the
+        committed configuration is not joint, and this node is not among its voters, the flag `removed` is
+        set.
         """
         if not self._changing or self._members.index > self._log.commit:
             return
@@ -365,8 +366,8 @@ class Leader:
 
         The leader must first be sure that no newer leader exists, for which `peer` may have voted before it
         lost its disk. The proof is a round that began after `peer` reported its empty disk. If `peer` is a
-        learner, a majority must have answered that round. If it is a voter, all other voters must have
-        answered, and must be enough to elect this leader. voters.py has the reasons.
+        learner, a majority must have answered that round. If `peer` is a voter, all other voters must have
+        answered that round, and their votes must be enough to elect this leader. voters.py has the reasons.
         """
         if peer in self._members.current.learners:
             return self.rounds.confirmed >= self.followers[peer].recovering_since
@@ -530,10 +531,11 @@ class Leader:
     def abort_transfer(self, now: float) -> None:
         """Abort the leadership transfer, if there is one, and continue as leader.
 
-        The transfer's TimeoutNow message may still reach the successor, and start an election. That message
-        promises that the leader bases no read lease on any round up to a certain number, so followers vote
-        even if they have just answered such a round (`RaftCore._released`). To keep the promise, the leader
-        continues with round numbers above that number. Only these later rounds can give it a lease again.
+        The transfer's TimeoutNow message may still reach the successor, and start an election. In that
+        election, followers vote even if they have just answered a round, although a read lease normally
+        relies on their refusal (`RaftCore._released`). The message limits this exception to the rounds up to
+        a certain number, and the leader must base no lease on those rounds. So the leader continues with
+        round numbers above that number, and only these later rounds can give it a lease again.
         """
         if self.transfer is not None:
             self.rounds.give_away(self.transfer.horizon)

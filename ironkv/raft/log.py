@@ -13,7 +13,7 @@ These invariants hold between calls, and comments refer to them by number:
     G1  first_index - 1 <= applying_index <= commit <= last_index
     G2  durable <= written <= last_index
     G3  An entry at or below `commit` is never replaced (§5.4.3).
-    G4  The tail holds every entry that is not durable. The core reads from the journal only below the tail,
+    G4  The tail holds every entry that is not durable. The core reads only older entries from the journal,
         where no write in progress changes anything.
     G5  Terms never decrease along the log.
 
@@ -21,9 +21,9 @@ At most one write is in progress. Suppose that it covers the entries 5 to 9, and
 entries from 7 on before it completes. The write then makes only 5 and 6 durable, because the 7 to 9 on disk
 are not the ones in the log.
 
-A snapshot that does not match the log replaces the whole log (§7). Until the journal has been emptied too,
-the journal's entries belong to the discarded log, and the core must not read them. During that time, `_base`
-holds the index and the term of the snapshot.
+If the log does not contain the last entry of a snapshot from the leader, the snapshot replaces the whole log
+(§7). Until the journal has been emptied too, the journal's entries belong to the discarded log, and the core
+must not read them. During that time, `_base` holds the index and the term of the snapshot.
 """
 
 from __future__ import annotations
@@ -238,7 +238,7 @@ class Log:
         self.commit = index
 
     def install(self, index: int, term: int) -> bool:
-        """Advance the commit index to a snapshot that ends with entry (`index`, `term`).
+        """Advance the commit index to entry (`index`, `term`), the last entry of the leader's snapshot.
 
         If the log has that entry, the log is kept. Otherwise it is discarded, and the result is True (§7).
         """

@@ -78,9 +78,9 @@ class Vote(Value, frozen=True):
     """RequestVote (§5.2).
 
     A node normally refuses to vote shortly after a heartbeat, to protect the leader's lease. `transfer` lifts
-    that rule: it says that the leader has asked for this election with TimeoutNow. The leader has then given
-    up any lease from the rounds up to the number `round`. A voter that has received a round with a higher
-    number knows that the leader has aborted the transfer, and refuses as usual.
+    that rule: it says that the leader has asked for this election with TimeoutNow. The leader has then
+    promised to base no lease on any round up to the number `round`. A voter that has received a round with a
+    higher number knows that the leader has aborted the transfer, and refuses as usual.
     """
 
     sender: str

@@ -6,12 +6,13 @@ configuration (§6, configuration.py) has two sets of voters, and needs a majori
 Raft assumes that a node never forgets a vote or an entry that it has acknowledged. IronKV lets a node start
 again with an empty data directory. That node is *recovering* until it has caught up with a leader. It cannot
 know whether it is new, has lost its disk, or was removed from the cluster, so it is treated as a node that
-*forgot* its votes and acknowledgements. All other nodes *remember*. A node also becomes recovering if the
-leader finds that it was started from an older copy of its directory (`RaftCore.begin_recovery`).
+*forgot* its votes and acknowledgements. All other nodes are said to *remember* theirs. A node also becomes
+recovering if the leader finds that it was started from an older copy of its directory
+(`RaftCore.begin_recovery`).
 
 The rules below are safe as long as no second member loses its disk before the first has caught up. Removed
-nodes are not members: any number of them may run again with an empty directory and their old settings. In the
-reasons, X is the node that forgot.
+nodes are not members: any number of them may run again with an empty directory and their old settings. Below,
+X is the node that forgot.
 
 Elections
     Rule: in each set of voters, the votes of nodes that remember must form a majority. The exception is a set
