@@ -6,8 +6,8 @@ Guarantees
     journal that may have lost a durable write refuses to open. Only one process at a time uses a directory.
 
 Example
-    The journal works without the rest of IronKV. A `Persist` holds all that one write makes durable. In a
-    node, the Raft core supplies it (`ironkv.raft`).
+    The *journal*, which is the Raft log on disk, works without the rest of IronKV. A `Persist` holds the data
+    of one write to the journal. In a node, the Raft core supplies the `Persist` (`ironkv.raft`).
 
     >>> from pathlib import Path
     >>> from tempfile import TemporaryDirectory

@@ -2,8 +2,8 @@
 
 A stopped node cannot know whether any other node still has the data, so the advice never deletes anything. It
 suggests starting with an empty directory only if another node is the leader, because a leader has every
-acknowledged write. "All other nodes are healthy" would be an unsafe condition, because it is also true for a
-cluster's only member.
+acknowledged write. The advice does not say "if all other nodes are healthy". That condition also holds if
+there are no other nodes, and the operator would then give up the only copy of the data.
 """
 
 from __future__ import annotations

@@ -3,8 +3,10 @@
 Two clusters must never append to the same archived log. That could happen if somebody clones the nodes'
 disks: the clone has the same cluster ID, but soon has different entries at the same indexes. So the
 *uploader*, the process that copies the Raft log to the archive, continues only if the last archived entry is
-also in this cluster's log. The nodes may have trimmed that entry by then. So they store the positions that
-their own uploaders have reported, and that record is the *evidence*. See ironkv/modules/archive/DESIGN.md.
+also in this cluster's log. But the nodes may already have trimmed that entry from their logs, and can then no
+longer compare it. So each node also stores the log positions that this cluster's uploaders have reported to
+it. These positions are the *evidence* that the archived entry came from this cluster. See
+ironkv/modules/archive/DESIGN.md.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Data directory: used by one process at a time, and by one node of one cluster for its whole life.
 
 DIR/LOCK       locked (flock) by the process that uses the directory, as is the directory itself
-DIR/identity   JSON: format, node, cluster, members, birth, and addresses if the node joined a running
-               cluster; written once, before anything else
+DIR/identity   JSON: format, node, cluster, members, birth (a random id), and addresses if the node joined a
+               running cluster; written once, before anything else
 DIR/identity.moved-N, identity.arriving-N  the identity after and during `ironkv compact --into`
 DIR/journal/   LMDB environment of the log
 DIR/journal.mark  number of the journal's last write (`storage.high_water`)
@@ -11,12 +11,12 @@ DIR/relocation  JSON: written by `ironkv relocate` (`storage.relocation_record`)
 DIR/archives   JSON: how far each archive is uploaded (`storage.archive_marks`); optional
 DIR/archive-evidence  JSON: the proof that each archive holds this log (`storage.archive_evidence`); optional
 DIR/origins    JSON: the points from which the cluster was restored (`storage.origins`); optional
-DIR/skips      the entries and items that `ironkv skip` has removed (`storage.skips`); optional
-DIR/last-backup  empty; its time is that of the last backup of the cluster; optional
-DIR/default-maxmemory  the default that the data has fitted (`features.memory.default_limit`); optional
+DIR/skips      the writes that `ironkv skip` has removed from the log (`storage.skips`); optional
+DIR/last-backup  empty; its modification time is that of the cluster's last backup; optional
+DIR/default-maxmemory  a default limit that the data once fit into (`features.memory.default_limit`); optional
 DIR/undo-point  JSON: the flush that can still be undone (`replication.disk.undo_point`); optional
 DIR/recent     JSON: starts and leaders of the last ten minutes (`features.health.recent`); optional
-DIR/refetch    the entry at which the state has differed from others (`disk.state_refetch`); optional
+DIR/refetch    the entry at which the data differed from other nodes' (`disk.state_refetch`); optional
 DIR/stopped    JSON: why a node of a shard has stopped serving (`modules.shards.node.histories`); optional
 DIR/snapshots/ LMDB environment of the snapshots
 """

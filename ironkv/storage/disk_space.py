@@ -11,11 +11,11 @@ When no spare space is left, or `disk.quota` is reached, the node is *refusing*:
 data. Reads and deletes continue, and the journal may use the reserve to log the deletes. Entries are
 *unsaved* if no snapshot includes them yet.
 
-LMDB reuses the free pages of a file, but never shrinks the file. Space that the journal has once used is
-therefore lost to the snapshots, so the node takes snapshots early enough to keep the journal within its
-*share* of a fifth. The whole share counts as used even while the journal is smaller, so that the amount of
-data that a node accepts depends only on its disk, and not on how large its journal has grown so far. The
-journal's *map* is LMDB's size limit for it, `journal.map_size`.
+LMDB reuses the free pages of a file, but never shrinks the file. Space that the journal has once used can
+therefore never hold a snapshot. So the node takes a snapshot, and trims the journal, before the journal
+outgrows its *share*, the fifth in the diagram. The whole share counts as used even while the journal is
+smaller. How much data a node accepts thus depends only on its disk, and not on how large its journal has
+grown so far. The journal's *map* is LMDB's size limit for it, `journal.map_size`.
 """
 
 from __future__ import annotations
@@ -185,9 +185,9 @@ class DiskUsage(NamedTuple):
     def spare(self) -> int:
         """Bytes left after the journal and two snapshots are accounted for; negative if those do not fit.
 
-        Each of the two snapshots is counted at the size of the current snapshot plus the unsaved entries. The
-        current snapshot is smaller than that, but the next one will replace it, and there must then still be
-        space to write another.
+        Both snapshots are counted at the expected size of the next snapshot, which is the size of the current
+        one plus the unsaved entries. The reason is that the next snapshot will become the current one, and
+        there must then still be space to write the one after it.
         """
         snapshots = 2 * self.per_snapshot
         with_file = snapshots + self.journal_used + self.journal_free
@@ -316,10 +316,11 @@ class DiskSpace:
     def for_history(self, usage: DiskUsage, older_bytes: int) -> bool:
         """Return whether there is space to keep the whole journal, plus `older_bytes` of an older snapshot.
 
-        A node keeps an older snapshot and the later entries so that a FLUSHALL can be undone. It must delete
-        them before a lack of space would make it reject writes. Deleting takes time, so the result must
-        become False early. The check therefore assumes that the journal has already grown by as much as may
-        be logged before the next snapshot begins (`growth_max`).
+        A node keeps an older snapshot and the later entries so that a FLUSHALL can be undone, and deletes
+        them when this method returns False. Deleting takes time, and must be finished before a lack of space
+        makes the node reject writes. So the check leaves a margin: it assumes that the journal is
+        `usage.growth_max` bytes larger than it is. That is the most that is logged before the next snapshot
+        begins.
         """
         ahead = usage.with_entry(usage.growth_max)
         used = ahead.journal_used + ahead.snapshots_used + ahead.per_snapshot

@@ -7,8 +7,11 @@ tell the two apart.
 
 The origins are not part of the replicated state, because the digest (a hash of that state) must be the same
 after a restore as it was in the source. Instead, `ironkv restore` and `ironkv recover` write them to the file
-`origins` in each new data directory. The file also has the directory's *incarnation*, a random ID that
-changes when a node loses its Raft log. So the file is ignored on a node that has started empty since.
+`origins` in each new data directory.
+
+If a node later loses its Raft log and starts empty, the file no longer describes its data. So the file also
+has the directory's *incarnation*, a random ID that changes with such a loss, and is ignored once the
+incarnation differs.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """The file by which an operator confirms that a cluster has moved to new addresses.
 
-A node that starts at a new address could be a copy of a node that is still running, so it waits. With `ironkv
-relocate`, the operator declares that the nodes at the old addresses have stopped for good. That command
-writes the JSON file `relocation` to the data directory. In it, `own` is this node's new address, and `old`
-has the members' addresses according to the log. The node deletes the file once the log has the new addresses
-(`replication.members.relocation`).
+A node that starts at a new address could be a copy of a node that is still running, so it waits for the
+operator's confirmation. With `ironkv relocate`, the operator declares that the nodes at the old addresses
+have stopped for good. That command writes the JSON file `relocation` to the data directory. In it, `own` is
+this node's new address, and `old` has the members' addresses according to the log. The node deletes the file
+once the log has the new addresses (`replication.members.relocation`).
 """
 
 from __future__ import annotations

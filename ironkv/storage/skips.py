@@ -5,9 +5,9 @@ or one *item* of it, such as one command or one transaction. The rewritten entry
 Raft does not notice the change. Neither does an archive (a continuous backup), which may have the original
 entry already, so a restore would bring the write back.
 
-Each node therefore records its skips in a file. The records are copied to the archive, and every reader of
-the archive repeats the skips (`after_skips`). The nodes also compare their records, to detect a skip that was
-made on only some of them (`divergence.skip_check`).
+Each node therefore records its skips in a file. The records are copied to the archive, and every program that
+reads the archive removes the same writes from the archived entries (`after_skips`). The nodes also compare
+their records, to detect a skip that was made on only some of them (`divergence.skip_check`).
 """
 
 from __future__ import annotations
@@ -158,8 +158,9 @@ def read_skips(directory: Path) -> list[Skip]:
 def record_skip(directory: Path, skip: Skip) -> None:
     """Add a skip to the file of skips in a data directory, and fsync that file. Raises OSError.
 
-    The file may already have another skip for the same entry with the same checksum. Carrying out a skip
-    changes the entry's checksum, so that other skip was recorded but never carried out, and is removed.
+    The file may already have an older skip for the same entry, with the same checksum of that entry. The
+    older skip was then recorded but never carried out, because carrying it out would have changed the
+    checksum. The new skip replaces it.
     """
     record = SkipRecord.read(directory)
     replaced = {each for each in record.skips if each._replace(item=skip.item) == skip}

@@ -17,8 +17,9 @@ cases apart:
 
     F1  Bit rot damages one copy of a record, and the other copy is still valid.
     F2  Every page has a stamp, even a free page. An interrupted write leaves either the old or the new
-        content in each sector, so all stamps survive. Corruption that spans both copies destroys a stamp.
-    F3  The header is written before LMDB commits the checkpoint. So LMDB is at the header's checkpoint or at
+        content in each sector, so all stamps survive. Corruption that spans both copies also destroys a
+        stamp.
+    F3  The header is written before LMDB commits the checkpoint. So LMDB has the header's checkpoint or
         the previous one, unless one of the two files was replaced by an older copy.
     F4  The file is at least as long as its header says.
 """

@@ -1,14 +1,15 @@
 """Snapshot policy: decides when to take a snapshot, and how much of the journal to keep.
 
 After a restart, a node loads its newest snapshot and applies all later entries again. To keep restarts short,
-a snapshot is due once applying those entries has taken a few times as long as taking a snapshot does. A
-snapshot is also due once the journal has grown by a configured number of bytes or entries, or if the last
-snapshot is old and anything has changed.
+the node adds up the time that it has spent applying entries since that snapshot. A new snapshot is due once
+this time is a few times the cost of taking a snapshot. A snapshot is also due once the journal has grown by a
+configured number of bytes or entries, or if the last snapshot is old and anything has changed.
 
 After a snapshot, the journal is trimmed up to the snapshot's index, except for a *tail* of recent entries. A
 follower that was briefly disconnected catches up from the tail, which is cheaper than receiving the whole
-state. The journal also keeps the entries that a lagging follower will need soon. Otherwise a follower that
-receives a snapshot while clients keep writing would need another snapshot immediately, and never catch up.
+state. The journal also keeps the entries that a lagging follower will need soon. For example, clients keep
+writing while a follower receives a snapshot. If those new entries were trimmed, the follower would
+immediately need another snapshot, and would never catch up.
 
 If the disk is small or nearly full, `fit` lowers the configured sizes.
 

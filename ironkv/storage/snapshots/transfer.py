@@ -19,8 +19,9 @@ that keyspace, and continues with the log entries after the snapshot.
 
 The old and the new state may not fit into memory together. If memory runs short, the follower frees its old
 keys and loads the rest of the snapshot without pausing. The event loop is blocked during that time, so no
-client or timer can see the node without keys. If the node still runs out of memory, it restarts with only the
-new state, because the manifest was written before loading began.
+client or timer can see the node without keys. If the node runs out of memory all the same, and exits, the
+transfer is not lost. The manifest was written before loading began, so the next start loads the new snapshot,
+with no old state in memory.
 
 A *record* is a piece of a snapshot as it is stored in LMDB. The *manifest* describes a complete snapshot, and
 includes the *digest*, a hash of all its data.
