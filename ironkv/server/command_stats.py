@@ -7,8 +7,8 @@ and timing each SET would cost too much. So there are two kinds of writes:
     light   Any other write. The light writes of a batch get equal shares of the batch's remaining time.
 
 When a batch is slow, it is therefore unknown which light write was the cause. The slow log blames a single
-light write only if that write has at least 90 % of all their arguments. Otherwise the slow log gets one entry
-that lists the candidates.
+light write only if that write has at least 90 % of the arguments of all light writes in the batch, like one
+huge MSET among a few SETs. If no write stands out, the slow log gets one entry that lists the candidates.
 
 A node only counts the commands of its own clients, and not the entries that it applies as a follower.
 """

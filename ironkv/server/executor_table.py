@@ -60,9 +60,10 @@ class ExecutorTable:
     def wrap_queued(self, feature: type, wrapper: Wrapper) -> None:
         """Add a wrapper to EXEC, for a feature that must also see its wrapped commands inside a transaction.
 
-        Unlike `wrap`, this does not mark EXEC as wrapped (`is_wrapped`). A follower only forwards a whole
-        transaction in one message if none of its commands is marked (`RequestLoop.preview`), so a mark on
-        EXEC would prevent that for every transaction.
+        Unlike `wrap`, this does not mark EXEC as wrapped (`is_wrapped`). A follower can forward a whole
+        transaction to the leader in one message, without calling any wrapper. It only does so if none of the
+        commands is marked (`RequestLoop.preview`), so a mark on EXEC would disable this fast path for every
+        transaction.
 
         A transaction without marked commands can therefore bypass `wrapper`. So `wrapper` must do nothing
         unless the transaction contains a command that the feature wraps with `wrap`.

@@ -4,8 +4,10 @@ The check is a *gate*, which every request must pass before it runs. The gate is
 
 - The node is recovering its data from disk.
 - The node suspects that its data differs from that of the other replicas.
-- The node may not have applied the entry that sets a password yet (`startup_catch_up`). Otherwise,
-  after a power failure, the first node to restart would show its data to any client until a majority is back.
+- The node has just started, and may not yet have applied the log entry that sets a password
+  (`startup_catch_up`). After a power failure, for example, the first node to restart cannot apply its last
+  entries until a majority is back. Without the gate, it would serve any client without a password in that
+  time.
 """
 
 from __future__ import annotations

@@ -14,7 +14,8 @@ requests until the timer that sends Raft's heartbeats has run.
 
 An exception in a gate or an executor fails only that one request (`RequestLoop._recover`). The exception must
 not escape, because the loop is often called by the code that drives Raft, which treats any exception as
-fatal. The node would exit, and the client would send the same request to the next leader.
+fatal. The node would exit, and the client would send the same request to the next leader, which would exit
+too.
 
 A *handler* is the function that implements one command. The executor calls it.
 """

@@ -2,14 +2,15 @@
 
 While a slow read such as KEYS runs, the node serves no other client, and a leader commits nothing. So a read
 is aborted after `limits.max_read_work_ms`. Only CPU time counts, so an overloaded machine aborts no more
-reads than an idle one. Fast reads pay nothing for the measurement: a periodic signal interrupts a blocked
-event loop, and charges the time to the read that it finds running (`node.busy_signal`). The signal's handler
-also sends heartbeats, which prevents an election.
+reads than an idle one. Reads are not timed one by one, so fast reads pay nothing. Instead, a periodic signal
+interrupts the event loop while it is blocked, and the time since the last signal is charged to the read that
+is running (`node.busy_signal`). The signal's handler also sends heartbeats, which prevents an election.
 
-The limit applies to the sum of all reads between two runs of the *Raft timer*, the event loop's periodic
-timer for heartbeats. When that timer is overdue, new reads wait for it, so each slow read normally gets the
-full limit. But the reads in one transaction cannot wait in between, and so share the limit. The same is true
-of pipelined reads that follow writes, and run while the log entry with those writes is applied.
+The limit applies to the total time of all reads since the last run of the *Raft timer*, the event loop's
+periodic timer for heartbeats. When that timer is overdue, new reads wait until it has run, so each slow read
+normally gets the full limit. Two kinds of reads cannot wait for the timer, and must share one limit. One kind
+is the reads of one transaction. The other is reads that follow a write in a pipeline, as in SET k v, KEYS *,
+because they run while the write's log entry is being applied.
 """
 
 from __future__ import annotations

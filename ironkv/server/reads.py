@@ -8,10 +8,11 @@ How a read runs depends on whether the same client has writes in flight:
   client's last write, which is the group of writes that share a log entry, and runs when that batch is
   applied.
 
-Keys expire by the timestamps of log entries, so that all replicas agree. A read that finds a key past its
-deadline cannot report the key as missing until an entry with a later timestamp is committed. Otherwise a new
-leader with a slower clock could bring the key back. If necessary, the leader logs a *tick* for that, which is
-an entry with nothing but a timestamp.
+Keys expire by the timestamps of log entries, so that all replicas agree. Suppose that a key expires at the
+time 105, the last entry has the time 100, and a read arrives at 110. The read must not report the key as
+missing yet, because the next leader's clock might show 103, and the key would reappear. An entry with a
+timestamp after 105 must be committed first. If there is no write, the leader logs a *tick*, which is an entry
+with nothing but a timestamp.
 
 A read that takes too long is aborted (`server.read_timer`).
 """

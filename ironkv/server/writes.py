@@ -12,10 +12,10 @@ an empty list. The leader answers a no-op from memory without a log entry, just 
 reply is linearizable for the same reason as that of a read: while the leader's lease holds, the state
 contains every acknowledged write.
 
-After a failover, a proxy or follower resends the requests of which the log has no record
-(`state.machine.receipts`). A no-op may have left no record, and so may run a second time. That is safe,
-because a request is only retried if the client has not received the reply. The retry may change something,
-but it does so only once, and the client sees the reply of the retry.
+After a failover, a proxy or follower resends an unanswered request unless the log shows that the request has
+run (`state.machine.receipts`). A no-op may have left no trace in the log, and so may run a second time. That
+is safe, because the first run has changed nothing, and the client has never seen its reply. For the client,
+the request has run only once, at the time of the retry.
 """
 
 from __future__ import annotations
@@ -78,10 +78,11 @@ class UserChanges:
     flight, and ann sends ACL SETUSER ann on. Without the wait, her request would pass the check, follow the
     deletion in the log, and create her again.
 
-    A change also waits until a lease or a ReadIndex round shows that this node's data is current. The reason
-    is that a login is only provisional until then, and a provisional login is closed if its password is
-    revoked (`features.acl.stale_logins`). The wait makes all earlier logins final, so that they survive a
-    change of their password, as in Redis.
+    A change also waits until a lease or a ReadIndex round shows that this node's data is current. This
+    protects clients that have just logged in. Until the data is known to be current, a node cannot rule out
+    that their password had been removed before the login. So if it then applies a removal of that password,
+    it closes their connections (`features.acl.stale_logins`). After the wait, all earlier logins are known to
+    be valid, and they survive a change of their password, as in Redis.
     """
 
     def __init__(self, reads: Reads) -> None:
