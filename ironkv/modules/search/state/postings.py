@@ -41,7 +41,7 @@ _VARIANT_BYTES: Final = 110
 
 
 class _SharedTerm:
-    """Documents of a term that has occurred in more than one."""
+    """Documents of a term that occurs in more than one."""
 
     __slots__ = ("numbers", "repeats", "term")
 
@@ -202,6 +202,13 @@ class Postings:
         self._counted_bytes += _SHARED_TERM_BYTES + len(term)
         return posting
 
+    def _unshare(self, term: bytes, posting: _SharedTerm) -> None:
+        """Store the last document of a term as an integer again, so that overwrites take no memory."""
+        number = posting.numbers.min()
+        repeats = sum(1 << bit for bit, numbers in enumerate(posting.repeats) if numbers)
+        self._by_term[term] = number | repeats << _NUMBER_BITS
+        self._counted_bytes -= _SHARED_TERM_BYTES + len(term) + _BITMAP_BYTES * len(posting.repeats)
+
     def _add_repeats(self, posting: _SharedTerm, number: int, repeats: int) -> None:
         while repeats >> len(posting.repeats):
             posting.repeats += (BitMap(),)
@@ -218,9 +225,9 @@ class Postings:
             posting.numbers.remove(number)
             for numbers in posting.repeats:
                 numbers.discard(number)
-            if posting.numbers:
-                return
-            self._counted_bytes -= _SHARED_TERM_BYTES + len(term) + _BITMAP_BYTES * len(posting.repeats)
+            if len(posting.numbers) == 1:
+                self._unshare(term, posting)
+            return
         del self._by_term[term]
         shrink_if_sparse(self._by_term)
         self._on_term_gone(term)
