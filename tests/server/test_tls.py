@@ -239,6 +239,25 @@ def test_idle_connections_do_not_keep_the_pages_that_writes_have_freed(
         assert (writer.info("memory")["used_memory_rss"] - before) / count < 80_000
 
 
+@pytest.mark.system
+@pytest.mark.parametrize("size", [900_000, 1_500_000])
+def test_a_connection_keeps_no_buffer_as_large_as_its_largest_reply(
+    tmp_path: Path, authority: Authority, size: int
+) -> None:
+    with (
+        node(tmp_path, authority.files("127.0.0.1"), IRONKV_TLS_AUTH_CLIENTS="no") as (_, plain, port),
+        redis.Redis(port=plain) as admin,
+        contextlib.ExitStack() as stack,
+    ):
+        admin.set("page", bytes(size))
+        before = admin.info("memory")["used_memory_rss"]
+        count = 60
+        for _ in range(count):
+            pooled = redis.Redis("127.0.0.1", port, ssl=True, ssl_ca_certs=authority.file)
+            assert stack.enter_context(pooled).get("page") == bytes(size)
+        assert (admin.info("memory")["used_memory_rss"] - before) / count < 500_000
+
+
 @pytest.mark.smoke
 def test_a_pipeline_is_received_whole_over_tls(tmp_path: Path, authority: Authority) -> None:
     value = bytes(1_000_000)

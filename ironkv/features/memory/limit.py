@@ -59,9 +59,14 @@ def process_of_full_cache(maxmemory: int) -> int:
     return PROCESS_BYTES + BUFFERS + maxmemory
 
 
+def smallest_cache(maxmemory: int) -> int:
+    """Return the size of the data in bytes below which a lack of free memory evicts no key."""
+    return maxmemory // 4
+
+
 def _floor(maxmemory: int) -> int:
     beside_old_pages = machine_memory.usable_in_container() - PROCESS_BYTES - HEADROOM - BUFFERS - maxmemory
-    return max(min(maxmemory * 2 // 3, beside_old_pages), maxmemory // 4)
+    return max(min(maxmemory * 2 // 3, beside_old_pages), smallest_cache(maxmemory))
 
 
 class ReachableLimit:
