@@ -1,8 +1,15 @@
 """Several machines on this one, for a guide whose commands install files and use fixed ports.
 
-Each machine is a mount namespace and a network namespace. It has its own address and users,
-and private copies of the folders into which a guide installs. `ssh` and `systemctl` are stand-ins. All
-machines share one PID namespace, so the kernel kills all their processes when the test leaves it.
+Each machine has its own address, users and files, and `ssh` is a stand-in that enters another machine. There
+are two kinds of machines:
+
+- A plain machine is a mount namespace and a network namespace, with private copies of the folders into which
+  a guide installs. Its `systemctl` is the stand-in of `systemctl.py`.
+- A booted machine is a container of `systemd-nspawn`, in which a real systemd runs the units with their
+  sandbox. Its root directory has an overlay of this machine's `/usr`, and only a few files of `/etc`, so that
+  none of this machine's services starts there.
+
+All machines run below one PID namespace, so the kernel kills all their processes when the test leaves it.
 """
 
 from __future__ import annotations
@@ -11,25 +18,37 @@ import os
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+import tempfile
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
-from ironkv.testing import surroundings
-from tests.programs import IP, MOUNT, UNSHARE
+from tests.programs import IP, MOUNT, PGREP, SYSTEMD_NSPAWN, UNSHARE
+
+PATH = "/usr/local/bin:/usr/bin:/usr/sbin"
 
 SSH = """\
 #!/bin/sh
 machine=$1
 shift
-exec nsenter --target "$(cat {folder}/$machine/pid)" --mount --net bash -c "$*"
+exec nsenter --target "$(cat {folder}/$machine.pid)" --all \\
+    env -i PATH={path} HOME=/root LANG=C.UTF-8 OPENSSL_CONF=/dev/null bash -c "cd && $*"
 """
 
-MACHINE = """\
-cd {folder}/{name}
-for path in /etc /opt /srv /usr/local/bin; do
+NETWORK = """\
+cd {files}
+ip link set lo up
+ip link add eth0 type veth peer name {name} netns 1
+nsenter --target 1 --net ip link set {name} master switch up
+ip address add {address}/24 dev eth0
+ip link set eth0 up
+"""
+"""First part of the script that sets up one machine in new namespaces."""
+
+PLAIN = """\
+for path in /etc /opt /root /srv /usr/local/bin; do
     mkdir -p upper$path work$path
     mount -t overlay overlay -o lowerdir=$path,upperdir=upper$path,workdir=work$path $path
 done
@@ -40,34 +59,98 @@ for path in /var/lib /var/backups /var/log /run; do
 done
 cp {folder}/hosts /etc/hosts
 cp {folder}/ssh {folder}/systemctl /usr/local/bin/
-ip link set lo up
-ip link add eth0 type veth peer name {name} netns 1
-nsenter --target 1 --net ip link set {name} master switch up
-ip address add {address}/24 dev eth0
-ip link set eth0 up
 sleep infinity >/dev/null 2>&1 &
-echo $! >pid
+echo $! >{folder}/{name}.pid
 """
-"""Script that sets up one machine in new namespaces, and leaves a process behind that keeps them alive."""
+"""Second part for a plain machine. The process that it leaves behind keeps the namespaces alive."""
+
+BOOTED = """\
+mkdir -p upper work root/{{etc/systemd/system,opt,root,srv,usr,var/lib}}
+cp -a /bin /lib /sbin $(ls -d /lib64 2>/dev/null) root/
+mount -t overlay overlay -o lowerdir=/usr,upperdir=upper,workdir=work root/usr
+cp -a /etc/{{alternatives,group,ld.so.cache,login.defs,nsswitch.conf,os-release,pam.d,passwd}} root/etc/
+cp {folder}/hosts root/etc/
+# Without an id, systemd would take this for the first boot, and enable every unit that is installed.
+systemd-id128 new >root/etc/machine-id
+mount -t tmpfs tmpfs /run
+for cgroup in {cgroups}; do
+    mkdir $cgroup/${{PWD##*/}}
+    echo $$ >$cgroup/${{PWD##*/}}/cgroup.procs
+done
+{nspawn} --boot --register=no --keep-unit --network-namespace-path=/proc/$$/ns/net --directory=root \\
+    --machine={name} --bind-ro={folder}/shared --console=passive --resolv-conf=off >nspawn.log 2>&1 &
+until first=$(pgrep --parent $! --exact systemd) && test -S /proc/$first/root/run/systemd/private; do
+    kill -0 $! || {{ cat nspawn.log; exit 1; }}
+    sleep 0.1
+done
+echo $first >{folder}/{name}.pid
+{folder}/ssh {name} systemctl start multi-user.target
+"""
+"""Second part for a booted machine."""
+
+DESTROY = """\
+ip link delete {name}
+kill -9 $(pgrep --ns "$(cat {folder}/{name}.pid)" --nslist net)
+"""
 
 
 class Machines:
-    """Running machines, which reach each other by their names."""
+    """Running machines, which reach each other by their names. The first has the address 10.0.0.1."""
 
-    def __init__(self, folder: Path, unshare_pid: int) -> None:
+    def __init__(self, folder: Path, unshare_pid: int, names: Sequence[str], cgroups: Sequence[Path]) -> None:
+        self.shared = folder / "shared"
+        """Folder that every machine can read under this path."""
         self._folder = folder
+        self._addresses = {name: f"10.0.0.{number}" for number, name in enumerate(names, 1)}
+        self._cgroups = cgroups
+        self._booted: set[str] = set()
         namespaces = f"/proc/{unshare_pid}/ns"
-        self._enter = ["nsenter", f"--mount={namespaces}/mnt", f"--pid={namespaces}/pid_for_children"]
+        self._enter = [
+            "nsenter",
+            f"--mount={namespaces}/mnt",
+            f"--net={namespaces}/net",
+            f"--pid={namespaces}/pid_for_children",
+        ]
+        self._write_files()
+
+    def _write_files(self) -> None:
+        self._folder.chmod(0o755)
+        self.shared.mkdir(mode=0o755)
+        hosts = {"localhost": "127.0.0.1", **self._addresses}
+        (self._folder / "hosts").write_text("".join(f"{address} {name}\n" for name, address in hosts.items()))
+        systemctl = shlex.join([sys.executable, "-I", str(Path(__file__).with_name("systemctl.py"))])
+        programs = {
+            "ssh": SSH.format(folder=self._folder, path=PATH),
+            "systemctl": f'#!/bin/sh\nexec {systemctl} "$@"\n',
+        }
+        for program, text in programs.items():
+            (self._folder / program).write_text(text)
+            (self._folder / program).chmod(0o755)
+
+    def start(self, name: str, *, is_booted: bool) -> None:
+        """Start a machine on which nothing is installed."""
+        if is_booted:
+            self._booted.add(name)
+        script = (NETWORK + (BOOTED if is_booted else PLAIN)).format(
+            folder=self._folder,
+            files=tempfile.mkdtemp(prefix=f"{name}.", dir=self._folder),
+            name=name,
+            address=self._addresses[name],
+            cgroups=shlex.join(map(str, self._cgroups)),
+            nspawn=SYSTEMD_NSPAWN.find(),
+        )
+        status, output = self._outside("unshare", "--mount", "--net", "bash", "-euc", script)
+        assert status == 0, output
+
+    def replace(self, name: str) -> None:
+        """Cut a machine off, kill its processes, and start an empty machine with the same name and address."""
+        self._outside("bash", "-c", DESTROY.format(folder=self._folder, name=name))
+        self.start(name, is_booted=name in self._booted)
 
     def attempt(self, name: str, script: str) -> tuple[int, str]:
         """Run a bash script as root until a command fails. Return its exit status and all its output."""
         command = shlex.join(["bash", "-euo", "pipefail", "-c", script])
-        done = subprocess.run(
-            [*self._enter, self._folder / "ssh", name, command],
-            env=_environment(), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-            text=True, timeout=300, check=False,
-        )  # fmt: skip
-        return done.returncode, done.stdout
+        return self._outside(str(self._folder / "ssh"), name, command)
 
     def run(self, name: str, script: str) -> str:
         """Run a bash script that must succeed, and return its output."""
@@ -75,37 +158,62 @@ class Machines:
         assert status == 0, f"{name}$ {script}\n{output}"
         return output
 
-
-def _environment() -> dict[str, str]:
-    return {**surroundings(), "PATH": f"/usr/local/bin:{os.environ['PATH']}:/usr/sbin"}
+    def _outside(self, *command: str) -> tuple[int, str]:
+        """Run a command in the namespaces that contain all machines."""
+        done = subprocess.run(
+            [*self._enter, *command],
+            env={"PATH": PATH}, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            text=True, timeout=300, check=False, umask=0o022,
+        )  # fmt: skip
+        return done.returncode, done.stdout
 
 
 @contextmanager
-def machines(folder: Path, names: Sequence[str]) -> Iterator[Machines]:
-    """Run machines whose files are in `folder`. Skip the test where namespaces are not allowed."""
+def _cgroups_for_systemd() -> Iterator[list[Path]]:
+    """Create a cgroup in each hierarchy that systemd manages, and afterwards remove all that is in it."""
+    root = Path("/sys/fs/cgroup")
+    hierarchies = [path for path in (root, root / "systemd", root / "unified") if (path / "cgroup.procs").exists()]
+    if not hierarchies or not all(os.access(path, os.W_OK) for path in hierarchies):
+        pytest.skip("NOT TESTED: a real systemd. It needs the right to create cgroups")
+    # systemd-nspawn expects the same path in all hierarchies.
+    cgroups = [path / f"ironkv-guides-{os.getpid()}" for path in hierarchies]
+    try:
+        for cgroup in cgroups:
+            cgroup.mkdir()
+        yield cgroups
+    finally:
+        for cgroup in cgroups:
+            for directory, _, _ in os.walk(cgroup, topdown=False):
+                os.rmdir(directory)
+
+
+@contextmanager
+def machines(folder: Path, names: Sequence[str], booted: Collection[str] = ()) -> Iterator[Machines]:
+    """Run machines whose files are in `folder`. Those in `booted` get a real systemd.
+
+    Skips the test where namespaces are not allowed.
+    """
     IP.require()
     MOUNT.require()
+    PGREP.require()
+    if booted:
+        SYSTEMD_NSPAWN.require()
     unshare = [UNSHARE.require(), "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
     if os.geteuid() != 0 or subprocess.run([*unshare, "true"], capture_output=True, check=False).returncode:
         pytest.skip("NOT TESTED: several machines. They need root and the right to create namespaces")
-    addresses = {name: f"10.0.0.{number}" for number, name in enumerate(names, 1)}
-    hosts = {"localhost": "127.0.0.1", **addresses}
-    (folder / "hosts").write_text("".join(f"{address} {name}\n" for name, address in hosts.items()))
-    systemctl = shlex.join([sys.executable, "-I", str(Path(__file__).with_name("systemctl.py"))])
-    programs = {"ssh": SSH.format(folder=folder), "systemctl": f'#!/bin/sh\nexec {systemctl} "$@"\n'}
-    for program, text in programs.items():
-        (folder / program).write_text(text)
-        (folder / program).chmod(0o755)
-    steps = ["ip link add switch up type bridge"]
-    for name, address in addresses.items():
-        (folder / name).mkdir()
-        script = MACHINE.format(folder=folder, name=name, address=address)
-        steps.append(shlex.join(["unshare", "--mount", "--net", "bash", "-euc", script]))
-    steps += ["echo ready", "read -r || true"]  # the first process exits when its standard input is closed
-    with subprocess.Popen(
-        [*unshare, "bash", "-euc", "\n".join(steps)],
-        env=_environment(), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, umask=0o022,
-    ) as first:  # fmt: skip
+    # The first process exits when its standard input is closed.
+    script = "ip link add switch up type bridge\necho ready\nread -r || true"
+    with ExitStack() as stack:
+        cgroups = stack.enter_context(_cgroups_for_systemd()) if booted else []
+        first = stack.enter_context(
+            subprocess.Popen(
+                [*unshare, "bash", "-euc", script],
+                env={"PATH": PATH}, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+            )
+        )  # fmt: skip
         assert first.stdout is not None
         assert first.stdout.readline() == "ready\n"
-        yield Machines(folder, first.pid)
+        running = Machines(folder, first.pid, names, cgroups)
+        for name in names:
+            running.start(name, is_booted=name in booted)
+        yield running
