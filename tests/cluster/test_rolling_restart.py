@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -13,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.client.connection import ErrorReply
-from ironkv.testing import Cluster, wait_for
+from ironkv.testing import Cluster, surroundings, wait_for
 from tests.cluster.conftest import CALM, REJECTING
 from tests.write_load import WriteLoad
 
@@ -43,19 +42,18 @@ def procedure() -> str:
 
 
 def restart_all(cluster: Cluster, programs: Path) -> None:
-    """Run the documented commands, with stand-ins for ssh, sleep and ironkv."""
+    """Run the documented commands, with stand-ins for ssh and sleep."""
     programs.mkdir()
     (programs / "ssh").write_text(SSH.format(python=sys.executable, directory=str(cluster.directory)))
     (programs / "sleep").write_text("#!/bin/sh\nexec /bin/sleep 0.1\n")
-    ports = " ".join(f"{node.id}) port={node.port};;" for node in cluster.nodes)
-    ctl = shlex.join([sys.executable, "-m", "ironkv.cli"])
-    (programs / "ironkv").write_text(
-        f'#!/bin/sh\ncase "$3" in {ports} esac\nexec {ctl} "$1" --port "$port"\n'
-    )
     for each in programs.iterdir():
         each.chmod(0o755)
     before = {node.id: node.process() for node in cluster.nodes}
-    environ = {**os.environ, "PATH": f"{programs}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT)}
+    environ = {
+        **surroundings(),
+        "PATH": f"{programs}:{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "IRONKV_ENDPOINTS": ",".join(node.address for node in cluster.nodes),
+    }
     done = subprocess.run(
         ["bash", "-euc", procedure()], env=environ, capture_output=True, text=True, check=False, timeout=300
     )

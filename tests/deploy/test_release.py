@@ -41,13 +41,11 @@ def clean() -> dict[str, str]:
     return {name: text for name, text in os.environ.items() if not name.startswith(("IRONKV_", "PYTHONPATH"))}
 
 
-@pytest.fixture(scope="module")
-def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the directory `dist` of a release of the files as they are here, committed or not."""
+def committed_copy(tree: Path) -> None:
+    """Create a Git checkout in `tree` whose only commit has the files as they are here, committed or not."""
     GIT.require()
     if not (ROOT / ".git").exists():
         pytest.skip("a release is built from a git checkout, and this is a plain copy")
-    tree = tmp_path_factory.mktemp("release")
     names = run("git", "ls-files", "--cached", "--others", "--exclude-standard", cwd=ROOT).splitlines()
     for name in names:
         if (ROOT / name).is_file() and not name.startswith("tests/"):
@@ -56,6 +54,13 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     run("git", "init", "--quiet", cwd=tree)
     run("git", "add", ".", cwd=tree)
     run("git", "-c", "user.name=t", "-c", "user.email=t@example.org", "commit", "-qm", "all", cwd=tree)
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the directory `dist` of a release of this checkout."""
+    tree = tmp_path_factory.mktemp("release")
+    committed_copy(tree)
     builder = tree.parent / "builder"  # in place of docker: tests/deploy/run_containers builds the image
     builder.write_text(f'#!/bin/sh\n[ "$1" = info ] || {{ test -f "$3" && echo "$@" >{tree}/built; }}\n')
     builder.chmod(0o755)

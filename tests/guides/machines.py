@@ -103,7 +103,8 @@ class Machines:
         self._folder = folder
         self._addresses = {name: f"10.0.0.{number}" for number, name in enumerate(names, 1)}
         self._cgroups = cgroups
-        self._booted: set[str] = set()
+        self.booted: set[str] = set()
+        """Names of the machines that have a real systemd."""
         namespaces = f"/proc/{unshare_pid}/ns"
         self._enter = [
             "nsenter",
@@ -130,7 +131,7 @@ class Machines:
     def start(self, name: str, *, is_booted: bool) -> None:
         """Start a machine on which nothing is installed."""
         if is_booted:
-            self._booted.add(name)
+            self.booted.add(name)
         script = (NETWORK + (BOOTED if is_booted else PLAIN)).format(
             folder=self._folder,
             files=tempfile.mkdtemp(prefix=f"{name}.", dir=self._folder),
@@ -143,9 +144,9 @@ class Machines:
         assert status == 0, output
 
     def replace(self, name: str) -> None:
-        """Cut a machine off, kill its processes, and start an empty machine with the same name and address."""
+        """Cut a machine off, kill its processes, and start an empty one with the same name and address."""
         self._outside("bash", "-c", DESTROY.format(folder=self._folder, name=name))
-        self.start(name, is_booted=name in self._booted)
+        self.start(name, is_booted=name in self.booted)
 
     def attempt(self, name: str, script: str) -> tuple[int, str]:
         """Run a bash script as root until a command fails. Return its exit status and all its output."""
@@ -172,7 +173,9 @@ class Machines:
 def _cgroups_for_systemd() -> Iterator[list[Path]]:
     """Create a cgroup in each hierarchy that systemd manages, and afterwards remove all that is in it."""
     root = Path("/sys/fs/cgroup")
-    hierarchies = [path for path in (root, root / "systemd", root / "unified") if (path / "cgroup.procs").exists()]
+    hierarchies = [
+        path for path in (root, root / "systemd", root / "unified") if (path / "cgroup.procs").exists()
+    ]
     if not hierarchies or not all(os.access(path, os.W_OK) for path in hierarchies):
         pytest.skip("NOT TESTED: a real systemd. It needs the right to create cgroups")
     # systemd-nspawn expects the same path in all hierarchies.

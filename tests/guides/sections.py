@@ -13,6 +13,7 @@ import os
 import re
 import subprocess
 import sys
+import textwrap
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -43,6 +44,24 @@ def commands_in(text: str) -> Iterator[str]:
             yield from (line[2:] for line in lines if line.startswith(("$ ", "> ")))
 
 
+def command_of(page: str, heading: str, beginning: str) -> str:
+    """Return the first command below a heading that has this beginning."""
+    found = [each for each in commands_in(sections_of(page)[heading]) if each.startswith(beginning)]
+    assert found, f"the section has no command that begins with {beginning!r}"
+    return found[0]
+
+
+def blocks_of(page: str, heading: str) -> list[str]:
+    """Return the code blocks below a heading. Of a console session, only the commands are returned."""
+    blocks = []
+    for language, block, _ in _CODE.findall(sections_of(page)[heading]):
+        if language == "console":
+            blocks.append("".join(f"{command}\n" for command in commands_in(f"```console\n{block}```")))
+        elif block:
+            blocks.append(textwrap.dedent(block))
+    return blocks
+
+
 def filled(text: str, values: Values | None) -> str:
     """Replace whole words and phrases, all at once. Each of them must occur."""
     if not values:
@@ -54,8 +73,15 @@ def filled(text: str, values: Values | None) -> str:
 
 
 def shell(command: str, folder: Path, *, status: int = 0, typed: str = "") -> str:
-    """Run a command line in `folder`, and check its exit status. Return its output, then its errors."""
-    environment = {**surroundings(), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    """Run a command line in `folder`, and check its exit status. Return its output, then its errors.
+
+    The guides' `$DATA` is `data`, where a test cluster has its data directories.
+    """
+    environment = {
+        **surroundings(),
+        "DATA": "data",
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+    }
     done = subprocess.run(
         ["bash", "-o", "pipefail", "-c", command], cwd=folder, env=environment, input=typed,
         capture_output=True, text=True, errors="replace", timeout=300, check=False,
@@ -70,13 +96,13 @@ class Section:
 
     def __init__(self, page: str, heading: str, folder: Path) -> None:
         self.text = sections_of(page)[heading]
+        self._page = page
+        self._heading = heading
         self._folder = folder
 
     def command(self, beginning: str, values: Values | None = None) -> str:
         """Return the first command that has this beginning, with `values` in place of the page's examples."""
-        found = [each for each in commands_in(self.text) if each.startswith(beginning)]
-        assert found, f"the section has no command that begins with {beginning!r}"
-        return filled(found[0], values)
+        return filled(command_of(self._page, self._heading, beginning), values)
 
     def run(
         self,

@@ -1,4 +1,4 @@
-"""Stand-in for `systemctl enable --now`, `restart` and `stop` on the machines of `machines.py`.
+"""Stand-in for `systemctl` on the plain machines of `machines.py`, which starts and stops services.
 
 It reads the installed unit, and runs the unit's command with its user, environment and state directories.
 For `Type=notify`, it returns when the service is ready. It does not apply the unit's sandbox.
@@ -15,7 +15,6 @@ import socket
 import subprocess
 import sys
 from collections import defaultdict
-from contextlib import suppress
 from pathlib import Path
 
 
@@ -45,10 +44,6 @@ def start(name: str) -> None:
     for directory in " ".join(unit["StateDirectory"]).split():
         Path("/var/lib", directory).mkdir(parents=True, exist_ok=True)
         shutil.chown(Path("/var/lib", directory), user, user)
-    # On a real machine, a service does not compete with other tests for the CPU. Here it would, and the
-    # doctor would rightly warn of a blocked event loop.
-    with suppress(PermissionError):
-        os.nice(-15)
     notifications = Path(f"/run/{name}.notify")
     notifications.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, open(f"/run/{name}.log", "ab") as log:
@@ -85,7 +80,7 @@ def stop(name: str) -> None:
 
 if __name__ == "__main__":
     match sys.argv[1:]:
-        case ["enable", "--now", name]:
+        case ["enable", "--now", name] | ["start", name]:
             start(name)
         case ["restart", name]:
             stop(name)

@@ -113,14 +113,15 @@ def test_one_command_restores_a_running_cluster(cluster: Cluster, monday: Any) -
     section = Section("backup.md", HEADING, cluster.directory)
     follower = cluster.followers()[0]
     send(follower, TUESDAY)
-    values = {"monday.backup": monday[0], "7000": follower.port}
-    assert "use --yes" in section.run("ironkv import monday", values, status=exit_status.USAGE)
-    assert "stop all clients" in section.run("ironkv import monday", values, options="--yes")
+    values = {"monday.backup": monday[0]}
+    port = f"-p {follower.port}"
+    assert "use --yes" in section.run("ironkv import monday", values, options=port, status=exit_status.USAGE)
+    assert "stop all clients" in section.run("ironkv import monday", values, options=f"{port} --yes")
     assert contents(cluster.wait_for_leader()) == monday[1]
     assert cluster.write("ACL", "USERS") == [b"default", b"tuesday"]
 
     send(follower, [["DEL", "user:1", "session"], ["HSET", "user:2", "name", "changed"]])
-    assert "2 keys written" in section.run("ironkv import monday.backup --keys", values)
+    assert "2 keys written" in section.run("ironkv import monday.backup --keys", values, options=port)
     assert cluster.write("EXISTS", "user:1", "session") == 1
 
 

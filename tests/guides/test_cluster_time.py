@@ -74,7 +74,7 @@ def test_a_backup_from_the_time_of_the_lead_is_set_back(cluster: Cluster) -> Non
     run_ahead(cluster)
     cluster.write("SET", "session", 1, "EX", 3600)
     backup = Section("backup.md", "Take a backup", cluster.directory)
-    backup.run("ironkv backup monday", {"7000": cluster["node1"].port})
+    backup.run("ironkv backup monday", options=f"-p {cluster['node1'].port}")
     cluster.kill_all()
     move_away(cluster.directory / "data")
     option = Section("repair.md", "The cluster time is ahead", cluster.directory).command("--reset")

@@ -9,7 +9,6 @@ import pytest
 from tests.guides.sections import sections_of
 
 WITHOUT_COMMANDS = {
-    "Replace a node",
     "Copy a cluster",
     "Keep a standby in another region",
     "Read from a standby",

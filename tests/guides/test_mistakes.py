@@ -101,7 +101,7 @@ def test_undo_a_flush(cluster: Cluster, state: str) -> None:
     assert f"entry {flush} has deleted" in shell(f"ironkv doctor -p {leader.port} || true", cluster.directory)
     follower.stop()
 
-    directory = {"data/node2": follower.data_dir}
+    directory = {"$DATA/node2": follower.data_dir}
     place = section.run("ironkv dump", directory).split()[0]
     assert re.fullmatch(rf"{flush}(:\d+)?", place)
     assert "db0 orders" in section.run("ironkv export", {**directory, "4711": place})
@@ -223,7 +223,7 @@ def test_an_undo_after_a_load_equals_a_server_that_never_got_the_mistake(
 
     listing = shell(f"ironkv dump {follower.data_dir} --log --key ranks | grep -v ZADD", cluster.directory)
     (line,) = listing.splitlines()
-    section.run("ironkv export", {"data/node2": follower.data_dir, "4711": line.split()[0]})
+    section.run("ironkv export", {"$DATA/node2": follower.data_dir, "4711": line.split()[0]})
     follower.start()
     section.run("ironkv import", options=f"--port {leader.port} --yes")
     assert contents(leader) == expected

@@ -31,7 +31,7 @@ def test_the_only_copy_is_damaged(cluster: Cluster, tmp_path: Path) -> None:
     node.start()
     assert node.exit_status(60) == 70
 
-    shown = section.run("ironkv dump data/node1 --accept-loss")
+    shown = section.run("ironkv dump $DATA/node1 --accept-loss")
     lost = re.search(
         r"warning: lost slots: (\d+)-(\d+) of database 0\nwarning: lost entries: (\d+) to", shown
     )
@@ -40,10 +40,10 @@ def test_the_only_copy_is_damaged(cluster: Cluster, tmp_path: Path) -> None:
     expected = {**KEYS, b"founded": None, b"unlucky": None, b"behind": None}
     assert cluster.write("MGET", *expected) == [*expected.values()]
     assert slot_of(b"founded") in range(int(lost[1]), int(lost[2]) + 1)
-    assert "the damage" in section.run("ironkv dump data/node1 --accept-loss --log", {"812": lost[3]})
+    assert "the damage" in section.run("ironkv dump $DATA/node1 --accept-loss --log", {"812": lost[3]})
 
     with Server(parent=tmp_path) as server:
         client = {"redis-cli": f"{ANY_REDIS.require().program('cli')} -p {server.port}"}
-        section.run("ironkv dump data/node1 --accept-loss --format resp", client)
+        section.run("ironkv dump $DATA/node1 --accept-loss --format resp", client)
         with server.connect() as connection:
             assert connection.call("MGET", *expected) == [*expected.values()]

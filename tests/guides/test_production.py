@@ -1,43 +1,49 @@
-"""The commands of production.md, from top to bottom, on five machines.
+"""One cluster lives through the guides: it is set up by production.md, and then has a bad week.
 
-Only these things differ from the page: the installation links to this checkout instead of running pip,
-`maxmemory` suits a small machine, and `ssh` and `systemctl` are the stand-ins of `machines.py`.
+The commands are those of the pages. An application writes through the proxy all the time, except where a
+guide says to stop the clients. After each step, the application has seen no error, the cluster has each of
+its orders once, the doctor has no warning, and Prometheus has no alert.
+
+The test runs in two forms. The ordinary form links to this checkout instead of running pip, and its
+`systemctl` is a stand-in. The nightly form builds and installs a wheel, and boots the nodes and the
+application's machine with a real systemd. In both, `ssh` is a stand-in, `maxmemory` suits a small machine,
+Prometheus scrapes more often, and the test answers questions with `--yes`.
+
+`GUIDE_STEPS=undo_a_flush,restart_all_nodes` runs only these steps of the week.
 """
 
 from __future__ import annotations
 
-import json
+import os
 import shlex
-import shutil
 import sys
 import tempfile
-import tomllib
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 from ironkv.config import sources
-from ironkv.testing import wait_for
-from tests.guides.machines import Machines, machines
-from tests.guides.production import SECRETS, blocks_of, settings_file
-from tests.guides.sections import filled
-from tests.programs import ANY_REDIS, OPENSSL, PROMETHEUS, SETPRIV
+from tests.guides.installation import (
+    MACHINES,
+    NODES,
+    REDIS_PASSWORD,
+    SERVERS,
+    Installation,
+    install_wheel,
+    link_to_checkout,
+)
+from tests.guides.machines import machines
+from tests.guides.production import SECRETS, settings_file
+from tests.guides.sections import blocks_of, command_of, filled
+from tests.programs import OPENSSL
 
-ROOT = Path(__file__).resolve().parents[2]
-NODES = ("node1", "node2", "node3")
-MACHINES = (*NODES, "app", "admin")
-
-PROMETHEUS_PACKAGE = """\
-id prometheus || useradd --system prometheus
-install -d /etc/prometheus
-cat > /etc/systemd/system/prometheus.service <<EOF
-User=prometheus
-StateDirectory=prometheus
-ExecStart={program} --config.file=/etc/prometheus/prometheus.yml --storage.tsdb.path=/var/lib/prometheus
-EOF
-"""
-"""What `apt install prometheus` leaves on a machine."""
+MIGRATION = "migration.md", "From a running Redis to IronKV"
+UNDO = "repair.md", "Undo a FLUSHALL"
+BACKUP_JOB = "/etc/cron.daily/ironkv-backup"
+CUSTOMERS = 2_000
+"""Number of keys that the old Redis has in addition to the orders."""
 
 
 def test_settings_file_is_valid(tmp_path: Path) -> None:
@@ -48,137 +54,250 @@ def test_settings_file_is_valid(tmp_path: Path) -> None:
     assert "app on >the-long-secret-of-app " in settings.server.users
 
 
-@pytest.fixture
-def site() -> Iterator[Machines]:
-    # The usual temporary folder may be in memory, of which the doctor rightly warns.
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as folder, machines(Path(folder), MACHINES) as running:
-        yield running
+# -- the production guide
 
 
-def installed_wheel(prefix: Path) -> Path:
-    """Create what pip would install: the programs, and the data files that pyproject.toml lists."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    for target, patterns in project["tool"]["setuptools"]["data-files"].items():
-        (prefix / target).mkdir(parents=True)
-        for file in (file for pattern in patterns for file in ROOT.glob(pattern)):
-            shutil.copy(file, prefix / target)
-    (prefix / "bin").symlink_to(Path(sys.executable).parent)
-    return prefix
+def set_up(site: Installation) -> None:
+    def blocks(heading: str) -> list[str]:
+        return blocks_of("production.md", heading)
+
+    (settings,) = blocks("Write the settings")
+    environment, _ = blocks("Set up the tools")
+    first_commands = [*blocks("Create certificates and passwords"), filled(settings, {"6gb": "256mb"})]
+    site.machines.run("admin", "".join([*first_commands, environment]))
+    site.run(*blocks("Start the nodes"))
+    site.check_doctor()
+
+    proxy, client = blocks("Connect the application")
+    site.run(proxy)
+    python = f"PYTHONPATH={site.machines.shared}/shop /usr/bin/python3 -c {shlex.quote(client)}"
+    site.run(f"ssh app APP_PASSWORD=$(cat app.secret) {shlex.quote(python)}")
+
+    site.run("sed -i s/10s/3s/ /opt/ironkv/share/ironkv/deploy/prometheus/prometheus.yml")
+    site.run(*blocks("Set up Prometheus"))
+    site.run(*blocks("Schedule a backup"))
+    site.run(*blocks("Test the restore"))
+    findings = site.attempt(command_of("production.md", "Checklist", "ironkv doctor"))[1]
+    assert "✓ certificates" in findings
+    assert "✓ proxies" in findings
 
 
-def install(site: Machines, wheel: Path) -> None:
-    (commands,) = blocks_of("Install IronKV")
-    create_environment, run_pip, *others = commands.splitlines()
-    assert "venv /opt/ironkv" in create_environment
-    assert "pip install" in run_pip
-    for name in MACHINES:
-        site.run(name, "\n".join([f"cp -aT {wheel} /opt/ironkv", "chmod 755 /opt/ironkv", *others]))
-    as_service = f"{SETPRIV.require()} --reuid ironkv --regid ironkv --clear-groups test -r"
-    if site.attempt("node1", f"{as_service} {ROOT}/ironkv/__init__.py -a -x {sys.executable}")[0]:
-        pytest.skip("NOT TESTED: the services run as another user, who cannot read this checkout")
-    site.run("admin", f"ln -sf {ANY_REDIS.require().program('cli')} /usr/local/bin/redis-cli")
-    site.run("admin", PROMETHEUS_PACKAGE.format(program=PROMETHEUS.require()))
-
-
-def on_admin(site: Machines, commands: str) -> str:
-    return site.run("admin", f"cd /srv/ironkv\n{commands}")
-
-
-def as_user(site: Machines, user: str, command: str) -> str:
+def as_user(site: Installation, user: str, command: str) -> str:
     """Send a command to node1 with redis-cli, and return the reply as text."""
-    login = f"REDISCLI_AUTH=$(cat {user}.secret) redis-cli --user {user}"
-    return on_admin(site, f"{login} -h node1 --tls --cacert ca.pem {command}")
+    return site.run(f"IRONKV_PASSWORD=$(cat {user}.secret) redis-cli --user {user} {command}")
 
 
-def query_prometheus(site: Machines, query: str) -> list[str]:
-    """Return the values of an instant query. There are none while Prometheus is starting."""
-    fetch = "import sys, urllib.request; print(urllib.request.urlopen(sys.argv[1]).read().decode())"
-    url = f"http://127.0.0.1:9090/api/v1/query?query={query}"
-    status, output = site.attempt("admin", shlex.join([sys.executable, "-c", fetch, url]))
-    return [] if status else [each["value"][1] for each in json.loads(output)["data"]["result"]]
-
-
-def wait_until_healthy(site: Machines) -> None:
-    _, status = blocks_of("Start the nodes")
-    wait_for(lambda: site.attempt("admin", f"cd /srv/ironkv\n{status}")[0] == 0, "no error is left", pause=1)
-
-
-def start_cluster(site: Machines) -> None:
-    site.run("admin", *blocks_of("Create certificates and passwords"))
-    (settings,) = blocks_of("Write the settings")
-    on_admin(site, filled(settings, {"6gb": "256mb"}))
-    start, _ = blocks_of("Start the nodes")
-    on_admin(site, start)
-    wait_until_healthy(site)
-
-
-def connect_application(site: Machines) -> None:
-    proxy, application = blocks_of("Connect the application")
-    on_admin(site, proxy)
-    password = on_admin(site, "cat app.secret").strip()
-    site.run("app", f"APP_PASSWORD={password} {shlex.join([sys.executable, '-c', application])}")
-
-
-def check_rights(site: Machines) -> None:
-    assert "NOAUTH" in on_admin(site, "redis-cli -h node1 --tls --cacert ca.pem GET greeting")
-    assert as_user(site, "app", "GET greeting") == "hello\n"
+def check_rights(site: Installation) -> None:
+    assert "NOAUTH" in site.run("command redis-cli -h node1 --tls --cacert ca.pem GET orders")
     assert "user=app" in as_user(site, "app", "CLIENT LIST")  # a worker of RQ 2 does not start without it
     for user, command in [
         ("app", "FLUSHALL"),
         ("app", "IRONKV BACKUP"),
-        ("backup", "DEL greeting"),
-        ("monitor", "GET greeting"),
+        ("backup", "DEL orders"),
+        ("monitor", "GET orders"),
         ("monitor", "CONFIG GET requirepass"),
     ]:
         assert "NOPERM" in as_user(site, user, command)
     visible = as_user(site, "monitor", "INFO everything")
     assert "maxmemory" in visible
-    assert not [secret for secret in on_admin(site, "cat *.secret").split() if secret in visible]
+    assert not [secret for secret in site.run("cat *.secret").split() if secret in visible]
+    login = "IRONKV_USER=monitor IRONKV_PASSWORD=$(cat monitor.secret)"
+    assert "✓ nodes" in site.attempt(f"{login} ironkv doctor")[1]
 
 
-def restart_all_nodes(site: Machines) -> None:
-    """Run the loop of upgrade.md. With options that cannot work, it must stop before the first restart."""
-    (loop,) = blocks_of("Rolling restart and upgrade", "upgrade.md")
-    login = "cd /srv/ironkv\nexport IRONKV_PASSWORD=$(cat admin.secret)\n"
+# -- the week
 
-    def process_ids() -> set[str]:
-        return {site.run(node, f"cat /run/ironkv@{node}.pid") for node in NODES}
 
-    before = process_ids()
-    status, output = site.attempt("admin", login + filled(loop, {"--tls --cacert ca.pem": ""}))
+def migrate_from_redis(site: Installation) -> None:
+    set_password, copy, relay, switch, stop_relaying = blocks_of(*MIGRATION)
+    source = f"export IRONKV_SOURCE_PASSWORD={REDIS_PASSWORD}\n"
+    site.application.connect_to(f"redis://:{REDIS_PASSWORD}@10.0.0.5:6379")
+    fill = f"for n = 1, {CUSTOMERS} do redis.call('HSET', 'customer:' .. n, 'name', n) end"
+    site.run(f'REDISCLI_AUTH={REDIS_PASSWORD} command redis-cli -e -h redis EVAL "{fill}" 0')
+    site.run(source + set_password)
+    copied = site.run(source + copy)
+    site.run(relay)
+    site.application.connect_to(f"redis://:{REDIS_PASSWORD}@127.0.0.1:6379")
+    assert switch.strip() in copied
+    assert "1 relaying proxy" in site.run(source + switch)
+    site.check_orders()
+    if "app" not in site.machines.booted:
+        site.application.stop()  # only a real systemd keeps the proxy's port open during a restart
+    site.run(stop_relaying)
+    if "app" not in site.machines.booted:
+        site.application.start()
+    site.machines.run("redis", "systemctl stop redis")
+    site.check_orders()
+
+    site.application.connect_to(site.url_of("app", "app.secret"))
+    site.run(command_of(*MIGRATION, "redis-cli -e ACL SETUSER"))
+    old_login = f"IRONKV_PASSWORD={REDIS_PASSWORD} redis-cli --user default PING"
+    assert "WRONGPASS" in site.attempt(old_login)[1]
+    site.run(BACKUP_JOB)
+    assert "orders" in site.run(*blocks_of("production.md", "Test the restore"))
+
+
+def transfer_leadership(site: Installation) -> None:
+    """Make the proxy and the nodes open new connections, because the old ones would survive a mistake."""
+    site.run("ironkv members transfer")
+    site.application.wait_for_orders()
+
+
+def change_the_password(site: Installation) -> None:
+    add_new, remove_old = blocks_of("security.md", "Change a password")
+    site.run(f"cp app.secret old.secret\n{add_new}")
+    transfer_leadership(site)
+    site.application.connect_to(site.url_of("app", "app.secret.new"))
+    site.run(remove_old)
+    transfer_leadership(site)
+    assert "WRONGPASS" in site.attempt("IRONKV_PASSWORD=$(cat old.secret) redis-cli --user app PING")[1]
+
+
+def renew_the_certificates(site: Installation) -> None:
+    section = "production.md", "Create certificates and passwords"
+    _, create = blocks_of(*section)
+    site.run(create + command_of(*section, "./copy-files"))
+    for node in NODES:
+        for port in (6379, 8379):
+            served = f"openssl s_client -connect {node}:{port} 2>/dev/null | openssl x509"
+            site.run(f"until cmp {node}.pem <({served}); do sleep 1; done")
+
+
+def change_maxmemory(site: Installation) -> None:
+    for commands in blocks_of("configure.md", "Change a setting while a node runs"):
+        site.run(filled(commands, {"4gb": "300mb"}))
+    assert "Permission denied" in site.run("redis-cli CONFIG REWRITE")
+    check_maxmemory(site)
+
+
+def check_maxmemory(site: Installation) -> None:
+    """Check that each node has the value of the operator's settings file."""
+    expected = sources.load(["--maxmemory", site.run("grep '^maxmemory =' ironkv.toml").split('"')[1]], {})
+    for node in NODES:
+        assert (
+            int(site.run(f"redis-cli -h {node} CONFIG GET maxmemory").split()[1]) == expected.limits.maxmemory
+        )
+
+
+def replace_a_machine(site: Installation) -> None:
+    """Lose the leader's machine, which is also the first one that the tools try."""
+    site.run("ironkv members transfer node1")
+    site.machines.replace("node1")
+    assert "backed up" in site.run(BACKUP_JOB)
+    site.install_on("node1")
+    (commands,) = blocks_of("members.md", "Replace a node")
+    site.run(filled(commands, {"node2": "node1"}))
+
+
+def undo_a_flush(site: Installation) -> None:
+    stop, find, export, start_and_import = blocks_of(*UNDO)
+    site.run("ironkv members transfer node3")
+    site.application.stop()  # it would report that an order cannot be read, if the flush came just then
+    site.run("redis-cli -e FLUSHALL")
+    site.application.start()
+    site.application.stop()
+    site.check_doctor()
+    site.run(stop, on="node2")
+    place = site.run(find, on="node2").split()[0]
+    assert "db0 orders" in site.run(filled(export, {"4711": place}), on="node2")
+    site.run(filled(start_and_import, {"--replace": "--replace --yes"}), on="node2")
+    site.application.start()
+
+
+def restore_last_night(site: Installation, restore: Callable[[], object]) -> None:
+    """Let the cron job take a backup, and `restore` it some orders later."""
+    before = site.application.orders()
+    site.run(f"{BACKUP_JOB}\ncp $(ls /var/backups/ironkv/*.backup | tail -n 1) monday.backup")
+    site.application.wait_for_orders()
+    site.application.stop()
+    restore()
+    site.check_doctor()
+    restored = site.stored_orders()
+    acknowledged = site.application.orders()
+    assert len(before) <= len(restored) < len(acknowledged)
+    site.application.lost = {*site.application.lost, *acknowledged[len(restored) :]}
+    site.application.start()
+
+
+def restore_into_the_running_cluster(site: Installation) -> None:
+    command = command_of("backup.md", "Restore into a running cluster", "ironkv import monday")
+    restore_last_night(site, lambda: site.run(f"{command} --yes"))
+
+
+def restore_as_a_new_cluster(site: Installation) -> None:
+    restore_last_night(site, lambda: site.run("".join(blocks_of("backup.md", "Restore a backup"))))
+
+
+def restart_all_nodes(site: Installation) -> None:
+    """With a connection that cannot work, the guide's loop must stop before the first restart."""
+    (loop,) = blocks_of("upgrade.md", "Rolling restart and upgrade")
+
+    def run_ids() -> set[str]:
+        return {site.run(f"redis-cli -h {node} INFO server | grep -E '^(process|run)_id'") for node in NODES}
+
+    before = run_ids()
+    status, output = site.attempt(f"unset IRONKV_CACERT\n{loop}")
     assert status != 0, output
-    assert process_ids() == before
-    site.run("admin", login + loop)
-    assert process_ids().isdisjoint(before)
+    assert run_ids() == before
+    site.run(loop)
+    assert run_ids().isdisjoint(before)
+    check_maxmemory(site)
+
+
+NODE_IS_DOWN = ("IronKVClusterError", "IronKVNodeDown")
+"""Alerts that monitoring.md announces for a node that is down for 30 s or for a minute."""
+WEEK: dict[Callable[[Installation], None], tuple[str, ...]] = {
+    migrate_from_redis: (),
+    change_the_password: (),
+    renew_the_certificates: (),
+    change_maxmemory: (),
+    replace_a_machine: NODE_IS_DOWN,
+    undo_a_flush: NODE_IS_DOWN,
+    restore_into_the_running_cluster: (),
+    restore_as_a_new_cluster: (*NODE_IS_DOWN, "IronKVClusterUnreachable"),
+    restart_all_nodes: NODE_IS_DOWN,
+}
+"""The steps in their order, each with the alerts that may fire while it lasts."""
+
+
+@pytest.fixture(params=["stand-in", pytest.param("systemd", marks=pytest.mark.nightly)])
+def site(request: pytest.FixtureRequest) -> Iterator[Installation]:
+    OPENSSL.require()
+    booted = SERVERS if request.param == "systemd" else ()
+    # The usual temporary folder may be in memory, of which the doctor rightly warns.
+    with (
+        tempfile.TemporaryDirectory(dir="/var/tmp") as folder,
+        machines(Path(folder), MACHINES, booted) as running,
+    ):
+        prefix = running.shared / "installed"
+        if booted:
+            install_wheel(running, prefix)
+        else:
+            link_to_checkout(running, prefix)
+        yield Installation(running, prefix)
+        for name in SERVERS:  # pytest shows the logs if the test has failed
+            logs = "journalctl -n 60 -u 'ironkv*'" if booted else "tail -n 60 /run/ironkv*.log"
+            print(f"== {name}\n{running.attempt(name, logs)[1]}", file=sys.stderr)
 
 
 @pytest.mark.system
 @pytest.mark.slow
-@pytest.mark.timeout(600)
-def test_page_leads_to_a_cluster_without_warnings(site: Machines, tmp_path: Path) -> None:
-    OPENSSL.require()
-    install(site, installed_wheel(tmp_path / "wheel"))
-    start_cluster(site)
-    connect_application(site)
+def test_one_cluster_lives_through_the_guides(site: Installation) -> None:
+    steps = {step.__name__: step for step in WEEK}
+    chosen = os.environ.get("GUIDE_STEPS", ",".join(steps)).split(",")
+    began_s = time.time()
+    set_up(site)
+    site.check_doctor()
+    site.check_alerts(began_s, ())
+    is_migrated = migrate_from_redis.__name__ in chosen
+    if not is_migrated:
+        site.application.connect_to(site.url_of("app", "app.secret"))
+    for name in chosen:
+        began_s = time.time()
+        steps[name](site)
+        site.check_orders()
+        assert int(site.run("redis-cli -e DBSIZE")) == 1 + (CUSTOMERS if is_migrated else 0)
+        site.check_doctor()
+        site.check_alerts(began_s, WEEK[steps[name]])
+        print(f"{name}: {time.time() - began_s:.0f} s, {len(site.application.orders()):,} orders so far")
     check_rights(site)
-    on_admin(site, *blocks_of("Set up Prometheus"))
-    on_admin(site, *blocks_of("Schedule a backup"))
-    assert "hello" in on_admin(site, *blocks_of("Test the restore")).splitlines()
-    wait_for(
-        lambda: query_prometheus(site, "ironkv_raft_has_leader") == ["1", "1", "1"],
-        "Prometheus has scraped all nodes",
-        pause=1,
-    )
-    restart_all_nodes(site)
-
-    site.run("node1", "systemctl stop ironkv@node1")
-    assert "backed up" in site.run("admin", "/etc/cron.daily/ironkv-backup")
-    site.run("node1", "systemctl restart ironkv@node1")
-    wait_until_healthy(site)
-
-    (doctor,) = blocks_of("Checklist")
-    on_admin(site, filled(doctor, {"admin.secret": "monitor.secret", "doctor": "doctor --user monitor"}))
-    findings = on_admin(site, doctor)
-    print(findings)
-    assert "✓ certificates" in findings
-    assert "✓ proxies" in findings

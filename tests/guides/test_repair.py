@@ -104,8 +104,10 @@ def test_files_of_a_running_node_were_deleted(cluster: Cluster, is_alone: bool) 
         shell(f"ironkv members remove {cluster.nodes[-1].id} --yes -p {node.port}", cluster.directory)
         cluster.nodes.pop().kill()
     shutil.rmtree(node.data_dir / "journal")
-    wait_for(lambda: "run `ironkv backup FILE` now" in diagnosis(node), "the doctor notices", pause=1)
-    Section("backup.md", "Take a backup", cluster.directory).run("ironkv backup monday", {"7000": node.port})
+    wait_for(lambda: "run `ironkv backup FILE" in diagnosis(node), "the doctor notices", pause=1)
+    Section("backup.md", "Take a backup", cluster.directory).run(
+        "ironkv backup monday", options=f"-p {node.port}"
+    )
     node.stop()
     move_away(node.data_dir)
     if is_alone:
@@ -201,7 +203,7 @@ def test_when_one_entry_stops_every_node(cluster: Cluster) -> None:
     section.run("ironkv dump DIR --log", {"DIR": "data/node1", "81": index})
     assert b"OFTHEFUTURE" in (cluster.directory / "lost.resp").read_bytes()
     for node in cluster.nodes:
-        printed = section.run("ironkv skip", {"/var/lib/ironkv/node1": node.data_dir}, status=1)
+        printed = section.run("ironkv skip", {"$DATA/node1": node.data_dir}, status=1)
         shell(re.findall("(?m)^  (ironkv skip .*)", printed)[0], cluster.directory)
     assert "was skipped" in section.run("ironkv verify", options="data/node?")
     cluster.start()
@@ -243,11 +245,11 @@ def test_inspect_a_data_directory(cluster: Cluster, tmp_path: Path) -> None:
     section = Section("offline-tools.md", "Inspect a data directory", cluster.directory)
     redis_cli = ANY_REDIS.require().program("cli")
     cluster.kill_all()
-    assert 'SET "failed" "4"' in section.run("ironkv dump data/node1 --log")
+    assert 'SET "failed" "4"' in section.run("ironkv dump $DATA/node1 --log")
     verify = Section("offline-tools.md", "Verify data directories", cluster.directory)
-    assert "the directories agree" in verify.run("ironkv verify data/node1")
+    assert "the directories agree" in verify.run("ironkv verify $DATA/node1")
     recover = Section("offline-tools.md", "Recover a cluster from one node", cluster.directory)
-    assert "Unconfirmed entries become committed" in recover.run("ironkv recover data/node1")
+    assert "Unconfirmed entries become committed" in recover.run("ironkv recover $DATA/node1")
     with Cluster(1, parent=tmp_path) as other:
         pipe = section.command("--format resp", {"redis-cli": f"{redis_cli} -p {other.nodes[0].port}"})
         shell(f"ironkv dump data/node3 {pipe}", cluster.directory)

@@ -38,7 +38,7 @@ def sharded(tmp_path: Path) -> Iterator[ShardedCluster]:
             give_history(shard, TAGS[name])
         running.wait_until_settled()
         backup = Section("shards.md", "Back up and restore", tmp_path)
-        backup.run("ironkv backup monday", {"7000": running.nodes[0].port})
+        backup.run("ironkv backup monday", options=f"-p {running.nodes[0].port}")
         yield running
 
 
@@ -63,7 +63,7 @@ def test_a_shard_has_lost_all_its_disks_and_one_of_them_returns(
     section = Section("shards.md", "A shard has lost all its disks", tmp_path)
     assert "shard2" in section.run("ironkv doctor", options=f"-p {port}", status=2)
     into = {f"node{n}=new/{n}": f"{node.id}={node.data_dir}" for n, node in enumerate(lost.nodes, 4)}
-    Section("shards.md", "Restore one shard", tmp_path).run("ironkv restore", {"7000": port, **into})
+    Section("shards.md", "Restore one shard", tmp_path).run("ironkv restore", into, options=f"-p {port}")
     name_all_nodes(lost)
     lost.start()
     assert_whole(sharded)
@@ -134,7 +134,7 @@ def test_the_first_shard_is_lost(sharded: ShardedCluster, tmp_path: Path) -> Non
     second.kill_all()
     section.run("mkdir")
     section.run("cp")
-    section.run("ln", {"$PWD/data/node4": second.nodes.pop().data_dir})
+    section.run("ln", {"$DATA/node4": second.nodes.pop().data_dir})
     restore_together(sharded, tmp_path)
     assert second.write("GET", "{a}newer") == b"than the backup"
 

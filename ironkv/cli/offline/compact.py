@@ -163,8 +163,9 @@ def _refuse_if_flush_is_kept(node: OfflineNode) -> None:
 
 def _next_step(old: Path, new: Path) -> str:
     return (
-        f"The node is now in {new}: set --dir or node.data_dir to this directory, and start the node. No "
-        f"node can start from {old} any more, and you can delete it once the node is running"
+        f"The node is now in {new}. Start it with this directory as --dir, or under systemd, mount the new "
+        f"disk in the place of the old one. No node can start from {old} any more, and you can delete it "
+        "once the node is running"
     )
 
 

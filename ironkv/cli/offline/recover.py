@@ -159,6 +159,10 @@ def run(options: argparse.Namespace) -> int:
         line(f"created cluster {options.cluster}: {name} in {into}; data digest {manifest.digest.hex()}")
         line(f"Next, start {name} with its usual `ironkv serve` command, and from now on add these flags:")
         line(f"  {shlex.join(flags)}")
+        line(
+            "The systemd unit allows no other directory. Under systemd, move the new directory to the path "
+            "of the old one instead, and put the other flags' values into the settings file."
+        )
     return 0
 
 

@@ -209,7 +209,8 @@ def _next_step(cluster: str, nodes: Mapping[str, Path], joinable: bool) -> str:
     """Return instructions for starting the new nodes, which need the right node ID and cluster name."""
     if len(nodes) > 1 or joinable:
         return (
-            f'To start the nodes, set cluster.name = "{cluster}" and node.data_dir in the settings of each.'
+            "To start the nodes, put each directory in the place of its node's data directory, "
+            f'and set cluster.name = "{cluster}" in their settings.'
         )
     ((name, path),) = nodes.items()
     words = ["ironkv", "serve", "--dir", str(path), "--node-id", name, "--cluster.name", cluster]

@@ -522,7 +522,10 @@ def _print(options: argparse.Namespace, results: list[dict[str, object]]) -> Non
             rows, *(str(each[name]) for name in ("name", "old_name", "slots", "keys", "index", "time"))
         )
     output.report(rows)
-    line(f"{counted(len(results), 'shard')}. To start the nodes, set cluster.name and node.data_dir of each.")
+    line(
+        f"{counted(len(results), 'shard')}. To start the nodes, put each directory in the place of its "
+        "node's data directory, and set cluster.name in their settings."
+    )
     line(
         "They also need cluster.nodes, a common cluster secret, cluster.sharded = true, and "
         'server.on_follower_write = "redirect".'
