@@ -456,8 +456,8 @@ class Driver:
     def _waits_for_commit(self) -> bool:
         """Return whether the open batch should wait for the previous entry to commit, so that it can grow.
 
-        This only applies while the open batch has fewer items than the previous batch leads the driver to
-        expect. After the commit, the clients of the previous entry get their replies, and add their next
+        The driver expects the open batch to reach about the size of the previous one, and only waits while it
+        is smaller. After the commit, the clients of the previous entry get their replies, and add their next
         requests to the open batch. Without the wait, 100 clients would split into two sets of 50 that take
         turns, and the same writes would need twice as many entries.
         """

@@ -409,7 +409,7 @@ class Group:
 
         A follower that is still writing a new term to disk answers no Raft message. If its disk hangs, the
         leader must not count it as alive forever. So during that write, the follower answers with its term
-        instead of 0.
+        instead of 0, and the leader ignores the answer.
         """
         if self.loading:
             return 0

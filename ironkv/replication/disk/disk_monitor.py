@@ -4,8 +4,9 @@ New data needs disk space twice: first in the *journal*, which is the Raft log o
 snapshot. *Unsaved* entries are those that no snapshot covers yet. The monitor compares both needs with the
 free space, and decides when snapshots are due and when writes must be rejected.
 
-Before it comes to that, the leader slows writes down to the speed of its snapshots, which is called *pacing*.
-The *allowance* is the number of bytes that may still be logged until a snapshot makes further progress.
+Before the leader rejects writes, it slows them down so that the snapshots can keep up. This is called
+*pacing*. The *allowance* is the number of bytes that may still be logged until a snapshot makes further
+progress.
 """
 
 from __future__ import annotations

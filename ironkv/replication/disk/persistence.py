@@ -190,9 +190,9 @@ class Persistence:
         Such a node has forgotten how it voted and which entries it acknowledged, even if it still has a
         snapshot. So Raft must not count its vote as usual.
 
-        If the node still has a snapshot and is the only voter, the value is False, because the node has
-        promised nothing to other nodes. A cluster node without a snapshot cannot know that. It may have been
-        one of several voters, whatever its settings say, so the value is True.
+        The value is False if the node still has a snapshot, and the snapshot lists it as the only voter,
+        because it has then promised nothing to other nodes. A cluster node without a snapshot cannot know
+        whether it was the only voter, whatever its settings say, so the value is True for it.
         """
         hard = self.journal.hard
         if hard is not None:

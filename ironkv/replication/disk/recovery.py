@@ -7,8 +7,8 @@ until a leader commits or replaces them.
 
 The work is done in short slices, so that clients can get LOADING in between.
 
-Some data is *too old* for this version of IronKV: its format must first be upgraded by an earlier version.
-Recovery detects that before it changes anything.
+Data is *too old* if this version of IronKV no longer reads its format. The operator must then first run an
+intermediate version, which upgrades the format. Recovery detects such data before it changes any file.
 """
 
 from __future__ import annotations

@@ -10,8 +10,9 @@ it, the repair depends on what is corrupt:
 - The snapshot: the node writes a complete new snapshot, which reuses nothing of the old one.
 - An applied entry: the node takes a snapshot that covers the entry, and trims the entry. A follower that
   needs the entry gets the snapshot instead, and a continuous backup reports a gap.
-- An entry that is not applied yet: the same, once it is applied, provided that the entry is still in memory.
-  Otherwise the node exits, because it may have acknowledged the entry, and must not vote without it.
+- An entry that is not applied yet: if the entry is still in memory, the node applies it from there, and then
+  takes a snapshot and trims the entry. If it is not in memory, the node exits. The node may have acknowledged
+  the entry, and without it could vote for a leader that is missing a committed write.
 - The term, the vote or the journal's write-ahead log: the node writes them again from memory.
 """
 

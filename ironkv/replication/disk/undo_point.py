@@ -3,15 +3,16 @@
 Suppose that entry 4711 flushes a database, and the newest snapshot is at entry 4000. Normally, the next
 snapshot would replace that one, and the *journal* (the Raft log on disk) would be trimmed. Instead, the node
 keeps snapshot 4000 and all later entries for `snapshot.undo_flush_s` seconds. `ironkv export --without` can
-then replay these entries without the flush, or without any later flush in that time.
+then replay these entries and leave out the flush. It can also leave out a later flush, as long as the entries
+are kept.
 
 The kept snapshot and entries are the *undo point*. A node has only one, and a later flush replaces it only if
 that flush deletes more keys than the earlier one did. So a mistaken FLUSHALL gets its full time even after a
 test suite's small flush. And a second FLUSHALL of the nearly empty database does not destroy the chance to
 undo the first.
 
-The undo point is only a convenience. It is dropped early if the disk needs the space, or if the journal grows
-larger than it could have become without the flush.
+The undo point is only a convenience. It is dropped early if the disk space is needed, or if the kept entries
+make the journal larger than the snapshot policy would normally allow.
 
 A file preserves the undo point across restarts. If the node crashes before that file is written, replaying
 the flush sets the undo point again.

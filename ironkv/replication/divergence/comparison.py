@@ -3,13 +3,15 @@
 From time to time, every replica hashes its whole state at the same log entry, and sends the resulting
 *digest* to the leader. A member whose digest differs from that of a majority fetches the data again from the
 leader (`disk.state_refetch`). If the leader itself differs, it first hands over leadership. If no majority
-agrees, nobody can know which data is right. The log and the metrics then report the difference, and all nodes
-continue.
+agrees, nobody can know which data is right. A log message and the metrics then report the difference, and all
+nodes continue.
 
 The leader runs some writes in advance, such as those of scripts, and logs them as *effects* that must succeed
-on every replica. A member on which an effect fails becomes *suspect*, and serves no data until its digest is
-confirmed. The leader then requests a comparison immediately, by logging a special entry. If all voters have
-answered and no majority agrees, the data of a member that is not suspect wins.
+on every replica. If an effect fails on a member, that member's data probably differs. The member becomes
+*suspect*, and serves no data until a comparison has confirmed its digest. The leader starts this comparison
+immediately, by logging a special entry. The suspect member needs a decision even if no majority agrees. So in
+that case, once all voters have answered, the leader's data counts as right. A leader that is suspect itself
+first hands over to a voter that is not, if there is one.
 
 The messages are:
 

@@ -1,22 +1,25 @@
 """Automatic transfer: the leader hands over to a preferred node, or to a healthy node if it is unwell itself.
 
 **Priority.** Elections ignore `raft.priority`, so that the cluster never waits for a preferred node. Instead,
-a healthy follower with a priority sends the leader an *offer* to lead, once per election timeout. The leader
-hands over to a follower with a higher priority than its own, once that follower has kept offering and stayed
-up to date for 10 s (`STABLE_MS`).
+a healthy follower with a priority above 0 tells the leader once per election timeout that it is ready to
+lead. This message is called an *offer*. The leader hands over to a follower with a higher priority than its
+own, once that follower has kept offering and stayed up to date for 10 s (`STABLE_MS`).
 
 **Sickness.** A leader is *sick* while its process keeps stalling (`stall_meter`), or its disk is too full for
-new data. It then asks all voters for offers, and accepts one whatever its priority. The leader must stay sick
-for the same 10 s, so a short stall moves nothing. A full disk does not go away by itself, so in that case the
-leader waits only 1.5 s (`FULL_DISK_MS`), and delays writes that add data in that time. If the followers are
-just as sick, none of them offers, and the leader stays.
+new data. It then asks all voters for offers, and accepts one whatever its priority. Here too, the leader
+waits 10 s before it hands over, so a short stall causes no transfer. A full disk does not go away by itself,
+so a leader with a full disk waits only 1.5 s (`FULL_DISK_MS`). Writes that add data wait during that time,
+instead of failing. If the followers are just as sick, none of them offers, and the leader stays.
 
-**Backoff.** If a node repeatedly fails to take over, or soon loses leadership again, its waiting time doubles
-each time. Otherwise a flapping node would interrupt the cluster again and again.
+**Backoff.** If a node repeatedly fails to take over, or soon loses leadership again, the time for which it
+must keep offering doubles with each failure. Otherwise a flapping node would interrupt the cluster again and
+again.
 
 **Operators come first.** After RAFT TRANSFER to a named node, that node leads until the next election, even
-if it is sick. After RAFT TRANSFER without a name, the former leader is *drained* until it restarts or leads
-again. A drained node only takes over from a sick leader, and only if no other follower can do so as soon.
+if it is sick. RAFT TRANSFER without a name shows that the operator wants the old leader not to lead. So that
+node is marked as *drained* until it restarts or leads again, and its offers have the lowest possible
+priority. Only a sick leader accepts such an offer, and it prefers any other follower that is ready to take
+over at about the same time.
 """
 
 from __future__ import annotations
@@ -237,9 +240,9 @@ class AutomaticTransfer:
         """On a leader whose disk has filled up, ask for offers, and delay writes that add data.
 
         Without the delay, these writes would get the error MISCONF, although another node may be about to
-        take over. The delay lasts until the handover, until all voters have declined, or until a timeout. The
-        timeout is twice the usual wait of 1.5 s, to allow for one step of backoff, plus some time for an
-        offer that arrives late.
+        take over. The delay lasts until the handover, until all voters have declined, or until a timeout. A
+        follower must normally keep offering for 1.5 s, or for 3 s if it has repeatedly failed to take over.
+        So the timeout is 3 s, plus two election timeouts for an offer that arrives late.
         """
         if not (self._group.leading and self._may_hand_over()):
             return

@@ -5,7 +5,8 @@ machine, its pages are swapped out, or it gets SIGSTOP. Each pause may be too sh
 if the node leads, every write waits for it. Such a leader should hand over (`automatic_transfer`).
 
 The meter sets a timer and adds up how late it fires. That alone cannot tell a stalled node from a busy one,
-so the meter subtracts the time in which the process was running or waiting for a CPU. For one second:
+so the meter subtracts the time in which the process was running or waiting for a CPU. These examples show how
+one second is spent:
 
     case                              timer late   running   waiting   stalled
     a long script                         0.9 s     1.0 s       0 s       0 s
@@ -13,8 +14,9 @@ so the meter subtracts the time in which the process was running or waiting for 
     a saturated CPU quota of 10 %         0.6 s     0.1 s     0.9 s       0 s
     SIGSTOP for 180 ms of every 200       0.8 s    0.05 s       0 s    0.75 s
 
-Waiting for a CPU must not count. A leader has more work than its followers, so with equal quotas it is the
-only node that waits, and the next leader would wait just as long.
+Waiting for a CPU must not count. A leader has more work than its followers, so if all nodes have the same CPU
+quota, only the leader exhausts it and has to wait. Handing over would not help, because the next leader would
+wait just as long.
 
 Only Linux reports the waiting time. On other systems, no node ever counts as stalled.
 """

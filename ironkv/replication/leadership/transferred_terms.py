@@ -4,9 +4,9 @@ A request that was in flight at two lost leaders is not sent to a third, because
 (`request_rules.retry_limit`). A leader that has handed over on purpose must not count as lost.
 
 The successor announces the transfer to all nodes when it becomes a candidate. That is one round trip before
-it can lead, so the nodes learn of the transfer before they learn of the new leader. The vote request carries
-the same information, but is not sent to non-voting members. A node that misses the announcement counts the
-old leader as lost.
+it can lead, so the nodes learn of the transfer before they learn of the new leader. Its vote request also
+shows that this is a transfer, but the separate announcement is needed because non-voting members get no vote
+request. A node that misses the announcement counts the old leader as lost.
 """
 
 from __future__ import annotations

@@ -2,11 +2,12 @@
 
 An operator can send these commands to any node. A follower forwards the request to the leader, and a
 forwarded request is never forwarded again. Changes use Raft's joint consensus (`raft.configuration`). A
-request succeeds when the leader has applied the final configuration.
+request succeeds when the leader has applied the last configuration of the change, which has only the new
+members.
 
-If the connection to the leader breaks before the reply, the follower looks for the result in its own
-configuration. It runs a ReadIndex round first, because its configuration might otherwise be older than the
-request.
+If the connection to the leader breaks before the reply, the follower checks whether its own configuration
+already shows the requested change. It runs a ReadIndex round first, because its configuration might otherwise
+be older than the request.
 """
 
 from __future__ import annotations

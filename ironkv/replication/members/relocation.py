@@ -96,8 +96,9 @@ class Relocation:
         The result is True while this node is catching up from an empty directory. It is also True for a
         leader that this node has never reached, for example because this node was down during a move.
 
-        It is False for a leader that was reachable before and no longer accepts connections. No request can
-        be forwarded to that leader, so it should get no replies, and step down.
+        It is False for a leader that was reachable before and no longer accepts connections. This node cannot
+        forward its clients' requests to such a leader, so a different leader would be better. By sending no
+        replies, this node helps to make that leader step down.
         """
         core = self._env.driver.core
         return core.recovering or (peer == core.leader and peer not in self._env.links.ever_dialled)

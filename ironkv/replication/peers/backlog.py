@@ -7,16 +7,17 @@ nodes:
 
 - A node that has stalled, so that its backlog has not shrunk for 3 s.
 - A node whose link is slower than those of the majority. If one of three nodes had a link of 4 Mbit/s, all
-  subscribers of the cluster would otherwise get only 0.5 MB/s. Each link may delay the publishers for 3 s.
-  This *allowance* is a token bucket that refills while the link is idle. It is only used up while a majority
-  of the nodes has received everything, so publishers always wait for links that are equally slow.
+  subscribers of the cluster would otherwise get only 0.5 MB/s. So each link has an *allowance* of 3 s for
+  which it may delay the publishers, and which refills while the link is idle. A delay only uses up the
+  allowance if a majority of the nodes has already received everything. If all links are equally slow, that
+  never happens, and the publishers keep waiting.
 
 The messages for such a node are dropped until its link has caught up. The node then notices the gap, and
 disconnects its subscribers (`features.pubsub.exchange`).
 
-A node that is merely busy with many subscribers must not be mistaken for a slow link. Its TCP receive window
-closes, whereas the window stays open behind a slow link. So a delay with a closed window does not use up the
-allowance.
+A node that is merely busy with many subscribers must not be mistaken for a slow link. TCP tells the two
+apart: a busy node does not read its socket, so its receive window closes, whereas a node behind a slow link
+keeps its window open. So a delay does not use up the allowance while the window is closed.
 
 Unsent Raft messages on the same link never count as a backlog. A follower that catches up over a slow network
 may have megabytes of these for minutes.

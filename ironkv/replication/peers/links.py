@@ -15,9 +15,10 @@ lost its disk, and that arrives after the node has restarted empty. The node no 
 in that message. So each data directory has a random id, its *incarnation*, which is part of the hello. Once a
 peer shows a new incarnation, its older connections are ignored.
 
-**Forwarded requests** and their replies are not repeated automatically. So both nodes must learn of a broken
-connection before any later message arrives, although they may notice the break seconds apart. The receiver
-therefore also reports a break when the peer begins to send on a new connection.
+**Forwarded requests** and their replies are not repeated automatically. So when a connection breaks, the code
+that forwards requests must be told on both nodes, before it gets any later message. But one node may
+reconnect seconds before the other notices the break. A node therefore also reports a break whenever a peer
+begins to send on a new connection.
 """
 
 from __future__ import annotations
@@ -595,9 +596,9 @@ class Links:
     def _on_inbound_closed(self, link: _AcceptedLink) -> None:
         """Report a dead link if a connection from a peer had gone silent before it was closed or replaced.
 
-        Silence alone is not enough for this report, and this node never closes a connection from a peer
-        because of it. The peer may merely be running a long command. Only the peer knows whether it has been
-        sending, so this node waits for the peer to give up the connection.
+        A connection that is merely silent is neither reported nor closed, because the peer may be running a
+        long command, and have sent nothing. Only the peer knows whether it has sent data that did not arrive.
+        So this node waits until the peer closes or replaces the connection.
         """
         if link.missed >= MISSED_IF_DEAD:
             self.events.on_dead_link(link.peer)

@@ -17,9 +17,11 @@ acknowledges received data as long as the process exists. So a silent peer is se
 
 A process under SIGSTOP looks busy. A suspended machine does not, because its kernel is suspended too.
 
-A leader that is alive may still be stuck, and must then be replaced. So a leader only sends busy heartbeats
-for a few seconds, unless it is applying a write, which any other leader would have to apply too
-(`node.busy_signal`). If only the leader's kernel responds, the followers wait for at most `LEADER_LIMIT_S`.
+A leader that is alive may still be stuck, and must then be replaced. So a leader stops sending busy
+heartbeats after a few seconds (`node.busy_signal`). The exception is a leader that is applying a write.
+Replacing it would not help, because the next leader would have to apply the same write. If a leader sends
+nothing, and only its kernel acknowledges the probes, the followers wait for at most `LEADER_LIMIT_S` before
+they start an election.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Freshness checks: find out in the background when this node has caught up with a given moment.
+"""Freshness checks: find out in the background whether this node's copy of the ACL users is up to date.
 
 A node checks logins against its own copy of the ACL users. A change of users is acknowledged once all
 reachable nodes have applied it (`writes.barriers`). But a node that is cut off, paused or merely slow is not
 waited for. It keeps accepting a revoked password, and cannot tell that from its own state. So code that
-relies on the users for longer than one request, as a login does, calls `FreshnessChecks.request`. It later
-asks `has` whether the node has applied everything that was acknowledged before that call.
+relies on the users for longer than one request, as a login does, calls `FreshnessChecks.request`. Later, the
+method `has` tells that code whether the node has applied everything that was acknowledged before that call.
 
 Each check is a ReadIndex round. Unlike the round for a read, it is repeated until it succeeds, and no client
 has to wait for it. So an operator can still log in to a node that has lost its majority.

@@ -1,9 +1,9 @@
 """Batch: the writes that become one Raft log entry, and the receivers of their replies.
 
 The elements of a batch are called *items*. An item can be a write, a transaction, a script, or a *deferred
-reply*. The latter is not logged, and only keeps a reply in order: in the pipeline SET k v, GET k, the GET is
-answered when the batch of the SET is applied. An integer among the items selects a database. Each item's
-reply goes to its *owner*, a `ReplyReceiver`, which is usually a client.
+reply*. A deferred reply is not logged, and only keeps a reply in order: in the pipeline SET k v, GET k, the
+GET is answered when the batch of the SET is applied. An integer among the items selects a database. Each
+item's reply goes to its *owner*, a `ReplyReceiver`, which is usually a client.
 
 A batch only moves forward through the states of `BatchState`. It accepts writes only while it is *open*. Once
 it is *sealed*, the leader may run its scripts on a *draft*, a private copy-on-write view of the data, and
@@ -11,8 +11,9 @@ chooses its timestamp. So no write can join or leave a batch after something has
 Deferred replies change nothing, so they may join the end of a batch until its outcome is known.
 
 A proxy or follower sends consecutive requests of a client together, as a *request group*. The group's
-*recorder*, an object on the leader, adds a note about the group to the entry. This *receipt* makes every
-replica store the group's replies, so that the sender can fetch them after a failover.
+*recorder*, an object on the leader, adds a note about the group to the entry. This note is the *receipt*.
+When the entry is applied, the receipt makes every replica store the group's replies, so that the sender can
+fetch them after a failover.
 """
 
 from __future__ import annotations

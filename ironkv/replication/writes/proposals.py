@@ -8,10 +8,10 @@ an *item*, and the `owner` of an item receives its reply. A batch that accepts n
 GET joins the batch of the SET. The GET is not logged, and its reply is computed while the batch is applied.
 
 A read in the open batch is linearizable without a ReadIndex round. If another leader had been elected before
-the read arrived, the entry could not commit, and the read would fail. That argument does not hold for a batch
-that is already proposed, because a new leader may have committed it along with later entries. So a read only
-joins a proposed batch while the leader's lease is valid. Otherwise it waits for the batch's outcome, and then
-runs like any other read.
+the read arrived, the entry could not commit, and the read would fail. That argument does not hold for a read
+that arrives after the batch was proposed. By then, a new leader may have committed the batch's entry and
+further writes, and the read would miss those writes. So a read only joins a proposed batch while the leader's
+lease is valid. Otherwise it waits for the batch's outcome, and then runs like any other read.
 
 **Preparation.** Some batches depend on the current data: those with a script (a `NeedsState` item), with a
 write whose cost must be measured first, or with an EXEC that depends on WATCH (a `Decision`). For such a

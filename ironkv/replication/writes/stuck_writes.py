@@ -6,8 +6,11 @@ afterwards, and reads would stop as well. Such a leader therefore stays in offic
 
 So that its clients do not wait forever, the leader gives up after `Group.stuck_ms`. Writes that are already
 in its log get UNKNOWN, because they will take effect as soon as the disks work again. All other writes get
-MISCONF until the whole log is applied. Accepting them earlier could exhaust the memory: the writes that got
-UNKNOWN will still be applied, but the leader no longer counts them when it checks whether a new write fits.
+MISCONF, until the leader has applied its whole log.
+
+The leader must not accept new writes sooner, because it could run out of memory. When it checks whether a
+write fits, it counts the memory of the writes that are still waiting for a reply. The writes that got UNKNOWN
+are no longer among those, although they will need memory when they are applied.
 """
 
 from __future__ import annotations

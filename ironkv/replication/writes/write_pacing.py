@@ -6,9 +6,9 @@ snapshots. A client can overwrite that much faster than a snapshot is written, a
 although the data has not grown.
 
 So each node computes an *allowance* from the progress of its snapshot: the bytes that may be logged for now.
-Followers report theirs to the leader. The leader holds writes back while its own allowance is used up, or
-while the nodes that have some allowance left are not a majority. It then releases the writes in *portions* of
-about 1 MB, oldest first, because all of them together might not fit on the disk.
+Followers report theirs to the leader. The leader holds writes back unless a majority of the nodes, including
+the leader itself, has some allowance left. When there is allowance again, the waiting writes together might
+not fit on the disk. So the leader releases them in *portions* of about 1 MB, oldest first.
 
 Pacing only delays writes. A portion is released at least every `WAIT_MAX_MS`, and no write is held for longer
 than `QUEUED_MAX_MS`. So if a snapshot is stuck, or the data really grows, writes are still rejected with
