@@ -12,14 +12,15 @@ it has its replies. A planned close therefore has three steps:
     close     Close the connection once each request has its reply.
 
 A blocking command may never get a reply. If it is the first request of its pipeline, the connection simply
-closes, and the client can safely send the command again. If it follows another request, it is made to time
-out after `BLOCKED_MAX_S`, even if it is `BLPOP jobs 0`.
+closes, and the client can safely send the command again. If it follows another request, closing would make
+the client repeat that request too. So the blocking command is made to time out after `BLOCKED_MAX_S`, even if
+it is `BLPOP jobs 0`.
 
 An outage needs the same care. Client libraries reconnect and retry if a connection closes, but raise an error
 such as CLUSTERDOWN to the application, whose workers then exit. So if a request finds no leader within the
 failover timeout, the server closes the connection instead of sending that error. The library's retry is only
-safe if no write of the pipeline has been answered yet. `RecentWriters` tracks the clients for which that is
-uncertain, and these clients do get the error.
+safe if no write of the pipeline has been answered yet. So `RecentWriters` tracks the clients whose current
+pipeline may contain an answered write. These clients get the error, and their connections stay open.
 """
 
 from __future__ import annotations

@@ -18,13 +18,15 @@ other errors. `consequence_of` implements this table:
       EXEC with a queued SELECT, AUTH, …   the transaction ends      the connection closes
       any other EXEC                       the transaction ends      the transaction ends
 
-The module lists Redis's errors, and treats anything else as an other error, including UNKNOWN. So an error
-that is added later is safe by default. WRONGPASS and NOPERM count as Redis's errors, so a node only gives
-them to these commands once it knows that its ACL users are current (`features.acl.stale_denials`).
+This file lists the errors that Redis gives. Any error that is not listed, including UNKNOWN, belongs in the
+last column, so an error that is added later is safe by default. WRONGPASS and NOPERM are listed, and so leave
+the connection open. That would be unsafe if a node rejected AUTH or SELECT only because its copy of the ACL
+users is outdated. So a node catches up before it rejects such a command (`features.acl.stale_denials`).
 
-**The client of a blocking command may have left.** Workers give up during a failover, and TCP shows their
-`close()` only as the end of their input. Their BLPOPs would pop jobs that nobody receives. So no blocking
-command starts after its client has closed its sending side (`is_abandoned`).
+**The client of a blocking command may have left.** During a failover, a worker may give up on its BLPOP and
+close the connection. The server only sees the end of the worker's input (EOF). If the BLPOP still ran, it
+would pop a job that nobody receives. So no blocking command starts after its client has closed its sending
+side (`is_abandoned`).
 
 Decision 32 in docs/decisions gives the reasons for these rules.
 """

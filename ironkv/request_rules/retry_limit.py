@@ -9,11 +9,11 @@ gets an error instead of a third attempt. There are three refinements:
 - Several attempts in one term count once, so a broken connection does not use up the limit.
 - A term that ended with a leadership transfer does not count, because its leader was well enough to hand
   over.
-- A command such as BLPOP does not count while it is blocked, because it is not running then. The leader tells
-  the sender when the command begins to wait.
+- A leader that is lost while a command such as BLPOP is blocked does not count, because the command was not
+  running. The leader tells the sender when the command begins to wait.
 
-Only one party may retry a request, or their attempts would add up. So a node does not forward the requests of
-a proxy or of another node. Decision 32 in docs/decisions gives the reasons.
+Only one party may retry a request, or their attempts would add up. So a follower does not forward requests
+that it has received from a proxy or from another node. Decision 32 in docs/decisions gives the reasons.
 """
 
 from __future__ import annotations
