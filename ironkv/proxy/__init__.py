@@ -14,7 +14,7 @@ the code in this order:
     core       has the options, the clock, the list of clients and the limit on memory
     requests   says how the proxy must handle each command
     replies    has the replies that the proxy recognizes, changes or makes itself
-    frontend   lets a module take over the connections of clients
+    frontend   lets one of IronKV's optional modules take over the connections of clients
     program/   the process: sockets, TLS, signals and metrics
 
 Only `program` touches sockets and clocks. All other code uses `cluster.link.ProxyNetwork`, so that tests and

@@ -13,9 +13,9 @@ When the leader changes or the link breaks, the backend opens a new link and doe
 Resuming comes first because the stored replies may change that state. For example, if the group contained a
 SELECT that has run, the new link must get the new database.
 
-The proxy sends such requests of its own one at a time. In a pipeline, the node could reject one and still run
-the next, in the wrong state. After a temporary rejection, such as a rate limit, the backend retries until the
-client's deadline (`Backend.is_overdue`).
+The proxy sends its own requests, such as those for resuming and restoring, one at a time. In a pipeline, the
+node could reject one and still run the next, in the wrong state. After a temporary rejection, such as a rate
+limit, the backend retries until the client's deadline (`Backend.is_overdue`).
 
 The *leader tracker* is the component that polls all nodes to find the leader, on connections of its own. The
 *failover timeout* is the time for which a request may wait for a leader. The *link queue* limits how many

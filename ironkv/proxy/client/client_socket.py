@@ -6,8 +6,8 @@ it stops reading from the leader for a client that does not read its replies.
 
 Together, these two rules could deadlock. Many libraries send a whole pipeline before they read any reply, so
 the client would wait for the proxy to read, while the proxy waits for the client to read. Redis avoids this
-by buffering without limit. The proxy instead reads `STEP_BYTES` more each time that such a client is stuck,
-as long as memory is available (`ClientSocket.check_progress`).
+by buffering without limit. The proxy instead notices when a client has made no progress for a while, and then
+reads another `STEP_BYTES` of its input, as long as memory is available (`ClientSocket.check_progress`).
 """
 
 from __future__ import annotations

@@ -8,12 +8,13 @@ The tracker starts with the addresses from the command line, the *seeds*, and le
 their answers. Any address may lead to a *stranger*, a server outside the cluster. For example, a member may
 announce 127.0.0.1, or the machine of a removed member may now run a test restore. To keep the proxy from
 writing to the wrong database, the tracker chooses one cluster id at startup, and ignores answers with another
-id. It switches to another cluster only if that cluster has taken over the known one's addresses, as after a
-restore in place.
+id. It switches to another cluster only if that cluster has taken over the known one's addresses, for example
+after a backup was restored on the same machines.
 
-Only the tracker resolves host names. It gives the clients the IP address at which a node has shown the right
-cluster id, so they connect without DNS. Because it checks the id, the tracker can also use a name's last
-known (*stale*) address while DNS is down (`system.resolver`).
+Only the tracker resolves host names. The proxy's other connections go directly to the IP address at which the
+tracker has found the right cluster id. While DNS is down, the tracker uses a name's last known (*stale*)
+address (`system.resolver`). That address may now belong to a stranger, but the check of the cluster id would
+detect this.
 
 In a sharded cluster, each shard has its own tracker. The seeds serve the first shard. The other trackers get
 their addresses from the slot map, and accept only nodes that belong to their shard.

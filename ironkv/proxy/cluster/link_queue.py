@@ -4,7 +4,7 @@ After a failover, every client needs a new link. If the proxy opened thousands o
 would be ready late, and their TLS handshakes could time out and start over. A client with a write in flight
 would also have to wait for idle subscribers and connection pools.
 
-So a link must get a *slot* before it connects, and there are three separate pools of slots:
+So a link must get a permit, called a *slot*, before it connects. There are three separate pools of slots:
 
 - `URGENT_MAX` slots for links that a request is waiting for. Clients with a write in flight go first.
 - `BLOCKED_MAX` slots for clients in a command such as `BLPOP jobs 0`.

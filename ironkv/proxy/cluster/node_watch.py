@@ -8,8 +8,9 @@ wakes the subscribers only when something has changed.
 
 A single link can also break silently while its node is healthy, for example in a firewall. Suppose that link
 A breaks in this way. Link B still delivers every message, and TCP keepalive eventually closes A
-(`link.IDLE_PROBES`). If B fails before that, messages may be lost, but the proxy notices. It uses B's
-replacement only after A has answered a request, and A never answers.
+(`link.IDLE_PROBES`). If B fails before that, messages may be lost, but the proxy notices. Before it relies on
+a new link that replaces B, the proxy asks A whether it has delivered all messages up to that point. A never
+answers, so the subscriber is disconnected, and learns of the possible loss.
 """
 
 from __future__ import annotations

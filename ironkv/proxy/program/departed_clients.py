@@ -3,8 +3,8 @@
 A client, its socket, its connections to the nodes and its subscriptions refer to each other, so only the
 cycle collector can free them. That collector is triggered by the number of objects, not by their size. A
 client has few objects, but its buffers take about 60 kB with TLS. A long-lived client also ends up in the
-oldest generation, which is collected only once in tens of thousands of connections. Without explicit
-collections, the proxy would grow for hours.
+oldest generation, which Python collects only after tens of thousands of clients have come and gone. Without
+explicit collections, the proxy would grow for hours.
 """
 
 from __future__ import annotations

@@ -6,10 +6,11 @@ The proxy sends two kinds of request on the link:
 - IRONKV FEED asks for the node's *progress*. Messages are numbered separately for each *origin* (the node
   process that published them, or the Raft log), and the progress is the last number of each origin.
 
-Each change is followed by IRONKV FEED. Its reply shows both that the change is done, and from which message
-on it applies. The progress at which a new link has all the client's subscriptions is the link's *start*. The
-link is *trusted* once the client has received all messages up to that start from other links. The node's side
-is `features.pubsub.subscription_links`.
+Each change is followed by IRONKV FEED. The reply to IRONKV FEED confirms the change, which applies to all
+messages after the reported progress. The progress at which a new link has all the client's subscriptions is
+the link's *start*. A client has links to two nodes, and a new link delivers nothing from before its start. So
+the new link is only *trusted* to supply the client's messages once the other link has delivered everything up
+to that start. The node's side is `features.pubsub.subscription_links`.
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
 Nodes do not store published messages. With a single *link* (connection) to one node, all messages between
 that node's crash and the new subscription would be lost unnoticed. With two links, the client gets each
 message from the link that delivers it first, and `message_merge` drops the second copy. Messages are
-numbered, and a node's *progress* is the number of the latest message that it has from each source.
+numbered, and a node's *progress* is the number of the latest message that it has from each publishing node,
+and from the Raft log.
 
 **Replacing a link.** A new link *starts* at its node's current progress. Suppose that the surviving link has
 delivered message 5, and the new link starts after message 8. If message 9 were passed on immediately, 6 to 8
@@ -15,17 +16,20 @@ A long list of subscriptions is sent to a new link in several *parts* (`link_set
 seconds. The client's further *changes* (SUBSCRIBE or UNSUBSCRIBE) do not wait for that link. The link applies
 them after the last part, and starts only then.
 
-**Subscribing** takes two steps. First, all links subscribe, and the subscription takes effect from the
-highest progress that they report. Second, the nodes are told to count the subscription in the reply to
-PUBLISH. So if a PUBLISH has counted this client, its message is on all links.
+**Subscribing** takes two steps. First, all links subscribe, and each reports its node's progress. The client
+gets the messages after the highest progress, because every link has those. Second, the nodes are told to
+include this client in the number of receivers that PUBLISH returns. So if a PUBLISH has counted this client,
+its message is on all links.
 
 **Unsubscribing** also takes two steps. First, all links deliver the messages that their nodes already have.
-Second, they unsubscribe. So the confirmation overtakes no message, and a link that has unsubscribed cannot
-run ahead and make the other link's remaining messages look like duplicates.
+Second, they unsubscribe. Without the first step, the client could get the confirmation before messages that
+were published earlier. Messages could also be lost. Suppose that link A unsubscribes from a channel, skips
+message 6 of that channel, and delivers message 7 of another. When message 6 then arrives on link B, it would
+be dropped as a duplicate.
 
-**An idle subscriber costs no CPU time.** Its timer runs only while its links change. After that,
-`node_watch`, which watches the nodes for all subscribers, wakes it when a node fails, lags behind, or becomes
-the leader.
+**An idle subscriber costs no CPU time.** Its periodic check runs only while its links are being opened or
+changed. At other times, `node_watch`, which watches the nodes for all subscribers, wakes it when a node
+fails, lags behind, or becomes the leader.
 """
 
 from __future__ import annotations

@@ -8,8 +8,9 @@ slots have moved in the meantime. Only the pieces that have not run are routed a
 for one slot are in the same share, and are rerouted together, so they keep their order.
 
 A request for all shards, such as DBSIZE, is a wave of its own, and is never rerouted. A shard runs it only if
-the shard has the same version of the slot map as the proxy had when it planned the wave. If the proxy gets a
-newer map first, the whole wave is planned again.
+the shard has the same version of the slot map as the proxy had when it planned the wave. Otherwise DBSIZE,
+for example, could count moved keys twice. If the proxy gets a newer map before the wave is answered, the
+whole wave is planned again.
 """
 
 from __future__ import annotations
