@@ -4,7 +4,8 @@ When `ironkv proxy` moves a client to another node, the new connection needs the
 SELECT, watched keys, subscriptions and open transaction as the old one. The proxy cannot simply send these
 requests in a pipeline, because each of them can be rejected alone. After a rejected SELECT, writes would go
 to the wrong database, and after a rejected MULTI, the queued commands would run immediately. So the proxy
-encodes the requests in RESP, in the order above, cuts the bytes into *pieces*, and sends one command:
+encodes these requests in RESP, with the login first and the transaction last, cuts the bytes into *pieces*,
+and sends one command:
 
     IRONKV RESTORE piece [piece ...]
 

@@ -5,8 +5,8 @@ applied, each node checks its clients against its own file (`Accounts.defined`),
 hold from the first request on. Afterwards only the replicated users count, and a file that differs is merely
 reported.
 
-The table of users never becomes empty again, because ACL DELUSER leaves the default user in it. So a deleted
-user cannot come back from a file. See docs/decisions/0016-users.md.
+The table of users never becomes empty again, because ACL DELUSER leaves the default user in it. So no later
+leader replicates its file, and a deleted user cannot come back that way. See docs/decisions/0016-users.md.
 """
 
 from __future__ import annotations

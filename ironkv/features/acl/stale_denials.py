@@ -5,8 +5,8 @@ yet. As in Redis, the connection stays open after WRONGPASS, so the SET would ru
 Likewise, if an outdated rule denied a SELECT, the SET would go to the wrong database.
 
 So before such a denial, the node catches up with the leader (a ReadIndex round), and checks the request
-again. A node that knows no leader cannot catch up. It immediately replies with CLUSTERDOWN or LOADING, and
-after these errors the rest of the pipeline does not run.
+again. A node that knows no leader cannot catch up. It immediately replies with CLUSTERDOWN or LOADING instead
+of the denial, and closes the connection, so the rest of the pipeline does not run.
 """
 
 from __future__ import annotations

@@ -6,12 +6,14 @@ connection would keep its rights forever. Four rules prevent this:
 
 - A login is *provisional* until the node has applied everything that was acknowledged before the login. Until
   then, the password is checked again at each change of users, and the node forwards none of the client's
-  requests. Only a leader with a lease knows immediately that its users are current.
-- A forwarded request names only its user. That user may have been deleted and created again since the login.
-  So the leader trusts the name only if the sender has applied that user's last revocation (`believes`).
-- A node that gets all users at once, from a snapshot or from the shard that manages the users, cannot see
-  that a user was deleted and created again. It therefore closes all connections of each user that has lost a
-  password.
+  requests to the leader. A leader with a valid lease knows that its users are current, so logins there are
+  never provisional.
+- A request that a follower forwards carries the user's name, but no password. The follower may have missed a
+  *revocation*, which is a change that invalidates logins, such as the deletion of the user or of a password.
+  So the leader only accepts the request if the follower has applied that user's last revocation (`believes`).
+- A node may get all users at once, from a snapshot or from the shard that manages the users. It then cannot
+  tell whether a user has merely changed its password, or was deleted and created again. To be safe, it closes
+  all connections of each user that has lost a password.
 - MONITOR and CLIENT TRACKING keep sending data without further requests, and may have been started under
   outdated rules. So each change of users closes the connections that lack the permission for them.
 """

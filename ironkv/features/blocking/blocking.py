@@ -3,22 +3,24 @@
 A pop is a write, so it must go through the Raft log, but applying a log entry can never wait. The leader
 therefore logs a blocking command as an *attempt*, which runs like the command's non-blocking form. If the
 attempt finds nothing, the client becomes a *waiter*, and joins a queue for each of its keys, in log order. If
-the keys do not exist, the first attempt is usually skipped (`Blocking._finds_nothing`).
+none of the keys exists, the first attempt would find nothing, so the client usually becomes a waiter without
+one (`Blocking._finds_nothing`).
 
 The leader collects writes in a *batch*, which becomes one log entry. It adds further attempts for a waiter in
 two cases:
 
 - A command that may fill one of the keys, such as LPUSH, joins the batch. The attempt then *follows* that
   command directly, in the same batch, so that no other client can take the element in between.
-- Any other change to one of the keys has been applied.
+- One of the keys has changed in some other way, and that change has been applied.
 
-Attempts are made only for the waiters that the key can serve (`waiter_queue`), but for all of them, however
-many there are. Redis, too, serves them all before it runs the next command. A waiter has at most one attempt
-in progress. With two, it could pop two elements, and one would be lost.
+Only the waiters that the key can serve get an attempt, such as the first three in BLPOP after a push of three
+elements (`waiter_queue`). There is no upper limit on that number, because Redis also serves all waiters that
+it can before it runs the next command. A waiter has at most one attempt in progress. With two, it could pop
+two elements, and one would be lost.
 
 XREAD does not write, so its attempts are not logged. It reads the new stream entries once they are applied.
-After READONLY, it can also wait on a follower. If there are many readers or large entries, the readers are
-served in portions (`pacing`).
+A client that has sent READONLY can also block in XREAD on a follower. If there are many readers or large
+entries, the readers are served in portions (`pacing`).
 """
 
 from __future__ import annotations

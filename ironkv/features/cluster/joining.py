@@ -1,8 +1,8 @@
 """Joining with the cluster secret: a member adds a new node that has no login.
 
-A new node knows only its settings. The password there stops working as soon as an operator changes the
-password in the cluster, but every node must know the current `cluster.secret`. So the new node (`node.join`)
-proves that it knows the secret, on the member's client port:
+A new node knows only its settings. It cannot rely on the password in those settings, because an operator may
+have changed the cluster's password since they were written. But every node must know the current
+`cluster.secret`. So the new node (`node.join`) proves that it knows the secret, on the member's client port:
 
     new node → member   RAFT CHALLENGE
     member → new node   a random number

@@ -13,7 +13,8 @@ batch (`replication.writes.in_flight`):
 Until the INCR is answered, the client's later requests wait, so that they cannot overtake it.
 
 A request is not retried after two leaders have failed while running it, because it may be the cause
-(`request_rules.retry_limit`). The former leader counts as the first of these two.
+(`request_rules.retry_limit`). This node has lost the leadership while it had the request, so it counts as the
+first of these two leaders.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ A request group is always in one of three phases:
 
     waiting     No leader has the group. The group's `term` is 0, and it is in `Forwarder.waiting`.
     in flight   The leader of the Raft term `term` has been asked to run or to resume the group.
-    done        The leader has answered (`is_done`). The client may not have the replies yet (`held`).
+    done        The leader has answered (`is_done`). The replies may still be held back here (`held`).
 
 A group goes back to waiting if its leader fails, or if some of its requests turn out not to have run.
 """

@@ -1,8 +1,8 @@
 """Reports a node as not ready after its start, until it has caught up and has built its search indexes.
 
 This phase is the *warm-up*. The node serves its clients during the warm-up, but `ironkv status` and /readyz
-fail. That makes a rolling restart wait before it stops the next node. Otherwise soon no node would have its
-indexes.
+fail. That makes a rolling restart wait before it stops the next node. Otherwise the restart could move on so
+quickly that all nodes would be building their indexes at the same time.
 
 The warm-up happens only once after each start. Later index builds, for example after FT.CREATE, do not count,
 because they begin on all nodes at the same moment and would make all of them unready. The warm-up includes

@@ -8,7 +8,7 @@ reference cycle, and the code must avoid such cycles. The simulation tests check
 Short-lived cycles cannot be avoided: a caught exception refers to its stack frames, which refer to the
 request. Python starts a collection after a fixed number of new objects, regardless of their size, so a few
 failed requests of 100 MB could stay in memory for a long time. This file therefore also starts a collection
-after each `GROWTH_BYTES` of growth.
+each time that the memory use has grown by `GROWTH_BYTES`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """Adapts the memory limit: lowers `limits.maxmemory` to fit the container, and shrinks a fragmented cache.
 
 A write can be rejected because the data exceeds `maxmemory`, or because a voting node has too little free
-memory. Fragmentation can cause the second without the first. Python keeps objects of up to 512 bytes in
-separate pages, and rarely returns those pages. So if the values grow from 200 bytes to 5 kB, the resident
-size nearly doubles, while the size of the data stays the same.
+memory. Fragmentation can use up the free memory while the data is still below `maxmemory`. Python keeps
+objects of up to 512 bytes in separate pages, and rarely returns those pages. Suppose that values of 200 bytes
+are gradually replaced by fewer values of 5 kB. The new values cannot use the pages of the old ones, so the
+resident size nearly doubles, while the size of the data stays the same.
 
 A *cache* (a node with an eviction policy) that evicted only at `maxmemory` would then reject writes forever.
 So it also evicts when free memory is low (decision 69).

@@ -4,8 +4,8 @@ Messages are not part of the replicated state. No node stores them, a subscriber
 once, and the commands work without a leader. A Redis client can learn of lost messages only from a closed
 connection, so a node that has missed messages disconnects its subscribers.
 
-There is one exception. A proxy or a follower may have to retry a request after a failover, for example a
-transaction that contains a PUBLISH. The messages of such a request are written to the Raft log
+Some messages do go through the Raft log. A proxy or a follower may have to retry a request after a failover,
+for example a transaction that contains a PUBLISH. The messages of such a request are written to the Raft log
 (`effects.MESSAGE`). Otherwise the next leader could not tell whether they had been published, and they would
 be lost or duplicated.
 

@@ -10,8 +10,9 @@ subscribes with the usual commands. After IRONKV FEED, the node treats the conne
   same text.
 - If the node has missed a message, it closes the link. So a link has no gaps, and the proxy only needs to
   remember the last position that it has passed on.
-- PUBLISH counts a subscription only after IRONKV FEED-COUNT, and counts it once for all links that give the
-  same subscriber name. Otherwise one client would count as two receivers, and as one during a failover.
+- PUBLISH includes the link's subscriptions in its number of receivers only after the proxy has sent IRONKV
+  FEED-COUNT with a name for its client. Links with the same name count as one receiver. Without the name, a
+  client with two links would count twice.
 """
 
 from __future__ import annotations

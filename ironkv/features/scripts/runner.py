@@ -7,7 +7,8 @@ reply once that entry is committed.
 
 A call starts on the event loop, and most calls finish there within microseconds. A long call would delay the
 heartbeats and cost the node its leadership. So after at most 100 ms (`server.budget`), the runner discards
-the call's work, and starts the call again in a thread. That is safe, because only the draft has changed.
+the call's work, and starts the call again in a thread. That is safe, because the first run has changed
+nothing but the draft.
 
 While the thread runs, the node still takes part in Raft, but it applies no commands, and its clients wait
 (see `busy`). All calls share one Lua interpreter, so only one call runs at a time.

@@ -4,10 +4,10 @@ A script that may write passes the same checks as any write, and is queued for t
 then runs it on a *draft*, which is a private copy-on-write view of the data, and logs the writes that it has
 made. A read-only script needs no log entry, and runs immediately, on the leader or on a follower.
 
-Most scripts do not declare whether they write. Like a replica in Redis Cluster, a follower tries such a
-script for some clients, for example after READONLY (`runs_at_follower`). If the script tries to write, the
-follower aborts it and redirects the client to the leader. Nothing has changed by then, so the client can
-safely send the script again.
+Most scripts do not declare whether they write. A follower runs such a script as if it were read-only, for
+example if the client has sent READONLY (`runs_at_follower`). A replica in Redis Cluster does the same. If the
+script tries to write, the follower aborts it and redirects the client to the leader. Nothing has changed by
+then, so the client can safely send the script again.
 """
 
 from __future__ import annotations

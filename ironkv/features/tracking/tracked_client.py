@@ -1,8 +1,8 @@
 """The CLIENT TRACKING state of one client: which of its replies it may cache, and how it gets invalidations.
 
 A follower cannot track the keys of requests that it forwards to the leader, because it does not run them. So
-it invalidates these keys directly after the replies (`ForwardedReads`). A *request group* is a series of one
-client's requests that are forwarded together.
+it sends an invalidation for these keys directly after the replies, which keeps the client from caching them
+(`ForwardedReads`). A *request group* is a series of one client's requests that are forwarded together.
 """
 
 from __future__ import annotations

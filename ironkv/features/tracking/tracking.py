@@ -10,8 +10,9 @@ keys to clients, and a heap of expiry times, with two invariants:
         later than its next expiry.
 
 To keep T1, `CachedRead` adds a key to the table at the moment when the command reads it, which may be long
-after the request arrived. That is not enough for replies that come from the leader, or from a script that
-writes, because the keys may have changed since. Their keys are invalidated directly after the reply.
+after the request arrived. That does not work if a follower has forwarded the read to the leader, or if the
+read is part of a script that writes. In both cases, the key may have changed again by the time that this node
+sends the reply. So the node sends an invalidation for such keys directly after the reply.
 
 https://redis.io/docs/latest/develop/reference/client-side-caching/
 """
