@@ -6,8 +6,8 @@ transfers leadership and answers the requests that are in flight.
 Read the files in this order:
 
     node           builds, starts and stops all components
-    features       lists the features of the core, and the order of their checks on each request
-    module_part    is the base class through which a module adds its own features
+    features       lists the features that every node has, and the order of their checks on each request
+    module_part    is the base class through which an optional module, such as search, adds features
     ports          opens the ports, and reloads TLS certificates
     graceful_stop  shuts the node down without failing requests
     join           asks a running cluster to add this node

@@ -8,8 +8,9 @@ copy would redirect its staging clients to production.
 
 Only the operator knows whether the node was moved. So the node waits, and connects to nobody. The operator
 confirms a move with `ironkv members add`. The members then connect to the new address, which ends the wait.
-Nobody ever connects to a copy (docs/decisions/0071-copies.md). If all members have moved, the operator
-confirms that with `ironkv relocate` instead (`replication.members.relocation`).
+The members are never told a copy's address, so a copy keeps waiting (docs/decisions/0071-copies.md). If all
+members have moved, the operator confirms that with `ironkv relocate` instead
+(`replication.members.relocation`).
 """
 
 from __future__ import annotations
@@ -72,8 +73,9 @@ class AddressCheck:
     def is_called(self) -> bool:
         """Whether a member has connected to the new address, which shows that this node was moved.
 
-        If this node's settings give a majority of the voters new addresses, the whole cluster has moved. Only
-        a connection from a leader counts then, and not one from a candidate that is still looking for votes.
+        There is a stricter rule if this node's settings list new addresses for a majority of the voters, so
+        that the whole cluster seems to have moved. Only a connection from a leader counts then. A connection
+        from a candidate that is still looking for votes does not.
         """
         group = self._group
         _, members = group.persistence.members[-1]

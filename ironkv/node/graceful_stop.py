@@ -3,11 +3,11 @@
 The node first transfers leadership. It then closes each client's connection at a moment when the client has
 received the replies to all its requests.
 
-The shutdown never aborts one request alone. If a running script got an error, the requests that are pipelined
-behind it would run without the script's changes. Instead, all requests that are not in the log yet are
-rejected together. Normally that happens when the node steps down, and the requests then continue at the next
-leader. Requests that still remain at the end of the shutdown are discarded after their clients have been
-disconnected.
+Some requests may not be in the log yet, such as a running script and the requests pipelined behind it. If
+only the script were aborted, the later requests would run without its changes. So all unlogged requests are
+rejected together. Normally that happens when the node steps down, and they can then be retried at the next
+leader. If any are left at the end of the shutdown, the node first disconnects their clients, and then
+discards the requests.
 """
 
 from __future__ import annotations

@@ -3,11 +3,13 @@
 The leader tests expensive writes before it logs them, so no entry should take a minute to apply. If such an
 entry does get into the log, it blocks the event loop of every node, and does so again after each restart. A
 blocked event loop can neither log a message nor handle SIGTERM. But Python runs signal handlers in the middle
-of other code, so the handler of a timer signal does both.
+of other code, so the handler of a timer signal can log the problem, and can let SIGTERM terminate the
+process.
 
-The timer fires once a second, and each signal is called a *tick*. The watch counts ticks and CPU time instead
-of elapsed time. A process that was paused, for example with its virtual machine, gets only one tick for the
-whole pause, so the entry is not blamed for it.
+The timer fires once a second, and each signal is called a *tick*. To decide how long an entry has been
+running, the watch counts ticks and CPU time instead of elapsed time. A process that was paused, for example
+with its virtual machine, gets only one tick for the whole pause. So a pause does not make the current entry
+look stuck.
 """
 
 from __future__ import annotations

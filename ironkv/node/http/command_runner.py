@@ -1,9 +1,10 @@
 """Runs Redis commands for the web console: for its shell, its key browser and its editor.
 
 A command runs on this node like the command of any client, so a read is linearizable. If the node answers
-that only the leader can run the command, the runner sends the command to the leader's HTTP port. It does not
-use the follower's ordinary forwarding, because the leader would then apply the permissions of the default
-user, whereas the console's token allows every command.
+that only the leader can run the command, the runner sends the command to the leader's HTTP port. The
+console's HTTP token allows every command, and the leader's HTTP port honours that token. With the forwarding
+that followers use for Redis clients, the leader would instead restrict the command to the permissions of the
+default user.
 """
 
 from __future__ import annotations

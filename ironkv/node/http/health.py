@@ -1,7 +1,7 @@
 """Health probes of one node, as Kubernetes and load balancers use them.
 
-- `/livez`: the process works, and should be restarted if it does not. A full disk or a lost majority does not
-  fail this probe, because a restart would repair neither.
+- `/livez`: the process works. If this probe fails, the process should be restarted. A full disk or a lost
+  majority does not fail this probe, because a restart would repair neither.
 - `/readyz`: the node can serve clients.
 - `/leader`: the node is ready, and is the leader.
 

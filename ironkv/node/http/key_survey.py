@@ -1,8 +1,8 @@
 """Survey of the keys for the web console: finds the biggest keys, and adds up keys and memory by prefix.
 
-The survey runs only while somebody has the console open. One pass visits each hash slot once. A key's slot is
-a hash of its name, so the keys that were seen so far are a random sample. Until the pass is complete, the
-totals are extrapolated from that sample.
+The survey runs only while somebody has the console open. It visits the hash slots one after another, and one
+visit of all slots is a *pass*. A key's slot is a hash of its name, so the keys that were seen so far are a
+random sample. Until the pass is complete, the totals are extrapolated from that sample.
 """
 
 from __future__ import annotations
