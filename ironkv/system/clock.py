@@ -168,8 +168,8 @@ class ClusterClock:
     one clock of three that is a year ahead expires no keys, and a TTL never grows at a failover.
 
     If the clocks of a majority are set forward, the cluster time jumps forward immediately. The remaining TTL
-    of every existing key shrinks by the size of the jump. Delaying the jump would not help, because the keys
-    written in the meantime would then be affected too.
+    of every existing key shrinks by the size of the jump. Delaying the jump would not help: the same TTLs
+    would shrink later, and so would those of all keys written during the delay.
 
     If the clocks of a majority are set back, the cluster time cannot follow: going back would revive expired
     keys, and standing still would keep locks from expiring. So it runs 10 % slower (`SLOW_RATE`) until the

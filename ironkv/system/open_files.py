@@ -1,8 +1,9 @@
 """Open files: reserves file descriptors, so that a flood of clients cannot starve Raft and the disk.
 
-The kernel always hands out the lowest free descriptor, so high numbers only appear when few descriptors are
-left. Each listening port therefore has a ceiling, and immediately closes a new connection whose descriptor is
-at or above it. The descriptors above the ceiling are the *reserve* for more important uses:
+The kernel always hands out the lowest free descriptor, so a new connection only gets a high descriptor number
+when few descriptors are left. Each listening port therefore has a ceiling, and immediately closes a new
+connection whose descriptor is at or above it. The descriptors above the ceiling are the *reserve* for more
+important uses:
 
     port                        leaves free   for
     client port                         192   the HTTP port, and everything below

@@ -1,10 +1,10 @@
 """Pacing: shares the event loop between clients and background work, such as writing a snapshot.
 
 Background work runs in slices of about 1 ms, with a pause after each in which clients are served. The length
-of the pause depends on the *load*, which is the fraction of the recent pauses in which the event loop was
-using the CPU. Under a low load, the background work gets half of the time. Under a high load it gets a
-twentieth, so that it still finishes. The load is measured as CPU time rather than in requests, because one
-request can cost a thousand times more than another.
+of the pause depends on the *load*, which says how busy the clients keep the event loop. The load is the CPU
+time used during the recent pauses, divided by their duration. Under a low load, the background work gets half
+of the time. Under a high load it gets a twentieth, so that it still finishes. The load is measured as CPU
+time rather than in requests, because one request can cost a thousand times more than another.
 """
 
 from __future__ import annotations
