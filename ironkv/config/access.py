@@ -4,8 +4,8 @@ An administrator of any shard can change the users of all shards, and keys move 
 with weak settings exposes the whole cluster. `ironkv shards add` therefore demands that a new shard has the
 same access settings as the first shard.
 
-Every setting counts as an access setting unless this module lists it as an exception. So a setting that is
-added later cannot be forgotten. At worst, it is compared unnecessarily.
+Every setting counts as an access setting unless this module lists it as an exception. So a setting that a
+later version adds is compared between shards automatically. At worst, that comparison is unnecessary.
 """
 
 from __future__ import annotations
