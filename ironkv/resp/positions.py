@@ -3,8 +3,8 @@
 A node adds a position to each message that it sends to a proxy (IRONKV FEED). A position is a tuple (origin,
 number, part). The origin says where the message comes from: the Raft log, keyspace notifications, or the
 clients of one node process. For the first two, `number` is the index of a log entry, and `part` counts the
-messages within that entry. A node process numbers its messages itself. Every node delivers the messages of
-one origin in ascending order of (number, part).
+messages within that entry. For the clients of a node process, `number` is a counter of the messages that they
+have published. Every node delivers the messages of one origin in ascending order of (number, part).
 """
 
 from __future__ import annotations
