@@ -10,9 +10,9 @@ exception is only raised in *interruptible* code, which is known to change nothi
     the encoders of replies and of DUMP payloads, and a few modules that only compute
     functions with the decorator `interruptible`
 
-Any other function is allowed to finish, with everything that it calls, and the exception is raised when it
-returns. So a forgotten decorator only delays the abort. `tests/server/test_interruption.py` finds both
-missing and wrong decorators.
+If the signal arrives in any other function, that function is allowed to finish, with everything that it
+calls. The exception is raised when the function returns. So a forgotten decorator only delays the abort.
+`tests/server/test_interruption.py` finds both missing and wrong decorators.
 
 A *reader* is the function that calls a read command's handler and catches the exception. It is marked with
 the decorator `runs_reads`.
