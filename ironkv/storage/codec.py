@@ -7,7 +7,8 @@
 
 `hard` is Raft's persistent state. `base` has the index, the term and the CRC of the last entry that was
 trimmed. The journal consists of an LMDB database and a write-ahead log. `wal` has the journal's ID and the
-sequence number of LMDB's last write, which shows which records of the write-ahead log are newer than LMDB.
+sequence number of the last write that was moved to LMDB, which shows which records of the write-ahead log are
+newer than LMDB.
 
 LMDB verifies nothing, so every record has a checksum. The checksums of the entries form a *chain*: an entry's
 CRC covers its record and its index, and is seeded with the CRC of the previous entry. So verification also
