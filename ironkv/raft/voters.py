@@ -42,23 +42,27 @@ Replies of a recovering follower
     heartbeat that the leader sent after it learned that X is recovering (leader.py). Those voters must also
     be enough to elect the leader by the rule for elections.
 
-    Reason: X may have voted in a later term and forgotten it. X would then acknowledge entries and confirm
-    reads for a leader that has been replaced. But the candidate that got this vote was in the later term
-    before X restarted. Every other voter has since answered in the leader's term, so none of them was that
-    candidate. If one of them forgot as well, its reply proves nothing. But a leader of the later term had a
-    majority, and one voter of that majority remembers and has answered. X itself may have been the candidate,
-    but could only have won with the vote of one of the others.
+    Reason: suppose that A leads term 5, and X has voted for B in term 6 and forgotten it. X would now
+    acknowledge entries and confirm reads for A, although B may have replaced A. But B was already in term 6
+    before X restarted, so B cannot answer A's later heartbeat in term 5. If every other voter does answer in
+    term 5, there is no such B.
 
-    In a joint configuration, X may be the only new voter, because no leader has been elected by the new set
-    alone. X must not be the only old voter, because it may have committed entries alone and lost them. A
-    removal must not have to wait for X either. So the leader does not leave a joint configuration for a
-    single voter while that voter is recovering.
+    Two special cases remain. B may have lost its disk too, and then its answer proves nothing. But if B has
+    won term 6, a majority has voted for it. One voter of that majority remembers, and would not have answered
+    in term 5. Or X itself may have been the candidate in term 6. But X could only have won with the vote of
+    another voter, which would not have answered in term 5 either.
+
+    In a joint configuration, the replies of X can count even if X is the only new voter, because the new set
+    alone has not elected any leader yet. They never count if X is the only old voter, because X may have
+    committed entries alone and lost them. And the leader does not complete a change to a single voter while
+    that voter is recovering, because the voter could not elect itself, and the cluster would have no leader.
 
 End of recovery
-    X has caught up when its disk has all entries up to the commit index that the leader has sent for this
-    purpose. The leader must first have committed an entry of its own term, so that this index covers every
-    entry that X ever helped to commit. X then counts as having voted in this term, and is no longer
-    recovering. The leader forgets what X acknowledged before it lost its disk (`Progress.reset`). No message
+    The leader tells X when its recovery may end (`Append.recovery_complete`). X has caught up once its disk
+    has all entries up to the commit index in that message. The leader must first have committed an entry of
+    its own term, so that this index covers every entry that X ever helped to commit. X is then no longer
+    recovering. It may have voted in the current term before it lost its disk, so it grants no further vote in
+    that term. The leader forgets what X acknowledged before it lost its disk (`Progress.reset`). No message
     from or for the old incarnation of X may be delivered later (`replication.peers.links`).
 
 Learners
@@ -66,11 +70,16 @@ Learners
     answered a heartbeat that the leader sent after it learned that the learner is recovering.
 
     Reason: without that heartbeat, the leader may have been replaced long ago, and a later leader may have
-    made the learner a voter. Suppose that X was a voter, lost its disk, was removed by the entry J, and is a
-    learner now. A majority of the voters of that time committed J, and whatever X had acknowledged is before
-    J in their logs. Now consider a candidate that X voted for, in any term. If the candidate has J, then X is
-    not one of its voters. Without J, the candidate needs a majority of the old voters. That majority includes
-    a voter other than X that has J, because X counted toward J only by the rule above. This voter refuses.
+    made the learner a voter.
+
+    A majority is enough, because the forgotten votes of a learner cannot elect anybody. Suppose that X was a
+    voter, lost its disk, was removed by the log entry J, and is a learner now. A majority of the old voters
+    has J, and with it every committed entry that X had acknowledged. Now consider a candidate that X voted
+    for, in any term. If the candidate's log has J, then X is not one of its voters, and the vote does not
+    count. If its log does not have J, the candidate needs a majority of the old voters, and that majority
+    includes a voter that has J. (This is not X itself, whose replies counted toward committing J only under
+    the rule for recovering followers.) That voter's log is newer than the candidate's, so it refuses its
+    vote.
 """
 
 from __future__ import annotations
