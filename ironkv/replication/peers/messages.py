@@ -17,32 +17,34 @@ The messages are:
 
     to the leader
         RUN      remote, serial, flags, database, protocol, [user, name, address], [request, …], record
-                 Asks the leader to run a request group. The list with the user is empty, except with NEW and
-                 after a change of the user. A request is a list of arguments. With TRANSACTION, the requests
-                 are those that EXEC runs, and there is one reply. A list of requests may stand in place of a
-                 request. It is a transaction, too, and has one reply. `record` is
-                 [ticket, term, number of replies to keep], or missing. WANTS_READS asks for KEYS_READ.
-        ACK      remote, bytes          The client's node has passed on so many bytes of PARTs.
+                 Asks the leader to run a request group. [user, name, address] is only filled in for a
+                 client's first RUN (flag NEW) and after a change of the user, and is otherwise empty. A
+                 request is a list of arguments. A list of requests in its place is a transaction, and gets
+                 one reply. With the flag TRANSACTION, all requests together are one transaction. `record` is
+                 [ticket, term, number of replies to store], or missing if no reply must be stored. The flag
+                 WANTS_READS asks for the message KEYS_READ.
+        ACK      remote, bytes          The follower has passed this many bytes of PARTs to the client.
         UNWATCH  remote
-        EOF      remote                 The client sends no more. If it is blocked, it must not be served.
+        EOF      remote                 The client has sent EOF, so its blocked command must pop nothing.
         UNBLOCK  remote, serial, error  CLIENT UNBLOCK, with an error or as if the timeout was over.
-        CLOSE    remote                 The client has disconnected, or its node has left this leader.
+        CLOSE    remote                 The client has gone, or the follower no longer uses this leader.
         LEFT     0                      Reply to LEAVING: no more requests follow.
         TICK     time_ms                Asks for an entry with this timestamp or a later one (`ticks`).
         OPEN     0                      Asks for a session.
         RESUME   remote, serial, ticket, user   Asks which requests of a request group have run.
         OFFER    priority, applied, is_fit   Whether the sender would lead (`automatic_transfer`).
-                 If not, its priority is 0. Version 0.6.0 sends no `is_fit`.
-        FREE_MEMORY  applied, bytes, has_extra   What the sender's limit leaves, and whether a snapshot or
-                 garbage holds a part of the rest (`features.memory.free_memory`).
-        DISK_ALLOWANCE  applied, bytes   How much may be logged after that entry for now (`write_pacing`).
+                 If `is_fit` is false, the priority is at most 0. Version 0.6.0 sends no `is_fit`.
+        FREE_MEMORY  applied, bytes, has_extra   The sender's free memory at entry `applied`, and whether a
+                 snapshot or deleted data occupies memory that can be released
+                 (`features.memory.free_memory`).
+        DISK_ALLOWANCE  applied, bytes   Bytes that may be logged after entry `applied` (`write_pacing`).
         CHOSEN   term                   An operator has named the leader of this term (`automatic_transfer`).
     from the leader (`rollbacks`)
         ROLLED_BACK                     The receiver has lost entries that it had acknowledged.
-    from a sick leader (`automatic_transfer`)
+    from a leader that keeps stalling or has a full disk (`automatic_transfer`)
         OFFERS_WANTED                   Asks for an OFFER, whatever the receiver's priority is.
     between any two nodes (`barriers`)
-        APPLY    number                 Asks for APPLIED once all that is committed now is applied.
+        APPLY    number                 Asks for APPLIED once the receiver has caught up with the log.
         APPLIED  number
     between any two nodes (`features.pubsub.subscriber_counts`)
         SUBSCRIBERS  number, all, [change, …]   The sender's subscriptions: all, or the latest changes.
@@ -51,14 +53,14 @@ The messages are:
     between any two nodes (`transferred_terms`)
         TRANSFERRED  term             The leader of this term has handed over to the sender.
     between any two nodes (`archive_marks`)
-        ARCHIVED  name, uploaded, needed   An uploader has reported. The name alone removes the mark.
-        ARCHIVE_TROUBLE  name, is_loss, reason   An uploader has failed, or has found objects to be lost.
+        ARCHIVED  name, uploaded, needed   A continuous backup's progress, or its removal if only `name`.
+        ARCHIVE_TROUBLE  name, is_loss, reason   An upload has failed, or archived files are missing.
     between any two nodes (`archive_evidence`)
-        ARCHIVE_EVIDENCE  evidence    The sender's evidence for each archive, as JSON.
+        ARCHIVE_EVIDENCE  evidence    The log positions that this cluster has uploaded to each archive.
     between any two nodes (`full_disks`)
         DISK_FULL  reason, journal_waits   The sender is short of disk space. It repeats this while it is.
     between any two nodes (`lineage`)
-        ORIGINS  ancestry             The cluster's id and its origins, as JSON.
+        ORIGINS  ancestry             The cluster's id, and the clusters that it was restored from, as JSON.
     between any two nodes (`features.health.exchange`)
         ASK_FACTS  number
         FACTS    number, facts        Reply: the sender's INFO fields, settings and members, as JSON.
@@ -76,12 +78,12 @@ The messages are:
                  next leader may be asked.
         KEYS_READ  remote, serial, [key, …]   Directly before DONE: the keys that the scripts of a RUN with
                  WANTS_READS have read; missing if they are too many.
-        REFUSED  remote, serial, ended  The RUN has not begun; `ended` says whether its session has ended.
-                 Without `ended`, it answers a RESUME.
-        BLOCKED  remote, serial         The command has run, and waits now.
+        REFUSED  remote, serial, ended  The RUN has not begun. `ended` says whether its session has ended.
+                 Without the field `ended`, the message rejects a RESUME, and says nothing about the requests.
+        BLOCKED  remote, serial         A command such as BLPOP has begun to block.
         CLOSED   remote                 The leader has closed the connection.
         LEAVING  0                      The node is about to stop: ask another one.
-        OPENED   0, session             Empty if the leader cannot log one, and nil if the node does not lead.
+        OPENED   0, session             `session` is empty if none can be opened, and nil from a non-leader.
         RESUMED  remote, serial, [reply, …], index   The kept replies, or nil if the session has ended.
         INTERRUPTED  remote             The connection was lost, and its request group must be resumed.
         AUDIT    0, user, address, command, [argument, …], result
