@@ -1,22 +1,24 @@
 """Expiry index: finds the keys whose TTL has run out, in an order that is the same on all replicas.
 
 A TTL is stored as a *deadline*: an absolute time in ms. A key has expired as soon as the timestamp of the
-last applied log entry reaches the key's deadline. Every command checks that directly, without this index.
-The index has two other jobs. It finds expired keys so that their memory can be freed (a *purge*), and it
-tells an idle leader when to log an empty entry, because only applying an entry purges keys.
+last applied log entry reaches the key's deadline. Every command checks that directly, without this index. The
+index has two other jobs. It finds expired keys so that their memory can be freed (a *purge*), which happens
+only while a log entry is applied. And it tells a leader without writes when to log an empty entry, so that a
+purge takes place.
 
 The index groups keys into *buckets* of 1,024 ms. For example, the deadlines 5,200 and 6,100 are both in the
 bucket from 5,120 to 6,143. A bucket is purged only after its whole time range has passed, so no key is added
 to a bucket that is being purged. Within a bucket, keys are purged in the order of their *part*, which is a
 6-bit hash of the key's name, and within a part in the order of their names.
 
-Each entry purges a limited number of keys, so this order is replicated behaviour and must never change. It
-depends only on the keys and their deadlines. All replicas therefore delete the same keys at the same entry,
-even a replica that has loaded a snapshot in the middle of a bucket.
+Applying one log entry purges only a limited number of keys, so the order decides which keys are left. The
+order must therefore be the same on all replicas, and in all versions of IronKV. It depends only on the keys
+and their deadlines. All replicas therefore delete the same keys at the same entry, even a replica that has
+loaded a snapshot in which a bucket was half purged.
 
 A bucket is normally stored as one sorted list of names. If very many keys expire in the same second, for
-example at midnight, the bucket is *divided* into one list for each of its 64 parts. Without that, a purge
-would have to sort a million keys by part, and the node would send no heartbeat for a third of a second.
+example at midnight, the bucket is *divided* into one list for each of its 64 parts. Without the division, a
+purge would have to sort a million keys by part, and the node would send no heartbeat for a third of a second.
 Dividing a bucket does not change the order, so replicas need not agree on which buckets are divided.
 
 Sorted lists take about 9 bytes per key, and shrink as keys leave. Dicts or sets would be a little faster, but

@@ -4,8 +4,8 @@
 supply the reply, because write handlers must run only while a log entry is applied. So this module duplicates
 those replies, and a test compares the two for every command.
 
-A key that has expired but is still in memory does not count as missing. A DEL of that key frees it and fires
-the event `expired`, and that requires a log entry.
+A key that has expired but is still in memory does not count as missing. A DEL of such a key removes it from
+memory and sends the keyspace notification `expired`. These are changes, so the DEL must be logged.
 """
 
 from __future__ import annotations

@@ -5,9 +5,9 @@ whose keys could end up on different shards, such as a RENAME across two slots, 
 shard owns both slots. Moving a slot can therefore never break an application that worked before.
 
 The proxy routes requests with `classify`, and a shard checks the commands of scripts with
-`refusal_in_script`. The check that an operator runs before sharding a cluster uses the same two functions
-(`modules.shards.node.growth_check`), so a request that passes that check is not rejected later. For that
-reason, any new rule for rejecting requests in a sharded cluster must be added here.
+`refusal_in_script`. Before sharding a cluster, an operator can have it report which of its requests would be
+rejected (`modules.shards.node.growth_check`). That report uses the same two functions. So any new rule for
+rejecting requests in a sharded cluster must be added to them, or the report would miss it.
 """
 
 from __future__ import annotations
@@ -125,9 +125,9 @@ def refusal_in_script(
     shard today, because the script would break when that slot moves.
 
     Set `direct` for a Redis Cluster client that connects without the proxy. Such a client's scripts may call
-    commands such as DBSIZE, which see only one shard. A script that uses another slot of the same shard also
-    keeps working until that slot moves, as in Redis Cluster. This function still returns the error for
-    another slot, but the caller only records it as a warning for the operator.
+    commands such as DBSIZE, which see only one shard. If such a script uses a key in another slot of the same
+    shard, this function still returns the error. But the caller only records that error as a warning for the
+    operator, and lets the script continue, as Redis Cluster would.
     """
     if (refusal := _refusal_of_shard(command, args)) is not None:
         return refusal

@@ -63,9 +63,10 @@ def refuse_with_shards(db: Database, shard_refusal: ShardRefusal, args: Args) ->
 def refuse_during_move(db: Database) -> None:
     """Raise CommandError if hash slots are being moved from or to this shard.
 
-    This is for commands such as FLUSHALL, which change keys without naming them. On the source shard, the
-    move would not notice the deletion, and the keys would reappear on the target. On the target shard, the
-    keys that have already arrived would be lost.
+    This is for commands such as FLUSHALL, which change keys without naming them. A move copies a changed key
+    again only if a command has named that key. So after a FLUSHALL on the source shard, the keys that were
+    already copied would survive on the target. A FLUSHALL on the target shard would delete the keys that have
+    already arrived, and they would not be sent again.
     """
     if db.keyspace.slot_ownership is not None and db.keyspace.slot_ownership.is_moving:
         raise CommandError("TRYAGAIN slots of this shard are moving: wait for the moves, or cancel them")

@@ -18,9 +18,9 @@ follows from its arguments.
 Besides its handler, a `Command` can have *hooks*, which are functions that inspect a request: `check`,
 `level`, `find_keys`, `key_flags_of`, `fills`, `size_hint`, `dry_run_when`, `small_form` and `allocates`. A
 hook may be called before `check` has validated the request, for example to find the keys for an ACL check. So
-it must cope with any request that has the right number of arguments. For a malformed request, `fills`,
-`dry_run_when` and `key_flags_of` may return anything of their type, and the other hooks may raise
-CommandError. `tests/rows` checks this rule for every command.
+it must cope with any request that has the right number of arguments. The three hooks `fills`, `dry_run_when`
+and `key_flags_of` must not raise an exception for a malformed request, but their result may be meaningless.
+The other hooks may raise CommandError. `tests/rows` checks this rule for every command.
 """
 
 from __future__ import annotations
@@ -657,9 +657,10 @@ def logged_handler(args: Args) -> Handler:
 def check_failed(args: Args) -> None:
     """After a logged write has returned an error, raise FatalError if its syntax is the cause.
 
-    The leader checked the syntax before logging the write. So if the same check fails here, the write must
-    use an option that only a newer version knows. Other replicas may have applied it, so this node must stop
-    instead of diverging.
+    The leader has checked the syntax before logging the write, and this function repeats that check. If the
+    check fails now, the leader must have a newer version of IronKV, and the write uses an option that this
+    version does not know. Other replicas may have applied the write, so this node must stop instead of
+    diverging.
     """
     try:
         command = find(args)

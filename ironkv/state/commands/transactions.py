@@ -5,8 +5,9 @@ logged together, in one log entry. So neither a crash nor a change of leader can
 done, and no other command runs in between. The transaction's reads are not logged, and run only on the
 client's node. Such commands are represented by `Unlogged` objects.
 
-A read may find a key that has expired by the clock, although the timestamp of the last log entry is still
-before the key's expiry time. The read then raises ExpiryNotLogged, and must be repeated after a later entry.
+Every log entry has a timestamp, and a key counts as expired on all replicas only once an entry's timestamp
+has reached its expiry time. A read may find a key whose TTL has run out by the clock, before such an entry
+exists. The read then raises ExpiryNotLogged, and must be repeated once such an entry has been applied.
 """
 
 from __future__ import annotations

@@ -8,11 +8,12 @@ and empties its lists and dicts in *slices* of a few thousand items.
 Invariant
     G1  An object is emptied only if `Garbage` holds the only reference to it.
 
-A deleted value may still be in use. For example, a script's copy-on-write copy shares its lists, a slot move
-or a reply may still be reading it, and a JSON document shares most of its contents with its next version. A
-hand-written list of all such cases would be incomplete one day, and data would be lost. So `Garbage` checks
-Python's reference count, for the value and again for each object in it. If an object is shared, `Garbage`
-only drops its own reference, and Python frees the object as usual after its last use.
+A deleted value may still be in use. For example, a script's copy-on-write copy may share the value's lists. A
+reply or a move to another shard may still be reading the value. And an old JSON document may share contents
+with the document that has replaced it. A hand-written list of all such cases would be incomplete one day, and
+data would be lost. So `Garbage` checks Python's reference count, for the value and again for each object in
+it. If an object is shared, `Garbage` only drops its own reference, and Python frees the object as usual after
+its last use.
 
 Nothing here is replicated. Each node frees memory at its own pace, or immediately.
 """

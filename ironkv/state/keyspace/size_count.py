@@ -12,7 +12,8 @@ measures each opened value again and adds the difference, once for any number of
 
 A small collection is normally *packed* into one bytes object. It is unpacked for a write, and packed again
 shortly afterwards (`types.packing`). In that time it takes up to 14 times the memory, but counts as if it
-were packed. Otherwise a nearly full cache would evict keys whenever clients write to many small hashes.
+were packed. If the unpacked size counted, writes to many small hashes would briefly push a nearly full cache
+over `maxmemory`, and cause needless evictions.
 
 The count is not part of the replicated state. It differs a little between nodes, so it must never affect the
 result of applying a log entry.

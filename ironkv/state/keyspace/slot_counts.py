@@ -4,13 +4,15 @@ Adding up the sizes of 16,384 hash slots takes about a millisecond, and a runnin
 every write. So the sums are cached for *blocks* of 128 slots, and only blocks that have changed are counted
 again.
 
-Changes are detected at no extra cost. Every write already tests its slot's flag in `Database.write_seen`, and
-calls `Database.touch` if the flag is clear. Counting a block clears the block's flags, so the next write to
-the block calls `touch`, which drops the cached sums.
+Changes are detected at no extra cost, by reusing a mechanism of snapshots. Each slot has a flag in
+`Database.write_seen`. A write that finds the flag clear calls `Database.touch`, which sets the flag, and also
+drops the cached sums of the slot's block. Counting a block clears the flags of all its slots, so the next
+write to the block drops the new sums.
 
-As a consequence, code that runs in the middle of a write, such as an observer, must not ask for these counts.
-The write has already tested the flag, so the cached sum would become stale. Such code can call
-`len(database)`, which uses no cache.
+As a consequence, code that runs in the middle of a write, such as a callback for keyspace notifications, must
+not ask for these counts. The write is already past its test of the flag. If it then added or removed a key,
+the sum that was just cached would be wrong, and nothing would drop it. Such code can call `len(database)`,
+which uses no cache.
 """
 
 from __future__ import annotations

@@ -3,12 +3,13 @@
 The leader examines a random sample of the keys, and evicts the *coldest* ones: those that the policy ranks
 first, such as the least recently used. Every key must have the same chance to be sampled. Sampling whole hash
 slots would be biased, because keys with the same hash tag share a slot, which may hold most of the data, and
-they tend to be hot or cold together. A Python dict cannot return a random key, so thousands of *candidates*
-are collected in one pass and shuffled, and later samples are taken from these.
+they tend to be hot or cold together. A Python dict cannot return a random key. So one pass over the keys
+collects thousands of *candidates*, which are shuffled and then supply many samples.
 
 Examining a key costs one or two CPU cache misses, which is most of the cost of an eviction. Redis examines
-`maxmemory-samples` keys for each key that it evicts. IronKV evicts many keys from one large sample, which is
-more accurate, so it reaches the same hit rate with fewer examined keys.
+`maxmemory-samples` keys for each key that it evicts. IronKV instead takes one large sample, and evicts its
+coldest keys together. That finds colder keys than many small samples do, so IronKV reaches the same cache hit
+rate while examining fewer keys.
 """
 
 from __future__ import annotations

@@ -6,8 +6,9 @@ from the beginning. Any change that a script has made to the Lua state is undone
 except for changes to a library's local variables.
 
 The *sandbox* is the trusted Lua code in this directory. Only the sandbox holds references to Python
-functions, as upvalues. These functions must not raise exceptions, because a script could catch them with
-pcall. Instead, they store the exception in `_problem` and tell the sandbox to abort the script.
+functions, as upvalues. These Python functions must not raise exceptions, because a script could catch an
+exception with pcall and keep running. Instead, they store the exception in `_problem` and tell the sandbox to
+abort the script.
 """
 
 from __future__ import annotations

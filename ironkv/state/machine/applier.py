@@ -2,9 +2,10 @@
 
 An entry is a list of *items*, most of which are write commands (see `items`). The leader, the followers, the
 replay after a restart and the offline tools all apply them with this class, through `StateMachine`. The
-leader also uses the class on a *draft*, which is a private copy-on-write view of the keyspace, for dry runs
-and for the writes that precede a script (`replication.writes.preparation`). If any of these had a separate
-implementation, replicas could diverge silently.
+leader also uses the class on a *draft*, which is a private copy-on-write view of the keyspace, in two cases
+(`replication.writes.preparation`): to measure a write's cost before logging it, and to let a script see the
+uncommitted writes that precede it. If any of these callers had a separate implementation, replicas could
+diverge silently.
 
 The result must depend only on the keyspace and the entry, never on the settings of a node. The same rule
 decides how an exception is handled. An error that every replica gets, such as WRONGTYPE, becomes the

@@ -14,8 +14,8 @@ is selected at the start of each entry. An entry without items is called a *tick
 
 A transaction is applied as a whole. `expires_at_ms` is the earliest expiry time of its watched keys, or 0 if
 there is none. If `stamp_ms` has reached that time, the transaction is aborted. The first item of a
-transaction selects its database, and no selection inside a transaction affects the items after the
-transaction.
+transaction selects its database. After the transaction, the database that was selected before it applies
+again.
 
 The writes in EFFECTS have already succeeded on the leader, so they are not expected to fail
 (`state.commands.scripting.effects`). They also begin with an item that selects their database.

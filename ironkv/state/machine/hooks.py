@@ -1,4 +1,4 @@
-"""Two hooks by which an optional module takes part in applying every log entry.
+"""Two hooks by which one of IronKV's optional modules, such as sharding, takes part in applying entries.
 
 A `WriteGuard` rejects writes, and a `Recorder` adds writes of its own. Whether a hook is active depends only
 on the replicated state, so all replicas, the replay after a restart and the offline tools use the same hooks.
@@ -35,9 +35,12 @@ class WriteGuard(NamedTuple):
 
         GUARD = WriteGuard(LOCK, restrict)
 
-    The handler `refuse` must return its error instead of raising it. After a raised error, the node may
-    conclude that its version is too old for the logged command, and exit. Guards are asked in the order of
-    the list of modules. They do not see the writes of a script.
+    The handler `refuse` must return its error instead of raising it. After a raised error, the node checks
+    the command's syntax again. If that check fails too, the node concludes that its version is too old for
+    the command, and exits.
+
+    If several guards are active, they are asked in the order of the list of modules. Guards do not see the
+    writes of a script.
     """
 
     table: Table[Any]

@@ -4,15 +4,16 @@ A `Table` object describes how to create, copy and serialize the data, but does 
 called its *contents*. For example, `Tables.users` is the `Table`, and `keyspace.tables.users` are the users
 of one keyspace. The contents can have any type, such as a dict, a number or a custom class.
 
-An optional module keeps its `Table` in a constant, and lists that in `Module.tables`:
+One of IronKV's optional modules, such as search, keeps its `Table` in a constant, and lists that in
+`Module.tables`:
 
     ALIASES = AliasesTable(16, "aliases")
     aliases = ALIASES.of(keyspace)
     keyspace.tables.replace(ALIASES, {**aliases, name: key})
 
 Generic code, such as that of snapshots and FLUSHALL, loops over `registry.TABLES` and calls the methods
-below. So does a *draft*, the private view of the keyspace on which the leader runs scripts and dry runs.
-docs/internals/recipes.md shows how to add a table.
+below. These methods also copy a table for a *draft*, the private view of the keyspace on which the leader
+runs a script before logging its writes. docs/internals/recipes.md shows how to add a table.
 """
 
 from __future__ import annotations

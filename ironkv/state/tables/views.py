@@ -1,10 +1,11 @@
 """The three interfaces through which the core reads replicated state that belongs to optional modules.
 
-Most of a module's state concerns only the module's own commands. But some state changes how all commands
-behave: for example, a key may belong to another shard, or may not expire during a migration. The core must
-know these facts without importing the module. So a module's table (`Table`) can provide a *view*: an object
-with one of the protocols below, which the core finds as an attribute of `keyspace.tables`. The attribute is
-None if the feature is not in use:
+IronKV's optional modules, such as sharding and migration from Redis, have replicated state of their own. Most
+of it concerns only the module's own commands. But some state changes how all commands behave: for example, a
+key may belong to another shard, or must not expire during a migration. The core must know these facts without
+importing the module. So a module's table (`Table`) can provide a *view*: an object with one of the protocols
+below, which the core finds as an attribute of `keyspace.tables`. The attribute is None if the feature is not
+in use:
 
     ownership = keyspace.slot_ownership
     if ownership is not None and not ownership.served[slot]:
@@ -98,9 +99,9 @@ class Upstream(Protocol):
 class Recording(Protocol):
     """The streams of the change feeds. A change feed appends a record to its stream when another key changes.
 
-    Any log entry may append to these streams, even if none of its commands names them. So if a client WATCHes
-    such a stream, the leader cannot tell from the keys of the pending writes whether the stream will change.
-    These streams are also never evicted. See `state.machine.hooks.Recorder`.
+    Any log entry may append to these streams, even if none of its commands names them. So the leader must
+    assume that any write which is not applied yet may change such a stream, which matters if a client WATCHes
+    the stream. These streams are also never evicted. See `state.machine.hooks.Recorder`.
     """
 
     def streams_in(self, database: int) -> set[bytes]:

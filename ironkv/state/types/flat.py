@@ -1,16 +1,16 @@
 """Flat tables: a medium-sized set or hash stored as one string, and searched with `bytes.find`.
 
 To save memory, a small collection is packed into one bytes object, and unpacked when a command uses it
-(`packing`). With a few hundred elements, unpacking would take longer than the command itself. So such a
-collection is stored in a form that needs no unpacking: its elements, in order, between separator bytes. With
-`|` for the byte NAME and `=` for the byte VALUE:
+(`packing`). With a few hundred elements, unpacking would take longer than the command itself. So a
+medium-sized collection is stored in a form that needs no unpacking: its elements, in order, between separator
+bytes. There are two separators, which are shown here as `|` (the constant NAME) and `=` (the constant VALUE):
 
     a set     |17|4|256|
     a hash    |name=Ada|born=1815|
 
 HGET of `born` searches for `|born=`. That can only match the right field, because no element contains a
-separator. The two bytes never occur in UTF-8, and a collection with binary data that contains them is not
-stored this way.
+separator. The two separator bytes never occur in UTF-8 text. If binary data contains one of them, the
+collection is not stored as a flat table.
 
 A `FlatTable` wraps such a string and behaves like a dict, so `Hash` and `Set` use it in place of their dict
 without special code. A search takes about a microsecond per kilobyte, which is too slow for a hot key. So

@@ -2,10 +2,11 @@
 
 The unpacked form of a value, its *structure*, needs a Python object for each element and several tables: up
 to 14 times the memory that Redis needs. So a small value is packed while it is not in use. Command handlers
-never see the packed form, because `Database.find` unpacks it (decision 21):
+never see the packed form, because `Database.find` unpacks it (decision 21). It does so differently for writes
+and reads:
 
-    a write  gets a structure that has already replaced the packed value in the database, so the handler need
-             not store its changes back. The key is queued (`Keyspace.pack_later`), and packed again later.
+    a write  gets the structure, which has replaced the packed value in the database. So the handler changes
+             the stored value directly. The key is queued to be packed again later (`Keyspace.pack_later`).
     a read   gets an unpacked copy from a cache. Other reads share that copy, so it must not be changed.
 
 Invariants
@@ -17,9 +18,9 @@ A packed value is the MessagePack array [form, [item, …]]. `form` is a number 
 items are the strings and numbers that a snapshot stores for the value (`Structure.pieces`), except that the
 members of an intset are numbers.
 
-A hash or set with more than `ELEMENTS_MAX` elements would take too long to unpack for each command. If it
-still has a compact encoding in Redis, it is packed in a *flat* form instead: five bytes of header, followed
-by a string that can be searched and changed without unpacking it (`flat`).
+A hash or set with more than `ELEMENTS_MAX` elements would take too long to unpack for each command. If Redis
+would still store it as a listpack or an intset, it is packed in a *flat* form instead: five bytes of header,
+followed by a string that can be searched and changed without unpacking it (`flat`).
 """
 
 from __future__ import annotations

@@ -103,8 +103,8 @@ def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
 def _check_size(users: dict[bytes, User], user: User) -> None:
     """Raise CommandError if adding or changing `user` would make all users together exceed `USERS_BYTES`.
 
-    This is checked when the command is applied, and not before it is logged, because earlier changes of users
-    may still be pending at that time.
+    This is checked when the command is applied, and not before it is logged, because the total is not known
+    until then: earlier ACL commands may be in the log without having been applied.
     """
     known = users.get(user.name)
     if known is not None and user.size <= known.size:

@@ -55,9 +55,10 @@ def is_absent(name: bytes, level: int) -> bool:
     That is true for the names in the list `ABSENT`, and for any name with the prefix of a Redis module that
     IronKV does not implement, such as `ts.`.
 
-    `level` is the cluster's feature level. Once the commands of a module are available at that level, unknown
-    names with the module's prefix are rejected. If they were accepted, a misspelled rule such as `-bf.addd`
-    would silently leave BF.ADD allowed.
+    `level` is the cluster's feature level. IronKV does implement some Redis modules, such as RedisBloom with
+    the prefix `bf.`. Once `level` is high enough for the commands of such a module, unknown names with its
+    prefix are rejected. If they were accepted, a misspelled rule such as `-bf.addd` would silently leave
+    BF.ADD allowed.
     """
     if name in ABSENT:
         return True

@@ -222,8 +222,8 @@ def level_of(words: Iterable[bytes]) -> int:
 
     The leader rejects an ACL SETUSER before logging it if the cluster is below that level. Do not repeat this
     check when the logged command is applied. Version 0.5.0 did not require the level for some rules, so an
-    old log may contain an ACL SETUSER that fails the check. If a replay of that log rejected the command, a
-    user could get back a permission that the command had revoked.
+    old log may contain an ACL SETUSER that fails the check. Suppose that this command took a permission away
+    from a user. If a replay of the log rejected the command, the user would have the permission again.
     """
     level = 0
     for word in words:

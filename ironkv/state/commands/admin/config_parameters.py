@@ -5,7 +5,7 @@ kinds:
 
     Threshold    an encoding limit, such as hash-max-listpack-entries, which is replicated to all nodes
     Password     `requirepass`, the password of the default user, which is replicated too
-    Fixed        a value that IronKV cannot change, such as `appendonly yes`. CONFIG SET accepts only that.
+    Fixed        a value that IronKV cannot change, such as `appendonly yes`. CONFIG SET rejects others.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""IRONKV: the container of the commands that Redis does not have. It must precede its subcommands."""
+"""Declares IRONKV, the parent of many commands that Redis does not have, such as IRONKV FOLLOW.
+
+This file must be imported before any file that declares a subcommand.
+"""
 
 from __future__ import annotations
 

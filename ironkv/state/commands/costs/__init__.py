@@ -5,8 +5,9 @@ it logs the write. For a *plain* write, such as SET, the cost follows from the a
 first measured in a dry run, on a private copy-on-write view of the data. Read `model`, `plain_forms`,
 `write_meter` and `allocations`, in that order.
 
-A read needs no estimate, because a timer can abort it (`server.read_timer`). For reads, `size_hints` only
-decides how many may run together with one log entry, and `meter` limits the size of a transaction's replies.
+A read needs no estimate, because a timer can abort it (`server.read_timer`). Two files still concern reads.
+Reads that follow a write in a pipeline share one time limit, so `size_hints` picks out the large reads, which
+must run separately. `meter` limits the total size of a transaction's replies.
 
 Costs only decide whether and when a request runs. They never influence how a committed entry is applied.
 """

@@ -1,9 +1,9 @@
 """Size hints: rough estimates of how many elements a read command visits. They never reject a request.
 
-If a read follows its client's writes in a pipeline, it normally runs while the log entry with those writes is
-applied. All reads of one entry share one time limit, so after a SET and 30 KEYS commands, the last KEYS would
-time out. To avoid that, a read with a large hint waits until the writes are applied, and then runs with a
-time limit of its own.
+Suppose that a client pipelines a SET and 30 KEYS commands. The reads must see the SET, so they would normally
+run directly after it, while its log entry is being applied. But all reads that run during one entry share one
+time limit, so the last KEYS would time out. To avoid that, a read with a large hint waits until the entry has
+been applied, and then runs with a time limit of its own.
 
 A hint may be wrong by a factor of ten. But the hint for a short range must not be the size of the whole
 value, or each `LRANGE k 0 9` of a long list would be treated as an expensive read.

@@ -11,20 +11,21 @@ For example, a slot holds a, b, c and d, from oldest to newest. A call returns d
 thus make SCAN repeat a key, but never skip one. A new key is added at the end, which was already visited. So
 SCAN returns every key that exists during the whole iteration, and the server keeps no state between calls.
 
-A dict has no access by position, so each call must step through the slot up to its cursor. With a million
-keys under one hash tag, a full scan would take quadratic time. So within a large slot, a call may return more
-keys than COUNT asks for.
+A dict has no access by position, so each call must step through the slot up to its cursor. If a million keys
+share one slot because of a hash tag, a full scan in small steps would take quadratic time. So within a large
+slot, a call may return more keys than COUNT asks for, which reduces the number of calls.
 
-In a sharded cluster, the proxy sends each call to the shard that owns the cursor's slot. That shard runs
-`ROUTED_SCAN`, which stops at the first slot of another shard. Moving a slot to another shard can reorder its
-keys, which invalidates `remaining`. So these cursors also have a *mark*, which is derived from the version of
-the slot map. If the mark is outdated, the scan of that slot starts again:
+In a sharded cluster, the proxy sends each call to the shard that owns the cursor's slot. That shard runs an
+internal variant of SCAN (`ROUTED_SCAN`), which stops at the first slot of another shard. Moving a slot to
+another shard can reorder its keys, which invalidates `remaining`. So in a sharded cluster, a cursor also has
+a *mark*: a number that changes when slots are assigned to other shards. If a cursor arrives with an outdated
+mark, the scan of its slot starts again:
 
     cursor = mark << 40 | remaining << 14 | slot
 
-Such a cursor has at most 53 bits, so clients can hold it in a double. If the cluster stops being sharded
-during a scan, SCAN no longer expects a mark, and takes its bits for a huge `remaining`. That also starts the
-slot again.
+Such a cursor has at most 53 bits, so clients can hold it in a double. If sharding is disabled during a scan,
+the ordinary SCAN receives a cursor with a mark. It reads the mark as the high bits of `remaining`, which is
+then larger than the slot, so the scan of that slot starts again too.
 """
 
 from __future__ import annotations

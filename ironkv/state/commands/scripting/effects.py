@@ -8,8 +8,8 @@ by itself, such as evictions, are effects too. In a log entry, they have this fo
 
 A script's writes have already succeeded on the leader, on a private copy of the same data and with the same
 timestamp. So if one fails when it is applied, either this replica or the leader has wrong data, or IronKV has
-a bug. The replica skips that command and applies the others. `divergence.comparison` then finds out whose
-data is correct.
+a bug. The replica skips the failed command and applies the rest. The nodes then compare their data, to find
+out whose is correct (`divergence.comparison`).
 """
 
 from __future__ import annotations

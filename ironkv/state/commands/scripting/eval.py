@@ -57,8 +57,8 @@ def cached_by_text(parse: Callable[[*Given], T]) -> Callable[[*Given], T]:
 
     The cache has up to `KNOWN_SCRIPTS` entries, and each keeps its text in memory. With the longest allowed
     texts, that could take gigabytes. So the whole cache is also cleared each time that `KNOWN_BYTES` of text
-    have been added. The size limit of the replicated script cache is no protection here, because this cache
-    also holds scripts that were rejected, or removed by SCRIPT FLUSH.
+    have been added. The script cache of EVALSHA has a size limit too, but that limit does not bound the cache
+    here, which also holds scripts that were rejected, or removed by SCRIPT FLUSH.
     """
     added = 0
 

@@ -36,9 +36,9 @@ _INTEGER_BYTES: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 def read(blob: bytes) -> list[bytes]:
     """Decode a listpack into its elements, with integers as decimal strings. Raises Corrupt.
 
-    Each element is a newly allocated object, even a small number. If elements shared objects, the value would
-    pass the memory check with less memory than it needs after a restart, when nothing is shared (see
-    `values.unshared`).
+    Each element is a newly allocated object, even a small number. If equal elements shared one object, a
+    RESTORE could fit into a nearly full node only because of that sharing. After a restart nothing is shared,
+    and the data might no longer fit (see `values.unshared`).
     """
     last = len(blob) - 1
     if last < _HEAD.size or blob[last] != _END or _HEAD.unpack_from(blob)[0] != len(blob):
