@@ -979,6 +979,13 @@ PLANTS: Final = (
         ("tests/replication/test_bounded_waits.py",),
     ),
     Plant(
+        "a node with dead links offers to lead",
+        "replication/leadership/automatic_transfer.py",
+        "if not self._reaches_majority():",
+        "if False:",
+        ("tests/replication/test_delivery.py",),
+    ),
+    Plant(
         "a dead link is forgotten without a large probe",
         "replication/peers/links.py",
         "self.suspects.add(peer)",

@@ -177,13 +177,22 @@ def test_a_pause_of_the_leader_does_not_count_against_the_followers(
     assert client.take() == [b"OK"]
 
 
-def test_a_priority_does_not_hand_the_leadership_to_a_node_with_a_dead_link(
+def test_a_priority_does_not_hand_the_leadership_to_a_node_with_dead_links(
     cluster: Cluster, leader: VirtualNode
 ) -> None:
-    preferred = cluster.followers()[0]
+    preferred, other = cluster.followers()
     preferred.settings.raft.priority = 1
     preferred.links._report_dead_link(leader.id)
+    preferred.links._report_dead_link(other.id)
     cluster.advance(55_000)
     assert leader.leading
     cluster.advance(20_000)
+    assert preferred.leading
+
+
+def test_a_dead_link_to_a_minority_does_not_disqualify_a_node(cluster: Cluster, leader: VirtualNode) -> None:
+    preferred, other = cluster.followers()
+    preferred.settings.raft.priority = 1
+    preferred.links._report_dead_link(other.id)
+    cluster.advance(15_000)
     assert preferred.leading

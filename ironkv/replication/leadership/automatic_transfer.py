@@ -195,9 +195,19 @@ class AutomaticTransfer:
         group = self._group
         if self._is_stopping or not group.is_serving or self._is_warming_up():
             return False
-        if group.links.has_dead_link():  # offers are small, so they arrive although entries would not
+        if not self._reaches_majority():
             return False
         return group.stall_meter.is_steady and group.persistence.disk.has_headroom
+
+    def _reaches_majority(self) -> bool:
+        """Return whether this node's entries would reach a majority, as far as its links have shown.
+
+        Offers are small, so they arrive even if entries would not. A dead link to a minority does not matter,
+        because the fault may well be at the other end.
+        """
+        links = self._group.links
+        voters = self._group.driver.core.members.voters
+        return bool(voters.quorum_value(1, lambda peer: links.online(peer) and not links.has_dead_link(peer)))
 
     # -- on the leader
 

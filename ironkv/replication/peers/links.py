@@ -495,16 +495,14 @@ class Links:
         """Return whether the peer can be reached."""
         return peer in self._dialled or peer in self._inbound
 
-    def has_dead_link(self) -> bool:
-        """Return whether this node has had a dead link in the last minute, or has an unrepaired one.
+    def has_dead_link(self, peer: str) -> bool:
+        """Return whether the link to a peer was dead in the last minute, or has not been repaired since.
 
         A link only counts as repaired once the peer has answered a probe that fills whole packets. Small
         messages, such as a follower's acknowledgements, prove nothing, because they get through even with a
         wrong MTU. An unrepaired link is ignored while its peer is not connected at all.
         """
-        if not self.suspects.isdisjoint(self._dialled):
-            return True
-        return any(target.startswith(DEAD_LINK) for target in self.failures.recent())
+        return (peer in self.suspects and peer in self._dialled) or DEAD_LINK + peer in self.failures.recent()
 
     def obstacle(self) -> str:
         """Return why a peer cannot be reached, unless it is simply down; empty if there is no such peer."""

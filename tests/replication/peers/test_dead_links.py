@@ -101,13 +101,13 @@ def test_a_link_counts_as_dead_until_it_carries_large_packets(monkeypatch: pytes
             a.links.send([Append("a", "b", 1, 0, 0, 0, 1, (entry,))], 0.0)
             await until(lambda: len(a.ups) == 2, "the link is replaced")
             await until(lambda: not a.links.failures.recent(), "the failure is no longer reported")
-            assert a.links.has_dead_link()
+            assert a.links.has_dead_link("b")
             await until(lambda: len(relay.forgotten) >= 3, "two large probes are lost")
-            assert a.links.has_dead_link()
+            assert a.links.has_dead_link("b")
             a.say("b")
             await until(lambda: b.mail, "small messages still arrive")
             relay.has_small_mtu = False
-            await until(lambda: not a.links.has_dead_link(), "a large probe is answered")
+            await until(lambda: not a.links.has_dead_link("b"), "a large probe is answered")
 
     run(test)
 
