@@ -82,8 +82,9 @@ MAY_IMPORT: dict[str, set[str]] = {
         "system.failures", "system.hangup", "system.open_files", "system.resolver", "system.tls",
     },
     "replication": {
-        "__version__", "errors", "exit_status", "histogram", "message_pack", "raft", "resp", "state",
-        "storage", "system.clock", "system.flush", "system.pacing", "system.progress", "version",
+        "__version__", "errors", "exit_status", "histogram", "message_pack", "raft",
+        "request_rules.client_timeout", "resp", "state", "storage", "system.clock", "system.flush",
+        "system.pacing", "system.progress", "version",
     },
     "server": {
         "config.settings", "errors", "histogram", "interruption", "request_rules", "replication",

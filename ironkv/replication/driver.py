@@ -88,7 +88,7 @@ class Driver:
         reads: ReadIndexQueue,
         cluster_clock: ClusterClock,
         not_leader: Callable[[], NotAvailable],
-        unknown_after_ms: float,
+        failover_deadline: Callable[[float, float], float],
         applied_term: int = 0,
     ) -> None:
         self._env = env
@@ -99,7 +99,7 @@ class Driver:
         self.reads = reads
         self.clock = cluster_clock
         self._not_leader = not_leader
-        self._unknown_after_ms = unknown_after_ms
+        self._failover_deadline = failover_deadline
         self._writing = False
         self._proposed = 0
         """Number of items in the last batch."""
@@ -647,7 +647,7 @@ class Driver:
         if led and (not leads or before[1] != core.term):
             self.clock.note_shown(before[1], self.clock.now_ms(now))  # reads on this node have seen this time
             self.clock.step_down(now)
-            self.proposals.in_flight.orphan(now + self._unknown_after_ms)
+            self.proposals.in_flight.orphan(lambda proposed_ms: self._failover_deadline(proposed_ms, now))
             if core.blockers:
                 log.warning(
                     "stepping down, because this leader cannot get its entries to a majority: they do not "

@@ -42,6 +42,7 @@ from ironkv.replication.wiring import Wiring
 from ironkv.replication.writes.batch import Decision, ReplyReceiver
 from ironkv.replication.writes.proposals import Proposals
 from ironkv.replication.writes.write_pacing import WritePacing
+from ironkv.request_rules.client_timeout import latest_reply
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.table import Args
 from ironkv.state.machine.items import Deferred, Item
@@ -202,7 +203,7 @@ class Group:
             self.reads,
             self.time,
             self.redirects.write_lost,
-            self.patience_ms,
+            self.failover_deadline,
             persistence.journal.term(self.machine.applied),
         )
         self.membership = Membership(wiring, self.links, self.driver)
@@ -260,6 +261,15 @@ class Group:
     def has_lease(self) -> bool:
         """Return whether the state is current for every reader. If so, set its time as `may_read` does."""
         return clock.boot_s() * 1000.0 < self.driver.readable_until and self.may_read()
+
+    def failover_deadline(self, arrived_ms: float, lost_ms: float) -> float:
+        """Return the monotonic time in ms until which a request may wait for a leader.
+
+        That is `patience_ms` after `lost_ms`, since when the request has had no leader. It is earlier if the
+        client, which has waited since `arrived_ms`, would give up first (`request_rules.client_timeout`).
+        """
+        latest_ms = latest_reply(arrived_ms, lost_ms, self.settings.server.failover_timeout_ms)
+        return min(lost_ms + self.patience_ms, latest_ms)
 
     def confirm(self, done: Callable[[bool], None], *, patience_ms: float = 0.0) -> None:
         """Call `done(True)` once this node has applied every write that was acknowledged before this call.

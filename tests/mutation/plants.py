@@ -2037,7 +2037,8 @@ PLANTS: Final = (
     Plant(
         "writes in flight are forgotten at step-down",
         "replication/driver.py",
-        "            self.proposals.in_flight.orphan(now + self._unknown_after_ms)\n",
+        "            self.proposals.in_flight.orphan("
+        "lambda proposed_ms: self._failover_deadline(proposed_ms, now))\n",
         "",
         WRITES,
     ),
@@ -2367,6 +2368,20 @@ PLANTS: Final = (
         "proxy/client/dispatcher.py",
         "return not (backend.is_busy or backend.has_answered_write)",
         "return not backend.is_busy",
+        OUTAGES,
+    ),
+    Plant(
+        "outage: a write outlasts the advised timeout of its client",
+        "request_rules/client_timeout.py",
+        "return arrived + LATEST_REPLY_FACTOR * failover_timeout",
+        "return inf",
+        OUTAGES,
+    ),
+    Plant(
+        "outage: a former leader renews the deadline of a write that it has held",
+        "features/forwarding/forwarder.py",
+        "min(request_group.began_ms, 1000 * client.last_active)",
+        "request_group.began_ms",
         OUTAGES,
     ),
     Plant(

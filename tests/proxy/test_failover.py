@@ -264,7 +264,7 @@ def test_a_session_with_an_unknown_outcome_is_opened_again(
     cluster.isolate(leader.id)
     app.send("INCR n", "INCR n")
     in_flight = leader.proposals.in_flight
-    in_flight.orphan(0)
+    in_flight.orphan(lambda _: 0)
     leader.do(lambda: in_flight.expire(0))
     cluster.advance(20)
     proxy.fail_over()

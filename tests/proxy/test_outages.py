@@ -22,15 +22,15 @@ WAYS = ("proxy", "follower", "leader")
 class Outage:
     """A cluster that can lose its majority, and a client that is connected in one of the `WAYS`."""
 
-    def __init__(self, make_cluster: Maker, way: str, **server: str) -> None:
-        settings = {"on_follower_write": "forward", "failover_timeout_ms": TIMEOUT_MS, **server}
+    def __init__(self, make_cluster: Maker, way: str, timeout_ms: int = TIMEOUT_MS, **server: str) -> None:
+        settings = {"on_follower_write": "forward", "failover_timeout_ms": timeout_ms, **server}
         self.cluster: Cluster = make_cluster(server=settings, max_kept_reply=1_024).boot()
         self.cluster.elect("node1")
         self.survivor = self.cluster.nodes["node1" if way == "leader" else "node2"]
         self.proxy = None
         self.connect: Callable[[], Application | Client] = self.survivor.client
         if way == "proxy":
-            self.proxy = VirtualProxy(self.cluster, failover_timeout_s=TIMEOUT_MS / 1000)
+            self.proxy = VirtualProxy(self.cluster, failover_timeout_s=timeout_ms / 1000)
             self.connect = self.proxy.client
         self.client = self.connect()
         self.client.send("SET k v")
@@ -140,6 +140,48 @@ def test_a_write_in_flight_gets_unknown(make_cluster: Maker, way: str) -> None:
     outage.begin()
     assert outage.codes() == ["-UNKNOWN"]
     assert not outage.is_closed
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_write_on_stalled_disks_fails_before_its_client_gives_up(make_cluster: Maker, way: str) -> None:
+    """The leader steps down only after 9 s. At 15 s, the library would send the write again."""
+    outage = Outage(make_cluster, way, timeout_ms=10_000)
+    outage.cluster.automatic_disk = False
+    outage.client.send("INCR n")
+    outage.cluster.advance(13_500)
+    assert outage.client.take() == []
+    outage.cluster.advance(1_000)
+    assert [reply.split()[0] for reply in outage.client.take()] == ["-UNKNOWN"]
+
+
+def test_a_write_that_a_former_leader_has_held_fails_before_its_client_gives_up(make_cluster: Maker) -> None:
+    """The script is never proposed, but learns that only after the timeout of the write in front of it."""
+    outage = Outage(make_cluster, "leader", timeout_ms=10_000)
+    outage.begin()
+    outage.connect().ask("INCR first")
+    outage.client.ask("EVAL return(redis.call('INCR','n')) 0")
+    outage.cluster.advance(13_500)
+    assert not outage.is_closed
+    outage.cluster.advance(1_000)
+    assert (outage.client.take(), outage.is_closed) == ([], True)
+
+
+@pytest.mark.parametrize("way", ["proxy", "follower"])
+@pytest.mark.parametrize(
+    ("request_", "held_ms", "reply"), [("INCR n", 16_000, 1), ("BLPOP jobs 20", 13_900, None)]
+)
+def test_a_patient_client_gets_the_whole_failover_timeout(
+    make_cluster: Maker, way: str, request_: str, held_ms: int, reply: int | None
+) -> None:
+    outage = Outage(make_cluster, way, timeout_ms=10_000)
+    cluster = outage.cluster
+    if request_ == "INCR n":
+        assert cluster.leader().client().ask("CLIENT PAUSE 60000 WRITE") == [b"OK"]
+    outage.client.send(request_)
+    cluster.advance(held_ms)
+    (cluster.crash if outage.proxy is None else outage.proxy.kill)("node1")
+    cluster.advance(9_000)
+    assert (outage.client.take(), outage.is_closed) == ([reply], False)
 
 
 @pytest.mark.parametrize("way", WAYS)

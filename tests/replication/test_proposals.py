@@ -171,7 +171,7 @@ class Log(RuleBasedStateMachine):
     def step_down(self) -> None:
         self.leading = False
         self.term += 1
-        self.proposals.in_flight.orphan(self.now + DEADLINE_MS)
+        self.proposals.in_flight.orphan(lambda _: self.now + DEADLINE_MS)
         self.proposals.refuse(OVERWRITTEN)
 
     @precondition(lambda self: not self.leading)
@@ -284,7 +284,7 @@ def orphaned() -> tuple[Proposals, StateMachine, list[Entry], Asker]:
     asker = Asker(0)
     some.write(asker, [[b"SET", b"a", b"1"]], FREE, 0)
     some.propose(1, LogOf(some.in_flight._machine, log, appender(log)))
-    some.in_flight.orphan(100.0)
+    some.in_flight.orphan(lambda _: 100.0)
     return some, machine, log, asker
 
 

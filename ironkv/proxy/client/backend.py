@@ -27,6 +27,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
+from math import inf
 from typing import Final, Protocol
 
 from ironkv.errors import SLOT_IS_MOVING, NotAvailable
@@ -49,6 +50,7 @@ from ironkv.proxy.cluster.session import OpenRequestGroup
 from ironkv.proxy.cluster.shard import LINK_CHECK_S, ProxyShard
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.replies import ERROR, OK, decode
+from ironkv.request_rules.client_timeout import LATEST_REPLY_FACTOR, latest_reply
 from ironkv.request_rules.planned_close import PipelineSender
 from ironkv.request_rules.retry_limit import (
     NO_TERMS,
@@ -73,14 +75,8 @@ PAUSE_FIRST_S: Final = 0.01
 """Seconds before a refused request of the proxy is retried. Each further refusal doubles the pause."""
 PAUSE_MAX_S: Final = 0.25
 """Maximum seconds of that pause."""
-QUEUED_TIMEOUT_FACTOR: Final = 1.4
-"""Multiple of the failover timeout for which a request may wait while its link advances in the link queue.
-
-With the default timeout, that is 14 s. The guide advises a client timeout of 15 s, and the proxy must answer
-first, because a library that gives up sends its write again.
-"""
 STALLED_S: Final = 3.0
-"""Seconds without progress in the link queue after which a request no longer gets that additional time."""
+"""Seconds without progress in the link queue after which a request gets no additional time."""
 STOPPED: Final = (
     b"-TRYAGAIN no shard serves the slot right now, or the shards disagree about the slot map\r\n"
 )
@@ -311,18 +307,21 @@ class Backend(LinkOwner):
     def is_overdue(self, waited_s: float) -> bool:
         """Return whether requests that have waited `waited_s` seconds for a link to the leader must fail.
 
-        Normally they fail after the failover timeout. There are two exceptions:
+        Normally they fail after the failover timeout. There are three exceptions:
 
+        - Requests that were in flight for long fail earlier, before their client gives up (`client_timeout`).
         - With thousands of clients, a link can wait for seconds in the link queue although the new leader is
-          known. While that queue makes progress, the timeout is multiplied by `QUEUED_TIMEOUT_FACTOR`.
+          known. While that queue makes progress, the timeout is multiplied by `LATEST_REPLY_FACTOR`.
         - A large connection state, such as 100,000 subscriptions, is restored in several requests. The
           timeout then applies to each of them, or the restore might be aborted every time and never finish.
         """
+        proxy = self._proxy
         if self.attempts is not None:
+            if proxy.now >= latest_reply(self.attempts.sent_at, proxy.now, proxy.options.failover_timeout_s):
+                return True
             waited_s += self.attempts.undelivered_s
         if not self.shard.is_overdue(waited_s):
             return False
-        proxy = self._proxy
         if self.link is None or self.shard.tracker.leader is None:
             return True
         if self._part_restored_at is not None:
@@ -331,7 +330,7 @@ class Backend(LinkOwner):
             return True
         if self._waits_since is not None:
             waited_s = max(waited_s, proxy.network.now() - self._waits_since)
-        return waited_s >= QUEUED_TIMEOUT_FACTOR * proxy.options.failover_timeout_s
+        return waited_s >= LATEST_REPLY_FACTOR * proxy.options.failover_timeout_s
 
     def _note_waiting(self, waited_s: float = 0.0) -> None:
         """Record that the application has been waiting for `waited_s`, unless an earlier time is known."""
@@ -535,8 +534,8 @@ class Backend(LinkOwner):
             self._excuse_first()
             then(wire)
 
-        self._count_attempt(1)
         self.ask(request, answered)
+        self._count_attempt(1)
 
     def try_again(self, refusal: bytes) -> None:
         """Close the link after a temporary refusal. The next link is made after a pause."""
@@ -647,7 +646,7 @@ class Backend(LinkOwner):
     def _count_attempt(self, count: int) -> None:
         """Record that the present leader has had the client's first `count` requests without answering."""
         if self.attempts is None:
-            self.attempts = RequestAttempts()
+            self.attempts = RequestAttempts(self._sent_at)
         self.attempts.add(count, self._term)
 
     def withheld(self, *, is_abandoned_read: bool) -> tuple[int, NotAvailable]:
@@ -713,6 +712,8 @@ class Backend(LinkOwner):
             # days would be blamed for each leader that dies meanwhile, and refused after the second one.
             self.is_running = False
             self._excuse_first()
+            if self.attempts is not None:  # the client has asked to wait, so it is not about to give up
+                self.attempts.sent_at = -inf
             return
         if wire == FINAL_NOTICE:
             self._is_final = True

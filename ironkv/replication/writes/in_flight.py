@@ -215,10 +215,13 @@ class InFlight:
 
     # -- losing leadership
 
-    def orphan(self, deadline: float) -> None:
-        """Handle the loss of leadership. Batches that the log has not resolved by `deadline` time out."""
+    def orphan(self, deadline_of: Callable[[float], float]) -> None:
+        """Handle the loss of leadership. A batch times out if the log has not resolved it by its deadline.
+
+        `deadline_of` returns that deadline for the time at which the batch was proposed.
+        """
         for batch in self.batches:
-            batch.deadline = min(batch.deadline, deadline)
+            batch.deadline = min(batch.deadline, deadline_of(batch.began_ms))
         self._orphaned = bool(self.batches)
 
     def give_up(self, error: OutcomeUnknown) -> None:

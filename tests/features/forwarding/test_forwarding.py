@@ -494,7 +494,7 @@ def test_connection_is_closed_if_the_former_leader_does_not_know_the_outcome(
     cluster.turn()
     cluster.deliver("node2", "node1")
     cluster.turn()
-    leader.proposals.in_flight.orphan(cluster.now)
+    leader.proposals.in_flight.orphan(lambda _: cluster.now)
     leader.proposals.in_flight.expire(cluster.now)
     cluster.advance(100)
     assert client.take() == []
