@@ -12,6 +12,11 @@ IRONKV WATCHED-SINCE. The new leader then searches the later log entries for wri
 cluster id. It is needed because a cluster that was restored from a backup has different entries with the same
 term and index.
 
+If the node kills an attached client whose input is unread, the proxy sees a TCP reset, as it would from a
+firewall, and reconnects. The node therefore remembers the clients that it has killed, and refuses to attach
+them again. Otherwise CLIENT KILL would not stop a busy client, and the proxy would keep sending the request
+for which a client was evicted.
+
 The proxy sends both commands inside IRONKV RESTORE (see `connection_restore`).
 """
 
@@ -50,6 +55,8 @@ WATCHED_MAX: Final = 256
 _RETRIED: Final = tuple(f"-{code} ".encode() for code in RETRY_CODES)
 LABEL_MAX: Final = 64
 """Maximum bytes that are kept of a shard map's label. A valid label is shorter."""
+KILLED_S: Final = 10.0
+"""Seconds for which a killed client cannot be attached again. A proxy reconnects much sooner."""
 
 
 class Attached(State):
@@ -83,13 +90,29 @@ class ProxiedClients(Feature):
         self._transactions = transactions
         transactions.reply_to_watch.provide(self._position)
         server.clients.blocked.subscribe(_tell_blocked)
+        self._killed_at: dict[bytes, float] = {}
+        """Times (`Cron.now_s`) at which attached clients were killed, by the digests of their tokens."""
+        server.clients.killed.subscribe(self._remember_killed)
+        self.group.cron.every(1.0, self._forget_killed)
+        # After a change of leader, a killed connection may be one that the proxy had already replaced.
+        self.group.events.role_changed.subscribe(self._killed_at.clear)
+
+    def _remember_killed(self, client: Client) -> None:
+        if (attached := client.state(Attached)) is not None:
+            self._killed_at[attached.digest] = self.group.cron.now_s
+
+    def _forget_killed(self) -> None:
+        for digest, killed_at in [*self._killed_at.items()]:
+            if self.group.cron.now_s - killed_at > KILLED_S:
+                del self._killed_at[digest]
 
     @serves("IRONKV|ATTACH")
     def attach(self, client: Client, args: Args) -> Reply:
         """IRONKV ATTACH token [RESUMED] [WATCHING] [NOTICES] [MAP label]: identify a client of the proxy.
 
         The reply is an array of two integers: the client's id, and 1 if the default user needs no password
-        (otherwise 0). An older connection with the same token is closed. The options mean:
+        (otherwise 0). An older connection with the same token is closed. The command fails if this node has
+        just killed the client. The options mean:
 
         - RESUMED: the client has had earlier connections, so a later WAIT command must also wait for the
           writes that the client sent on them.
@@ -116,10 +139,13 @@ class ProxiedClients(Feature):
                 "ERR this connection cannot be attached to a proxy client: use a new connection"
             )
         digest = hashlib.sha256(args[2]).digest()
+        if digest in self._killed_at:
+            raise CommandError("ERR the node has killed or evicted this client")
         id_ = FIRST_ID + int.from_bytes(digest[:8]) % FIRST_ID
         earlier = by_id.get(id_)
         if earlier is not None and (attached := earlier.state(Attached)) and attached.digest == digest:
             earlier.kill()
+            self._killed_at.pop(digest, None)  # only the connection is replaced
         if id_ not in by_id:
             del by_id[client.id]
             client.id = id_

@@ -65,6 +65,8 @@ class Clients:
         self.buffers_grown: Event[[]] = Event()
         self.connected: Event[[Client]] = Event()
         """A client has connected. A callback may reject it."""
+        self.killed: Event[[Client]] = Event()
+        """This node is aborting a client's connection, for example for CLIENT KILL or to free memory."""
         self.blocked: Event[[Client]] = Event()
         """A client's blocking command has found nothing, and begins to wait."""
         self.was_reset: Event[[Client]] = Event()

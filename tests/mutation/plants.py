@@ -2385,6 +2385,13 @@ PLANTS: Final = (
         OUTAGES,
     ),
     Plant(
+        "the proxy reconnects a killed client",
+        "features/proxied_clients.py",
+        "if digest in self._killed_at:",
+        "if False:",
+        ("tests/proxy/test_dead_links.py",),
+    ),
+    Plant(
         "outage: the proxy closes the client of a poison request",
         "proxy/client/dispatcher.py",
         "if backend.has_suspect_request:",

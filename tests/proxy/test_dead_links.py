@@ -88,3 +88,27 @@ def test_a_write_on_a_link_that_a_firewall_resets_gets_its_reply(
     end.reset(ConnectionResetError())
     cluster.advance(1_000)
     assert (app.take(), app.is_closed) == ([2], True)
+
+
+@pytest.mark.parametrize("is_evicted", [False, True], ids=["killed", "evicted"])
+def test_nothing_more_runs_for_a_client_whose_link_the_leader_resets(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, is_evicted: bool
+) -> None:
+    """The kernel sends a reset instead of an orderly close if the node has not read all input."""
+    operator = cluster.leader().client()
+    [id_] = app.ask("CLIENT ID")
+    assert app.ask("INCR n") == [1]
+    [end] = request_links(proxy)
+    end.is_cut = True
+    if is_evicted:
+        assert operator.ask("CONFIG SET maxmemory-clients 1mb") == [b"OK"]
+        app.send("SET n " + "2" * (2 << 20))
+    else:
+        assert operator.ask(f"CLIENT KILL ID {id_}") == [1]
+        app.send("INCR n")
+    cluster.advance(100)
+    end.reset(ConnectionResetError())
+    cluster.advance(1_000)
+    assert (app.take(), app.is_closed) == ([], True)
+    assert operator.ask("GET n") == [b"1"]
+    assert b"evicted_clients:%d\r\n" % is_evicted in operator.ask("INFO stats")[0]
