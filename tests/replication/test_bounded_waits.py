@@ -138,3 +138,23 @@ def test_pops_scripts_and_transactions_behind_a_hanging_disk(make_cluster: Maker
     cluster.automatic_disk = True
     cluster.advance(100)
     assert worker.ask("BLPOP jobs 0", "MGET runs seen") == [[b"jobs", b"b"], [None, None]]
+
+
+def test_waiters_whose_attempts_had_no_effect_outlast_a_hanging_disk(make_cluster: Maker) -> None:
+    cluster = make_cluster(1).boot()
+    node = cluster.elect()
+    worker, reader, writer, producer = (node.client() for _ in range(4))
+    worker.ask("BLPOP jobs 0")
+    reader.ask("XREAD BLOCK 0 STREAMS events $")
+    cluster.automatic_disk = False
+    writer.ask("XADD events 1-1 a b")
+    producer.ask("RPUSH jobs refused")
+    cluster.advance(STUCK_MS + 500)
+    assert [str(each.take()[0]).split()[0] for each in (writer, producer)] == ["-UNKNOWN", "-MISCONF"]
+    assert (worker.take(), reader.take()) == ([], [])
+    cluster.automatic_disk = True
+    cluster.advance(100)
+    assert producer.ask("RPUSH jobs a") == [1]
+    assert worker.take() == [[b"jobs", b"a"]]
+    assert reader.take() == [[[b"events", [[b"1-1", [b"a", b"b"]]]]]]
+    assert b"cmdstat_blpop:calls=1," in worker.ask("INFO commandstats")[0]

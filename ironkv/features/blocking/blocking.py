@@ -238,6 +238,11 @@ class Blocking(Feature, Observer):
             reply = _SENT_BACK if waiter.overdue is None else waiter.overdue
         elif isinstance(reply, NotAvailable) and not isinstance(reply, OutOfSpace) and waiter.queued:
             reply = STEPPED_DOWN if waiter.overdue is None else waiter.overdue  # the attempt had no effect
+        elif isinstance(reply, OutOfSpace) and waiter.queued:
+            # The attempt had no effect, and usually the write that it followed was refused, too. But if there
+            # is something to take, the next attempt would come at once, and would be refused again.
+            has_data = any(queue.available(self.keyspace) for queue in waiter.queues)
+            nothing = not has_data and waiter.claim_ms is None
         elif isinstance(reply, WrongType) and waiter.queued and waiter.type_name != b"stream":
             nothing = not self._wakes_to_wrong_type(waiter)
         elif isinstance(reply, WrongType) and waiter.reading is not None:
@@ -256,7 +261,7 @@ class Blocking(Feature, Observer):
         elif not self.group.leading:
             self.resolve(waiter, STEPPED_DOWN)
         else:
-            if waiter.reading is None:
+            if waiter.reading is None and not isinstance(reply, OutOfSpace):  # the attempt has run
                 waiter.command.usage.unfinished += 1
             self._enqueue(waiter)
             for queue in waiter.queues:
