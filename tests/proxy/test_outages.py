@@ -88,6 +88,14 @@ def test_a_worker_that_asks_for_a_job_right_after_a_write_gets_a_close(
     assert outage.is_closed
 
 
+def test_a_worker_that_asks_for_a_job_right_after_a_large_read_gets_a_close(outage: Outage) -> None:
+    assert outage.client.ask("EXISTS " + "x" * 2_000) == [0]
+    outage.client.ask("BLPOP jobs 0")
+    outage.begin()
+    assert outage.codes() == []
+    assert outage.is_closed
+
+
 def test_a_blocking_command_behind_a_write_gets_an_error(outage: Outage) -> None:
     assert outage.client.ask("INCR n", "BLPOP jobs 0") == [1]
     outage.begin()

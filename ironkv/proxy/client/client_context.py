@@ -83,7 +83,9 @@ class ClientContext:
         queue = self.queue
         if not queue.requests or queue.is_amid_pipeline or self.state.transaction is not None:
             return False
-        return block_timeout_s(queue.requests[0]) > 0 and not self.socket.follows_large_input
+        if self.socket.follows_large_input and self.backends.current.has_answered_write:
+            return False
+        return block_timeout_s(queue.requests[0]) > 0
 
     @property
     def listens(self) -> bool:
