@@ -61,9 +61,10 @@ End of recovery
     The leader tells X when its recovery may end (`Append.recovery_complete`). X has caught up once its disk
     has all entries up to the commit index in that message. The leader must first have committed an entry of
     its own term, so that this index covers every entry that X ever helped to commit. X is then no longer
-    recovering. It may have voted in the current term before it lost its disk, so it grants no further vote in
-    that term. The leader forgets what X acknowledged before it lost its disk (`Progress.reset`). No message
-    from or for the old incarnation of X may be delivered later (`replication.peers.links`).
+    recovering. It may have voted in the current term before it lost its disk, so it records a vote for the
+    leader, and votes for nobody else in that term. The leader forgets what X acknowledged before it lost its
+    disk (`Progress.reset`). No message from or for the old incarnation of X may be delivered later
+    (`replication.peers.links`).
 
 Learners
     Rule: a recovering learner need not wait until every voter has answered. It is enough that a majority has

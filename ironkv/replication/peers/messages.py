@@ -56,7 +56,7 @@ The messages are:
         ARCHIVED  name, uploaded, needed   A continuous backup's progress, or its removal if only `name`.
         ARCHIVE_TROUBLE  name, is_loss, reason   An upload has failed, or archived files are missing.
     between any two nodes (`archive_evidence`)
-        ARCHIVE_EVIDENCE  evidence    The log positions that this cluster has uploaded to each archive.
+        ARCHIVE_EVIDENCE  evidence    The log positions that were uploaded to each archive, as JSON.
     between any two nodes (`full_disks`)
         DISK_FULL  reason, journal_waits   The sender is short of disk space. It repeats this while it is.
     between any two nodes (`lineage`)
