@@ -153,8 +153,15 @@ PLANTS: Final = (
     Plant(
         "size: a cache whose data counts too little refuses writes forever",
         "features/memory/eviction.py",
-        "if is_too_large else UNLIMITED",
-        "if False else UNLIMITED",
+        "if not is_too_large:",
+        "if True:",
+        ("tests/features/memory/test_eviction.py",),
+    ),
+    Plant(
+        "size: a cache is emptied for memory that its connections hold",
+        "features/memory/limit.py",
+        "return maxmemory // 4",
+        "return 0",
         ("tests/features/memory/test_eviction.py",),
     ),
     Plant(
