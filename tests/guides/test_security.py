@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import ssl
+import textwrap
 from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
@@ -54,7 +56,6 @@ def redis_cli(page: Section, position: int) -> list[str]:
 def password_change(folder: Path, position: int, user: str, old: str, new: str) -> list[str]:
     """Return the first or the second ACL SETUSER of the guide's procedure, for this user."""
     values = {"app": user, ">$(cat app.secret)": f">{old}", ">$(cat app.secret.new)": f">{new}"}
-    values["<$(cat app.secret)"] = f"<{old}"
     _, *words = redis_cli(Section("security.md", "Change a password", folder), position)
     return [values.get(word, word) for word in takewhile(lambda word: word != "&&", words)]
 
@@ -67,25 +68,32 @@ def test_password_is_changed_without_an_alert(tmp_path: Path, user: str) -> None
     ANY_REDIS.require()
     with Cluster(1, parent=tmp_path, settings=settings) as cluster:
         (node,) = cluster.nodes
-        (tmp_path / "app.secret").write_text(f"of-{user}\n")
-        add, remove = (each for each in commands_in(page.text) if each.startswith("redis-cli"))
+        secret = tmp_path / "app.secret"
+        add, remove = map(textwrap.dedent, re.findall("```bash\n(.*?)```", page.text, re.DOTALL))
 
-        def run(command: str, password: str) -> None:
-            command = command.replace("SETUSER app", f"SETUSER {user}")
-            shell(f"REDISCLI_AUTH={password} " + command.replace("-e", f"-e -p {node.port}", 1), tmp_path)
+        def run(block: str, password: str = "of-default", status: int = 0) -> None:
+            block = block.replace("SETUSER app", f"SETUSER {user}")
+            block = block.replace("redis-cli", f"REDISCLI_AUTH={password} redis-cli -p {node.port}")
+            shell(block, tmp_path, status=status)
 
         def accepts(password: str) -> bool:
             with Client("127.0.0.1", node.port) as client:
                 return client.pipeline([["AUTH", user, password]]) == ["OK"]
 
-        page.run("openssl rand")
+        for block in (add, remove):  # in the wrong folder
+            run(block, status=2)
+        assert not accepts("")
+        secret.write_text(f"of-{user}\n")
+        run(add)
         new = (tmp_path / "app.secret.new").read_text().strip()
-        run(add, "of-default")
+        run(add)
         assert accepts(f"of-{user}")
         assert accepts(new)
-        run(remove, "of-default")
+        run(remove)
+        run(remove, new if user == "default" else "of-default", status=2)
         assert not accepts(f"of-{user}")
-        assert accepts((tmp_path / "app.secret").read_text().strip())
+        assert accepts(new)
+        assert secret.read_text().strip() == new
         findings = judge(read_cluster(Access(port=node.port, user=user, password=new)))
         levels = {each.subject: each.level for each in findings}
         assert levels["users"] is Level.ADVICE
