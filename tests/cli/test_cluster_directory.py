@@ -86,12 +86,18 @@ def test_further_shard_takes_the_access_settings_of_the_first(tmp_path: Path) ->
         assert new.value(key) == first.value(key)
 
 
-def test_further_shard_gets_the_current_password(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("user", "expected"), [("", "current"), ("default", "current"), ("op", "of the file")]
+)
+def test_further_shard_gets_the_current_password_of_default(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, user: str, expected: str
+) -> None:
     directory = ClusterDirectory(tmp_path)
     directory.create(port_for_a_cluster(), 1, 1)
     (tmp_path / "data").mkdir()
     (file,) = directory.files()
-    file.write_text(file.read_text().replace("[server]", '[server]\nrequirepass = "outdated"'))
+    file.write_text(file.read_text().replace("[server]", '[server]\nrequirepass = "of the file"'))
     monkeypatch.setenv("IRONKV_PASSWORD", "current")
+    monkeypatch.setenv("IRONKV_USER", user)
     directory.add_shard("shard2")
-    assert load(["--config", str(directory.files()[1])], {}).server.requirepass == "current"
+    assert load(["--config", str(directory.files()[1])], {}).server.requirepass == expected

@@ -12,8 +12,10 @@ import pytest
 
 from ironkv.admin.client.access import Unreachable
 from ironkv.admin.client.connection import PASSWORDS, USER
+from ironkv.admin.local.nodes import Facts, Node, NodeFileSettings
 from ironkv.admin.local.proxy import accepts_connections
 from ironkv.cli.__main__ import main
+from ironkv.cli.local.status import wrong_password
 from ironkv.cli.online.connection_options import (
     ENDPOINTS,
     TLS_VARIABLES,
@@ -21,6 +23,7 @@ from ironkv.cli.online.connection_options import (
     endpoints_from,
     with_environment,
 )
+from ironkv.cli.online.status import _read_again
 from ironkv.cli.parser import parse
 from ironkv.config.sources import load
 from ironkv.testing import Cluster, free_ports, wait_for
@@ -58,6 +61,28 @@ def test_a_local_cluster_is_not_reached_with_the_tls_of_another_cluster() -> Non
     for tool in ("status", "proxy"):
         given = with_environment(parse([tool, "--dir", "here"]))
         assert (given.endpoints, given.tls, given.cacert) == ([], False, None)
+
+
+@pytest.mark.parametrize(
+    ("variables", "login", "advice"),
+    [
+        ({USER: "op"}, ("", "of the file"), "set IRONKV_PASSWORD"),
+        ({"REDISCLI_AUTH": "a"}, ("", "a"), "correct or unset REDISCLI_AUTH"),
+        (
+            {USER: "op", "IRONKV_PASSWORD": "b"},
+            ("op", "b"),
+            "correct or unset IRONKV_USER and IRONKV_PASSWORD",
+        ),
+    ],
+)
+def test_login_at_a_local_node_has_one_source(
+    tmp_path: Path, variables: dict[str, str], login: tuple[str, str], advice: str
+) -> None:
+    file = tmp_path / "node1.toml"
+    file.write_text('[server]\nrequirepass = "of the file"')
+    node = Node(NodeFileSettings.read(file), tmp_path, environment=variables)
+    assert (node.access.user, node.access.password) == login
+    assert wrong_password([node], {"node1": Facts.locked()}) == f"node1: wrong password; {advice}"
 
 
 @pytest.mark.parametrize("listed", ["redis://ann:hunter2@a", "hunter2@a", "a:hunter2", "a/1", "http://a"])
@@ -126,3 +151,16 @@ def test_a_node_that_is_frozen_or_has_no_leader_is_the_last_choice(tmp_path: Pat
         assert chosen_port(frozen.address, dead.address, alone.address) == alone.port
         with pytest.raises(Unreachable, match=f"{dead.address}: .*refused; {frozen.address}: timed out"):
             chosen_port(dead.address, frozen.address)
+
+
+@pytest.mark.system
+def test_a_removed_node_is_not_chosen(tmp_path: Path) -> None:
+    with Cluster(2, parent=tmp_path, settings=CALM) as cluster:
+        leader = cluster.wait_for_leader()
+        (removed,) = cluster.followers(leader)
+        cluster.write("RAFT", "REMOVE", removed.id)
+        wait_for(lambda: (facts := removed.facts()) and facts.all["raft_member"] == "0", "it knows")
+        os.environ[ENDPOINTS] = f"{removed.address},{leader.address}"
+        assert access_from(parse(["status"])).port == leader.port
+        _, known, _ = _read_again(endpoints_from(parse(["status", "--watch"])))
+        assert [each.port for each in known] == [leader.port]

@@ -489,12 +489,12 @@ def test_commands_work_on_a_cluster_with_a_password(with_password: Script) -> No
     locked = script.run("status")
     assert locked.returncode == script.run("test").returncode == 77
     assert locked.stdout.count("✅ LISTENING") == locked.stdout.count("🔒 LOCKED") == 3
-    assert "REDISCLI_AUTH" in locked.stdout
+    assert "IRONKV_PASSWORD" in locked.stdout
     assert script.run("status", password="tahini").returncode == 0
     script.nodes[0].kill()
     mended = script.run("start")
     assert mended.returncode == 77
-    assert "wrong password; set REDISCLI_AUTH" in mended.stderr
+    assert "wrong password; set IRONKV_PASSWORD" in mended.stderr
     assert script.run("restart", "node1", password="tahini").returncode == 0
     assert script.run("test", password="tahini").returncode == 0
 

@@ -38,10 +38,12 @@ def choose_endpoint(endpoints: Sequence[Access]) -> Access:
 
 
 def _knows_leader(endpoint: Access) -> bool:
-    """Return whether a node knows a leader, or True if this user may not ask. Raises Unreachable."""
+    """Return whether a member knows a leader, or True if this user may not ask. Raises Unreachable."""
     try:
         with endpoint.connect(timeout=PROBE_S) as client:
-            return bool(info(client.call("INFO", "raft")).get("raft_leader"))
+            fields = info(client.call("INFO", "raft"))
+        # A removed node goes on reporting the last leader that it has known.
+        return bool(fields.get("raft_leader")) and fields.get("raft_member") != "0"
     except StillLoading:
         return False
     except ErrorReply as error:

@@ -228,17 +228,26 @@ class Node(BackgroundProgram):
         return Access(self.host, self.port, self.user, self.password or None, self._context(), name=self.id)
 
     @property
+    def _variables(self) -> Mapping[str, str]:
+        return os.environ if self.environment is None else self.environment
+
+    @property
+    def password_variable(self) -> str:
+        """Name of the tools' environment variable that provides the password; empty if none is set."""
+        return next((name for name in PASSWORDS if self._variables.get(name)), "")
+
+    @property
     def user(self) -> str:
-        """User from the environment; empty for the user `default`."""
-        given = os.environ if self.environment is None else self.environment
-        return given.get(USER, "")
+        """User from the environment; empty for `default`, to whom a password from the settings belongs."""
+        return self._variables.get(USER, "") if self.password_variable else ""
 
     @property
     def password(self) -> str:
         """Password from the environment, else from the node's file: CONFIG SET may have changed it since."""
-        given = os.environ if self.environment is None else self.environment
-        names = (*PASSWORDS, "IRONKV_SERVER_REQUIREPASS")
-        return next((given[name] for name in names if given.get(name)), self.settings.password)
+        return (
+            self._variables.get(self.password_variable or "IRONKV_SERVER_REQUIREPASS")
+            or self.settings.password
+        )
 
     def _context(self) -> ssl.SSLContext | None:
         """Return the TLS context for connecting to this node, or None if its client port has no TLS.

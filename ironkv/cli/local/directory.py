@@ -303,7 +303,8 @@ def _inherited(node: Node) -> Sections:
         }
         for section, names in INHERITED.items()
     }
-    if node.settings.password:  # the cluster may have stored another password since the file was written
+    # The cluster may have stored another password for the user `default` since the file was written.
+    if node.settings.password and node.user in ("", "default"):
         inherited["server"]["requirepass"] = node.password
     return inherited
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 from ironkv import exit_status
 from ironkv.admin.client.access import Unreachable
-from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.admin.client.connection import PASSWORDS, USER, ErrorReply, info
 from ironkv.admin.diagnosis.findings import (
     WARM_UP,
     Finding,
@@ -436,5 +436,12 @@ def loading_nodes(facts: Mapping[str, Facts | None]) -> str:
 
 def wrong_password(nodes: Sequence[Node], facts: Mapping[str, Facts | None]) -> str:
     """Return an error message if nodes reject the password, else an empty string."""
-    names = [node.id for node in nodes if (seen := facts[node.id]) is not None and seen.role == LOCKED]
-    return f"{', '.join(names)}: wrong password; set REDISCLI_AUTH" if names else ""
+    locked = [node for node in nodes if (seen := facts[node.id]) is not None and seen.role == LOCKED]
+    if not locked:
+        return ""
+    advice = f"set {PASSWORDS[0]}"
+    if variable := locked[0].password_variable:
+        advice = (
+            f"correct or unset {USER} and {variable}" if locked[0].user else f"correct or unset {variable}"
+        )
+    return f"{', '.join(node.id for node in locked)}: wrong password; {advice}"

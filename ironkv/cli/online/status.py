@@ -15,6 +15,7 @@ from rich.table import Table
 from rich.text import Text
 
 from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.endpoints import choose_endpoint
 from ironkv.admin.client.shard_status import ONLY_SHARD, ShardInfo, count
 from ironkv.admin.diagnosis.findings import Finding, Level, texts_at, worst, worst_first
 from ironkv.admin.diagnosis.judgment import ClusterFacts, judge, notes_of
@@ -149,7 +150,7 @@ def run(options: argparse.Namespace) -> int:
 def _watch(options: argparse.Namespace) -> int:
     """Show the nodes again and again until Ctrl-C, then return the last exit status.
 
-    If the queried node fails, another one is queried.
+    If the queried node fails or is removed, another one is queried.
     """
     known = endpoints_from(options)
     as_json = options.json
@@ -180,26 +181,23 @@ def _watch(options: argparse.Namespace) -> int:
 
 
 def _read_again(known: list[Access]) -> tuple[ClusterFacts | None, list[Access], str]:
-    """Query the known nodes in turn until one answers.
+    """Query the cluster through the best of the known nodes.
 
     Returns (the cluster's state, the nodes to query next time, ""). If no node answers, returns (None,
-    `known`, the first error message).
+    `known`, the error message).
     """
-    why = ""
-    for access in known:
-        try:
-            facts = read_cluster(access)
-        except Unreachable as error:
-            why = why or str(error)
-            continue
-        others = [
-            access.for_node(node.host, node.port)
-            for nodes in facts.by_shard.values()
-            for node in nodes
-            if (node.host, node.port) != (access.host, access.port)
-        ]
-        return facts, [access, *others], ""
-    return None, known, why
+    try:
+        access = choose_endpoint(known)
+        facts = read_cluster(access)
+    except Unreachable as error:
+        return None, known, str(error)
+    others = [
+        access.for_node(node.host, node.port)
+        for nodes in facts.by_shard.values()
+        for node in nodes
+        if (node.host, node.port) != (access.host, access.port)
+    ]
+    return facts, [access, *others], ""
 
 
 # -- JSON
