@@ -27,7 +27,7 @@ from ironkv import exit_status
 from ironkv.config.command_line import describe
 from ironkv.config.settings import ConfigError, Settings
 from ironkv.config.sources import load_here
-from ironkv.errors import FatalError, LoginRejected
+from ironkv.errors import FatalError, JoinRefused, LoginRejected
 from ironkv.storage.integrity_check import check_unlocked
 from ironkv.system import clock, log_format, units
 from ironkv.system.log_output import protect_standard_error
@@ -223,6 +223,8 @@ def _serve(settings: Settings) -> int:
         logging.critical("%s", fault)
         if isinstance(fault, LoginRejected):
             return exit_status.NO_PERMISSION
+        if isinstance(fault, JoinRefused):
+            return exit_status.USAGE
         if isinstance(fault.__cause__, BlockingIOError):  # another process has locked the data directory
             return exit_status.UNAVAILABLE
         return (

@@ -95,7 +95,11 @@ class FatalError(IronKVError):
     """The node cannot trust its disk or state, and must exit. The message tells the operator what to do."""
 
 
-class LoginRejected(FatalError):
+class JoinRefused(FatalError):
+    """A new node cannot join the cluster with its present settings, such as its id or the cluster's name."""
+
+
+class LoginRejected(JoinRefused):
     """The cluster has rejected the secret or the password of a node that wants to join."""
 
 

@@ -120,6 +120,7 @@ WRAPPERS: Final = (
     ReplicaForwarding,  # in its place with `redirect`: only a CONFIG SET that must be logged
     ConfigCommands,  # CONFIG SET waits for changes of users
     ConnectionCommands,  # a login that fails waits until the users are known to be current
+    RaftCommands,  # a membership request waits until the client's login is confirmed
 )
 """Features that wrap the executors of some commands, outermost first. They run after the gates."""
 
@@ -185,7 +186,7 @@ class Features:
         self.topology = Topology(server, authorizer.accounts)
         self.cluster = ClusterCommands(server, self.topology)
         self.raft = RaftCommands(server)
-        self.joining = Joining(server)
+        self.joining = Joining(server, authorizer.accounts)
         self.sentinel = Sentinel(server)
         self.discovery = OpenDiscovery(server, authorizer, self.announcements)
         self.forwarding: Forwarding | None = None

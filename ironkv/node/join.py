@@ -3,6 +3,7 @@
 The node connects to that member's client port, and the member passes the request on to the leader. The node
 identifies itself with the cluster secret (`features.cluster.joining`). If the node or the member has no
 secret, or the member runs version 0.7.0, the node instead logs in as the default user and sends RAFT ADD.
+The member may also demand that login in addition to the secret.
 
 The new data directory begins with the members and addresses from the reply. Once the log arrives, the
 configuration in the log takes precedence.
@@ -12,6 +13,8 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -19,8 +22,8 @@ from typing import TYPE_CHECKING, Any, Final
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply, mapped, maps
 from ironkv.admin.client.outcomes import Outcome, is_rejected_login, outcome_of
-from ironkv.errors import FatalError, LoginRejected
-from ironkv.features.cluster.joining import is_second_voter, other_cluster
+from ironkv.errors import FatalError, JoinRefused, LoginRejected
+from ironkv.features.cluster.joining import NO_SECRET, is_second_voter, other_cluster
 from ironkv.node.ports import cluster_secret
 from ironkv.raft.configuration import Address, Configuration
 from ironkv.replication.peers.secret import join_proof
@@ -37,6 +40,8 @@ ANSWER_S: Final = 40.0
 TIMEOUT_S: Final = 10.0
 """Seconds for which the join is retried. When all machines boot together, the member may still be down."""
 AGAIN_S: Final = 0.5
+_CANNOT_CHECK_SECRET: Final = (NO_SECRET, "ERR unknown subcommand")
+"""Replies to RAFT CHALLENGE from a member without a secret, and from one of version 0.7.0."""
 
 
 def first_configuration(settings: Settings) -> Configuration:
@@ -73,7 +78,7 @@ def _join_with_retry(settings: Settings) -> Configuration:
 def join(settings: Settings) -> Configuration:
     """Have this node added as a learner, and return the members.
 
-    Raises OSError if a retry may succeed, LoginRejected for a wrong secret or password, and else FatalError.
+    Raises OSError if a retry may succeed, LoginRejected for a wrong secret or password, and else JoinRefused.
     """
     me = next(node for node in settings.cluster.nodes if node.id == settings.node.id)
     secret = cluster_secret(settings.cluster)
@@ -91,7 +96,7 @@ def join(settings: Settings) -> Configuration:
             raise LoginRejected(message) from error
         # A join is safe to repeat. A reply that is not RESP comes from a wrong address, and would recur.
         if outcome_of(error) is Outcome.FINAL or isinstance(error, InvalidReply):
-            raise FatalError(message) from error
+            raise JoinRefused(message) from error
         raise OSError(message) from error
     log.info("%s has joined the cluster through %s", me.id, settings.cluster.join)
     return parse_members(members)
@@ -99,35 +104,59 @@ def join(settings: Settings) -> Configuration:
 
 def _join_with_secret(settings: Settings, me: MemberSettings, secret: bytes) -> list[dict[str, Any]] | None:
     """Send RAFT JOIN, and return the members. Return None if the member cannot check the secret."""
+    with _access(settings).connect(timeout=ANSWER_S) as client:
+        try:
+            return _prove_secret(client, settings, me, secret)
+        except ErrorReply as error:
+            if str(error).startswith(_CANNOT_CHECK_SECRET):
+                return None
+            if error.code != "NOAUTH":
+                raise
+    reason = "The cluster has stored no password, so all nodes need the same server.requirepass"
+    with _logged_in(settings, reason) as client:
+        return _prove_secret(client, settings, me, secret)
+
+
+def _prove_secret(
+    client: Client, settings: Settings, me: MemberSettings, secret: bytes
+) -> list[dict[str, Any]]:
+    """Send RAFT CHALLENGE and RAFT JOIN, and return the members."""
     cluster = settings.cluster
     kind = "STANDBY" if cluster.standby else "LEARNER"
     request = [str(each).encode() for each in (cluster.name, me.id, me.host, me.port, me.cluster_port, kind)]
     # During a rotation, the member may know only the previous secret.
     known = [each for each in (secret, cluster.previous_secret_bytes) if each]
-    with _access(settings).connect(timeout=ANSWER_S) as client:
-        try:
-            challenge = client.call("RAFT", "CHALLENGE")
-        except ErrorReply as error:
-            if outcome_of(error) is Outcome.FINAL:
-                return None
-            raise
-        if not isinstance(challenge, bytes):
-            raise InvalidReply("the reply to RAFT CHALLENGE is not a string")
-        return maps(client.call("RAFT", "JOIN", *request, join_proof(known, challenge, request)))
+    challenge = client.call("RAFT", "CHALLENGE")
+    if not isinstance(challenge, bytes):
+        raise InvalidReply("the reply to RAFT CHALLENGE is not a string")
+    return maps(client.call("RAFT", "JOIN", *request, join_proof(known, challenge, request)))
 
 
 def _join_with_password(settings: Settings, me: MemberSettings) -> list[dict[str, Any]]:
     """Log in as the default user, send RAFT ADD, and return the members."""
+    reason = (
+        "That user must also be allowed to run RAFT, because this node or the member has no cluster.secret, "
+        "or the member runs version 0.7.0"
+    )
+    with _logged_in(settings, reason) as client:
+        return _add(client, settings, me)
+
+
+@contextmanager
+def _logged_in(settings: Settings, reason: str) -> Iterator[Client]:
+    """Yield a connection of the default user. If the member rejects that user, raise LoginRejected.
+
+    `reason` is a sentence for that error, which tells why the node had to log in.
+    """
     try:
         with _log_in(settings) as client:
-            return _add(client, settings, me)
+            yield client
     except (Unreachable, ErrorReply) as error:
         if not is_rejected_login(error):
             raise
         raise LoginRejected(
             f"{str(error).rstrip('.')}. Set server.requirepass to the current password of the user "
-            "`default`, who must be allowed to run RAFT. A node needs no password to join if it has the "
-            "member's cluster.secret, and the member is newer than version 0.7.0"
+            f"`default`. {reason}"
         ) from error
 
 

@@ -7,7 +7,7 @@ The check is a *gate*, which every request must pass before it runs. The gate is
 - The node has just started, and may not yet have applied the log entry that sets a password
   (`startup_catch_up`). After a power failure, for example, the first node to restart cannot apply its last
   entries until a majority is back. Without the gate, it would serve any client without a password in that
-  time.
+  time. The same holds for a node that has just joined, until it has received the cluster's users.
 """
 
 from __future__ import annotations

@@ -290,7 +290,7 @@ def test_certificates_for_servers_only_are_diagnosed_and_repaired(tmp_path: Path
     assert "tls.client_cert_file" in cluster.nodes[0].log_path.read_text()
     newcomer = cluster.newcomer("node4", cluster.nodes[0])
     newcomer.start()
-    assert newcomer.exit_status(30) == 70
+    assert newcomer.exit_status(30) == 64
     assert "tls.client_cert_file" in newcomer.log_tail(1)
 
     assert "client_cert_file" in page.block("toml")

@@ -6,13 +6,16 @@ import contextlib
 import shutil
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from ironkv.admin.client.connection import ErrorReply, info, maps
 from ironkv.admin.client.outcomes import Outcome, outcome_of
-from ironkv.testing import Cluster, Node, wait_for
+from ironkv.testing import Cluster, Node, free_ports, wait_for
+from tests.guides.deployment import start_proxy
 from tests.write_load import WriteLoad
 
 pytestmark = pytest.mark.system
@@ -230,10 +233,10 @@ def test_node_removed_while_down_causes_no_election_and_can_return(cluster: Clus
 
 
 def test_failed_join_is_reported_with_its_reason(cluster: Cluster) -> None:
-    """Service managers retry after status 69, because the contacted node may return, but not after 70."""
+    """Service managers retry after status 69, because the contacted node may return, but not after 64."""
     for number, (name, value, complaint, status) in enumerate(
         [
-            ("name", "another", "that node belongs to cluster 'ironkv-throwaway', this one to 'another'", 70),
+            ("name", "another", "that node belongs to cluster 'ironkv-throwaway', this one to 'another'", 64),
             ("join", "127.0.0.1:1", "Connection refused", 69),
         ]
     ):
@@ -273,6 +276,36 @@ def test_node_joins_with_the_secret_whatever_the_users_are() -> None:
             )
 
 
+def test_node_needs_a_password_that_is_only_in_the_settings() -> None:
+    secret = "the secret of this cluster"
+    settings: Any = {"server": {"requirepass": "pw"}, "cluster": {"enabled": True, "secret": secret}}
+    with Cluster(1, settings=settings) as cluster:
+        (first,) = cluster.nodes
+        careless = cluster.newcomer("careless", first)
+        file = careless.settings.config
+        file.write_text(file.read_text().replace('requirepass = "pw"', ""))
+        careless.start()
+        assert careless.exit_status(60.0) == 77
+        assert "all nodes need the same server.requirepass" in careless.log_tail()
+        cluster.nodes.append(cluster.newcomer("node2", first))
+        cluster.nodes[1].start()
+        wait_for(lambda: voters(first) == {"node1", "node2"}, "the new node votes")
+
+
+def test_join_through_a_proxy_names_the_mistake(tmp_path: Path) -> None:
+    secret = "the secret of this cluster"
+    settings: Any = {"server": {"requirepass": "old"}, "cluster": {"enabled": True, "secret": secret}}
+    with Cluster(1, settings=settings) as cluster, ExitStack() as stack:
+        (first,) = cluster.nodes
+        cluster.write("CONFIG", "SET", "requirepass", "new")
+        [port] = free_ports(1)
+        start_proxy(stack, tmp_path / "proxy.log", port, first.address)
+        newcomer = cluster.newcomer("node2", first, {"join": f"127.0.0.1:{port}"})
+        newcomer.start()
+        assert newcomer.exit_status(60.0) == 64
+        assert "is not available through the proxy" in newcomer.log_tail()
+
+
 def test_node_with_a_secret_logs_in_at_a_member_that_cannot_check_it() -> None:
     """A member of version 0.7.0 also answers RAFT CHALLENGE with an error."""
     settings: Any = {"server": {"requirepass": "pw"}, "cluster": {"enabled": True, "allow_insecure": True}}
@@ -304,7 +337,7 @@ def test_join_with_the_id_of_a_running_member_is_refused(cluster: Cluster) -> No
     file = newcomer.settings.config
     file.write_text(file.read_text().replace('id = "newcomer"', f'id = "{twin.id}"'))
     newcomer.start()
-    assert newcomer.exit_status(60.0) == 70
+    assert newcomer.exit_status(60.0) == 64
     assert f"{twin.id} is already a member and runs at 127.0.0.1:{twin.port}" in newcomer.log_tail()
     assert {name: each["port"] for name, each in members(leader).items()} == addresses
 

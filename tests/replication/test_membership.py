@@ -6,6 +6,7 @@ import pytest
 
 from ironkv.errors import FatalError
 from ironkv.node.join import check_duplicate_id
+from ironkv.state.commands.reply_future import ReplyFuture
 from tests.node.virtual import Maker
 
 
@@ -70,12 +71,13 @@ def test_lagging_node_does_not_confirm_a_removal(make_cluster: Maker) -> None:
     cluster = make_cluster().boot()
     leader = cluster.elect()
     behind, other = cluster.followers()
+    operator = behind.confirmed_client()
     cluster.cut.add((leader.id, behind.id))
     order = leader.client().send("RAFT ADD node9 10.0.0.1 7009 8009")
     cluster.advance(100)
     assert order.take() == [b"OK"]
     cluster.isolate(leader.id)
-    order = behind.client().send("RAFT REMOVE node9")
+    order = operator.send("RAFT REMOVE node9")
     cluster.advance(10)
     behind.peer_events.on_disconnect(leader.id)
     assert order.take() == []
@@ -92,8 +94,9 @@ def test_membership_request_succeeds_although_its_reply_was_lost(make_cluster: M
     order = leader.client().send("RAFT ADD node9 10.0.0.1 7009 8009")
     cluster.advance(200)
     assert order.take() == [b"OK"]
+    order = asked.confirmed_client()
     cluster.cut.add((leader.id, asked.id))
-    order = asked.client().send("RAFT REMOVE node9")
+    order.send("RAFT REMOVE node9")
     cluster.advance(100)
     assert "node9" not in other.core.configuration.everybody
     asked.peer_events.on_disconnect(leader.id)
@@ -110,8 +113,9 @@ def test_reply_counts_although_the_link_to_the_leader_broke_first(
     cluster = make_cluster().boot()
     leader = cluster.elect()
     asked, _ = cluster.followers()
+    order = asked.confirmed_client()
     cluster.cut.add((leader.id, asked.id))
-    order = asked.client().send("RAFT ADD node9 10.0.0.1 7009 8009")
+    order.send("RAFT ADD node9 10.0.0.1 7009 8009")
     cluster.advance(100)
     asked.peer_events.on_disconnect(leader.id)
     cluster.deliver(leader.id, asked.id)
@@ -123,17 +127,22 @@ def test_reply_to_a_request_from_before_a_restart_is_ignored(make_cluster: Maker
     cluster = make_cluster().boot()
     leader = cluster.elect()
     asked, other = cluster.followers()
+    operator = asked.confirmed_client()
     cluster.cut.add((other.id, leader.id))
-    asked.client().send("RAFT ADD node9 10.0.0.1 7009 8009")
+    operator.send("RAFT ADD node9 10.0.0.1 7009 8009")
     cluster.deliver(asked.id, leader.id)
     cluster.cut.add((asked.id, leader.id))
     cluster.crash(asked.id)
     cluster.boot(asked.id).advance(60)
-    order = cluster.nodes[asked.id].client().send(f"RAFT REMOVE {other.id}")
+    # The node cannot confirm a client's login now, so this request is made as by the console.
+    order = cluster.nodes[asked.id].group.membership.request([b"REMOVE", other.id.encode()])
+    assert isinstance(order, ReplyFuture)
+    replies: list[object] = []
+    order.then(replies.append)
     cluster.cut.remove((other.id, leader.id))
     cluster.advance(60)
     assert "node9" in leader.state_machine.membership[1].everybody
-    assert order.take() == []
+    assert replies == []
 
 
 def test_removed_leader_answers_its_writes_in_flight(make_cluster: Maker) -> None:

@@ -80,7 +80,8 @@ def text() -> str:
         ENVIRONMENT,
         "## Exit statuses",
         "All commands use the same exit statuses, which follow `sysexits.h`. The systemd unit does not "
-        "restart a node that exits with status 64, 66 or 70, because an operator must fix the cause first.",
+        "restart a node that exits with status 64, 66, 70 or 77, because an operator must fix the cause "
+        "first.",
         table(("status", "meaning"), ((str(status), why) for status, why in exit_status.MEANINGS.items())),
     ]
     for name, parser in commands.items():

@@ -36,8 +36,9 @@ class ProtectedMode(Feature):
 
     def _on_connect(self, client: Client) -> None:
         if self.settings.server.protected_mode and self._accounts.open and not _is_local(client.address):
-            # While the node is loading, the password is not known yet, and the client should retry.
-            client.close(LOADING.wire if self.group.loading else DENIED)
+            # If the node may not know the password yet, the client should retry.
+            is_starting = self.group.loading or self.server.catch_up.may_lack_password
+            client.close(LOADING.wire if is_starting else DENIED)
 
 
 def _is_local(address: str) -> bool:

@@ -127,18 +127,19 @@ class Audit(Feature):
             return executor(client, command, args)
         if client.pending:
             return False
-        is_logged_in = client.authenticated
-        user = client.user if is_logged_in else b""
+        user = client.user if client.authenticated else b""
+        # No ACL rule can deny such a command, so any client can make it fail as often as it likes.
+        is_for_anybody = "no_auth" in command.flags
         count = len(requests)
 
         def answered(reply: object) -> None:
             results = [result_of(reply)] if queue is None else _results_of_exec(reply, count)
             for position, name, words in audited:
                 via = "" if queue is None else "transaction"
-                if is_logged_in or results[position] in (OK, UNKNOWN):
-                    self.record(user, client.address, name, words, results[position], via)
-                else:  # anybody can send a wrong RAFT JOIN, so its record needs the rate limit of refusals
+                if is_for_anybody and results[position] not in (OK, UNKNOWN):
                     self.record_refusal(user, client.address, name, results[position], via)
+                else:
+                    self.record(user, client.address, name, words, results[position], via)
 
         client.observe_next_reply(answered)
         self._running = args

@@ -13,23 +13,32 @@ The proof is an HMAC of the random number and of all other arguments. The random
 request, on one connection, for a few seconds. So an eavesdropper can neither replay a proof nor use it for
 another node or address. The member sends nothing that is derived from the secret, and the connection gains no
 rights: it is not logged in afterwards.
+
+The secret is not enough while the cluster's password exists only in the nodes' settings. The log would not
+bring that password to the new node, which would then serve the cluster's data to anybody. So in that case the
+member replies NOAUTH, and the new node must first log in with the password from its own settings.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.features.cluster.raft import change_members, described_members
 from ironkv.features.cluster.status import raft_status
 from ironkv.raft.configuration import Address, Configuration
+from ironkv.replication.members.membership import already_member
 from ironkv.replication.peers.secret import is_join_proof, nonce
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
+from ironkv.server.server import Server
 from ironkv.server.states import State
-from ironkv.state.commands.cluster.raft import check_request
+from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.commands.cluster.raft import UNKNOWN_REQUEST, check_request
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args
 
@@ -37,6 +46,8 @@ CHALLENGE_MS: Final = 10_000.0
 """Time for which a challenge is valid. Without a limit, an intercepted proof could be held back for days."""
 NO_CHALLENGE: Final = "TRYAGAIN this connection has no valid challenge: send RAFT CHALLENGE first"
 WRONG_PROOF: Final = "WRONGPASS cluster.secret differs from that of the cluster"
+NO_SECRET: Final = "ERR this node has no cluster.secret"
+NEEDS_PASSWORD: Final = "NOAUTH a new node must also log in"
 
 
 class _Challenge(State):
@@ -50,14 +61,18 @@ class _Challenge(State):
 
 
 class Joining(Feature):
-    """RAFT CHALLENGE and RAFT JOIN, which need no login."""
+    """RAFT CHALLENGE and RAFT JOIN, which a client may send before it has logged in."""
+
+    def __init__(self, server: Server, accounts: Accounts) -> None:
+        super().__init__(server)
+        self._accounts = accounts
 
     @serves("RAFT|CHALLENGE")
     def challenge(self, client: Client, args: Args) -> Reply:
         """Reply with a random number for the proof in this connection's next RAFT JOIN."""
         secret = self.group.links.secret
         if not secret:
-            raise CommandError("ERR this node has no cluster.secret")
+            raise CommandError(NO_SECRET)
         expires_ms = self.group.scheduler.monotonic_ms() + CHALLENGE_MS
         return client.enter(_Challenge(nonce(secret), expires_ms)).number
 
@@ -74,20 +89,23 @@ class Joining(Feature):
         cluster, node, host, port, cluster_port, kind = request
         if decode_text(cluster) != self.settings.cluster.name:
             raise CommandError(f"ERR {other_cluster(self.settings.cluster.name, decode_text(cluster))}")
+        if not (client.authenticated or self._accounts.is_setting_overridden):
+            raise CommandError(NEEDS_PASSWORD)
         if kind not in (b"LEARNER", b"STANDBY"):
             raise CommandSyntaxError
-        addition = [b"ADD", node, host, port, cluster_port]
+        addition = [b"JOIN", node, host, port, cluster_port]
         if kind == b"STANDBY":
             addition.append(kind)
         check_request(addition)
         address = Address(host.decode(), int(port), int(cluster_port))
         status = raft_status(self.group)
         book = self.group.address_book
-        if status.leader is not None:
-            self._check_not_moved(node.decode(), address)
-        elif is_second_voter(node.decode(), address, book.rules.located(book.addresses), status.last_index):
+        members = book.rules.located(book.addresses)
+        if status.leader is None and is_second_voter(node.decode(), address, members, status.last_index):
             return described_members(self.group, client)
-        return self._add(client, addition)
+        return _followed_by(
+            change_members(self.group, addition), partial(self._on_result, client, addition, address)
+        )
 
     def _check_proof(self, client: Client, request: Args, proof: bytes) -> None:
         """Use up the client's challenge. Raises CommandError unless the proof is for it and the request."""
@@ -97,28 +115,40 @@ class Joining(Feature):
         if not is_join_proof(self.group.links.secrets, proof, challenge.number, request):
             raise CommandError(WRONG_PROOF)
 
-    def _check_not_moved(self, node: str, address: Address) -> None:
-        """Raise CommandError if a member has this id at another address. The new node would displace it."""
-        known = self.group.address_book.addresses.get(node, address)
-        if known != address:
-            raise CommandError(
-                f"ERR {node} is already a member, at {known.host}:{known.port} with cluster port "
-                f"{known.cluster_port}: give this node another id, or first remove that member or change its "
-                "address (docs/guides/members.md#replace-a-node)"
+    def _on_result(
+        self, client: Client, request: Args, address: Address, result: Reply
+    ) -> Reply | ReplyFuture:
+        """Return the reply to RAFT JOIN, given the leader's `result` for the membership request."""
+        if request[0] == b"JOIN" and isinstance(result, CommandError) and str(result) == UNKNOWN_REQUEST:
+            # A leader of version 0.7.0 knows only ADD, which would move a member that has the same id.
+            node = request[1].decode()
+            known = self.group.address_book.addresses.get(node, address)
+            if known != address:
+                return CommandError(f"ERR {already_member(node, known)}")
+            addition = [b"ADD", *request[1:]]
+            return _followed_by(
+                self.group.membership.request(addition), partial(self._on_result, client, addition, address)
             )
+        return described_members(self.group, client) if result is OK else result
 
-    def _add(self, client: Client, addition: Args) -> Reply | ReplyFuture:
-        """Request the membership change, and reply with the members once it has succeeded."""
 
-        def members_if_added(result: Reply) -> Reply:
-            return described_members(self.group, client) if result is OK else result
+def _followed_by(
+    first: Reply | ReplyFuture, step: Callable[[Reply], Reply | ReplyFuture]
+) -> Reply | ReplyFuture:
+    """Call `step` with the result of `first` once that is known. Return the result of `step`, or a future."""
+    if not isinstance(first, ReplyFuture):
+        return step(first)
+    future = ReplyFuture(on_cancel=first.cancel)
 
-        change = change_members(self.group, addition)
-        if not isinstance(change, ReplyFuture):
-            return members_if_added(change)
-        future = ReplyFuture(on_cancel=change.cancel)
-        change.then(lambda result: future.resolve(members_if_added(result)))
-        return future
+    def run_step(result: Reply) -> None:
+        second = step(result)
+        if isinstance(second, ReplyFuture):
+            second.then(future.resolve)
+        else:
+            future.resolve(second)
+
+    first.then(run_step)
+    return future
 
 
 def is_second_voter(node: str, address: Address, members: Configuration, last_index: int) -> bool:

@@ -2,19 +2,54 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from ironkv.errors import CommandError, CommandSyntaxError
+from ironkv.features.acl.stale_logins import provisional_login
 from ironkv.features.cluster.status import is_transferring, raft_status
 from ironkv.replication.group import Group
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
+from ironkv.server.server import Server
+from ironkv.server.states import Executor
 from ironkv.state.commands.cluster.raft import check_request
 from ironkv.state.commands.reply_future import ReplyFuture
-from ironkv.state.commands.table import Args
+from ironkv.state.commands.table import Args, Command
+
+_FORWARDED: Final = frozenset({"RAFT|ADD", "RAFT|PROMOTE", "RAFT|REMOVE", "RAFT|TRANSFER"})
+"""Commands that a follower passes on to the leader on behalf of a user."""
 
 
 class RaftCommands(Feature):
     """RAFT and its subcommands."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        self.wrap(self._run_when_confirmed, lambda command: command.name in _FORWARDED)
+
+    def _awaits_login(self, client: Client) -> bool:
+        """Return whether this follower must confirm a client's login before it forwards the client's request.
+
+        A follower that lags may have accepted a revoked password, or none at all (`acl.stale_logins`). The
+        leader cannot detect that, because a forwarded membership request names no user.
+        """
+        if self.group.leading or client.is_confirmed or self.group.leader_to_ask() is None:
+            return False
+        return provisional_login(client, self.server.freshness_checks) is not None
+
+    def _run_when_confirmed(self, executor: Executor, client: Client, command: Command, args: Args) -> bool:
+        """Run a request, or first let this node catch up and check the client again. This is a `Wrapper`."""
+        if not self._awaits_login(client):
+            return executor(client, command, args)
+        if not client.pending:
+            self.server.reads.wait_for_round(client)
+        return False
+
+    def _change_members(self, client: Client, args: Args) -> Reply | ReplyFuture:
+        if self._awaits_login(client):  # only within a transaction, whose commands cannot wait
+            raise CommandError("TRYAGAIN this node has not confirmed the login with the leader yet")
+        return change_members(self.group, args[1:])
 
     @serves("RAFT|STATUS")
     def status(self, client: Client, args: Args) -> Reply:
@@ -55,14 +90,14 @@ class RaftCommands(Feature):
         """
         if len(args) > 4 or (len(args) == 4 and args[3].upper() not in (b"FORCE", b"NOPIN")):
             raise CommandError("ERR wrong number of arguments for 'raft|transfer' command")
-        return change_members(self.group, args[1:])
+        return self._change_members(client, args)
 
     @serves("RAFT|ADD")
     def add(self, client: Client, args: Args) -> Reply:
         """RAFT ADD id host port cluster_port [STANDBY]: reply OK once the node is a member."""
         if len(args) > 7:
             raise CommandSyntaxError
-        return change_members(self.group, args[1:])
+        return self._change_members(client, args)
 
     @serves("RAFT|PROMOTE")
     def promote(self, client: Client, args: Args) -> Reply:
@@ -71,12 +106,12 @@ class RaftCommands(Feature):
         The leader promotes ordinary learners automatically when they have caught up. A standby is promoted
         only by this command.
         """
-        return change_members(self.group, args[1:])
+        return self._change_members(client, args)
 
     @serves("RAFT|REMOVE")
     def remove(self, client: Client, args: Args) -> Reply:
         """RAFT REMOVE id: reply OK once the node is not a member any more."""
-        return change_members(self.group, args[1:])
+        return self._change_members(client, args)
 
     @serves("RAFT|SNAPSHOT")
     def snapshot(self, client: Client, args: Args) -> Reply:
@@ -106,7 +141,8 @@ def described_members(group: Group, client: Client) -> Reply:
 def change_members(group: Group, words: Args) -> Reply | ReplyFuture:
     """Request a membership change, and reply OK once it is done. Raises CommandError and NotAvailable.
 
-    `words` is ADD id host port cluster_port [STANDBY], PROMOTE id, REMOVE id, or TRANSFER [id] [FORCE].
+    `words` is <ADD | JOIN> id host port cluster_port [STANDBY], PROMOTE id, REMOVE id, or TRANSFER [id]
+    [FORCE].
     """
     if not group.settings.cluster.enabled:
         raise CommandError("ERR this node is not part of a cluster")

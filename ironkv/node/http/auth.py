@@ -70,7 +70,8 @@ def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
 def _reject_unless_open(source: NodeApi) -> None:
     if not source.is_open():
         raise web.HTTPForbidden(
-            text="the default user has a password or limited permissions: set http.token to see data here\n"
+            text="the default user has a password or limited permissions, or this node does not know that "
+            "user yet: set http.token to see data here\n"
         )
 
 

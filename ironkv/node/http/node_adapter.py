@@ -163,7 +163,8 @@ class NodeAdapter:
         self._node.features.audit.record_refusal(b"", client, "HTTP", "WRONGPASS")
 
     def is_open(self) -> bool:
-        return self._node.features.authorizer.accounts.wide_open
+        node = self._node
+        return node.features.authorizer.accounts.wide_open and not node.server.catch_up.may_lack_password
 
     def silent_s(self) -> float:
         """Return the seconds since the last timer. While the node loads, no timer runs: return 0 then."""

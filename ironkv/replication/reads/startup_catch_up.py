@@ -31,7 +31,7 @@ class StartupCatchUp:
         self._freshness_checks = freshness_checks
         self.is_behind = True
         self.may_lack_password = False
-        """Whether the node is behind, and its log has an unapplied change of the default user."""
+        """Whether the node is behind, and has only just joined or has not applied a change of `default`."""
         self.ended: Event[[]] = Event()
         group.events.serving_changed.subscribe(self._on_recovered)
         group.events.raft_messages.subscribe(self._check)
@@ -44,8 +44,16 @@ class StartupCatchUp:
         group = self._group
         if not group.loading:
             group.events.serving_changed.unsubscribe(self._on_recovered)
-            self.may_lack_password = self._holds_change_of_default_user()
+            self.may_lack_password = self._has_just_joined() or self._holds_change_of_default_user()
             self._check()
+
+    def _has_just_joined(self) -> bool:
+        """Return whether this node has joined a running cluster, and has not received its log yet.
+
+        Other empty nodes do not count, because they cannot tell whether their cluster is new. Only a join
+        stores the members' addresses in an empty directory.
+        """
+        return self._group.driver.core.recovering and bool(self._group.persistence.directory.first.addresses)
 
     def _holds_change_of_default_user(self) -> bool:
         journal = self._group.persistence.journal

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from typing import Any
 
 import pytest
@@ -9,8 +10,11 @@ import pytest
 from ironkv.admin.client.connection import encode, maps
 from ironkv.config.settings import Settings
 from ironkv.features.audit.audit_file import BURST
-from ironkv.features.cluster.joining import CHALLENGE_MS, NO_CHALLENGE, WRONG_PROOF
+from ironkv.features.cluster.joining import CHALLENGE_MS, NEEDS_PASSWORD, NO_CHALLENGE, WRONG_PROOF
+from ironkv.node.join import parse_members
+from ironkv.replication.peers import wire
 from ironkv.replication.peers.secret import join_proof
+from ironkv.state.commands.cluster.raft import UNKNOWN_REQUEST
 from tests.features.audit.test_audit import records
 from tests.node.virtual import Client, Cluster, Maker
 
@@ -159,11 +163,92 @@ def test_only_the_second_of_two_voters_needs_no_leader(make_cluster: Maker, size
     assert isinstance(reply, list) == (size == 2)
 
 
-def test_stranger_cannot_flood_the_audit_log_or_hide_a_join(cluster: Cluster) -> None:
-    node = cluster.leader()
-    node.client().ask(*[f"RAFT JOIN {NODE4} guess"] * 3 * BURST)
+@pytest.mark.parametrize("login", [[], ["AUTH app pw"]], ids=["stranger", "user"])
+def test_nobody_can_flood_the_audit_log_or_hide_a_join(make_cluster: Maker, login: list[str]) -> None:
+    node = make_cluster().boot().elect()
+    node.client().ask("ACL SETUSER app on >pw +@all -@admin", "CONFIG SET requirepass secret")
+    node.client().ask(*login, *[f"RAFT JOIN {NODE4} guess"] * 3 * BURST)
     join(node.client(), NODE4)
     joins = [
         each["result"] for each in records(node.settings.node.data_dir) if each["command"] == "RAFT JOIN"
     ]
     assert joins == ["TRYAGAIN"] * BURST + ["OK"]
+
+
+def test_password_that_is_only_in_the_settings_is_needed_as_well(make_cluster: Maker) -> None:
+    cluster = make_cluster(server={"requirepass": "pw"}).boot()
+    client = cluster.elect().client()
+    assert join(client, NODE4) == f"-{NEEDS_PASSWORD}"
+    assert "node4" not in members(cluster)
+    client.ask("AUTH pw")
+    assert join(client, NODE4, b"a guess") == f"-{WRONG_PROOF}"
+    join(client, NODE4)
+    assert "node4" in members(cluster)
+
+
+def test_only_one_of_two_simultaneous_nodes_gets_an_id(cluster: Cluster) -> None:
+    first = cluster.nodes["node2"].client()
+    second = cluster.nodes["node2"].client()
+    requests = signed(first, NODE4), signed(second, NODE4.replace("10.0.0.4", "10.0.0.5"))
+    first.raw(encode(requests[0]))
+    assert "node4 is already a member, at 10.0.0.4" in answer(second, requests[1])
+    assert address_of(cluster, "node4") == "10.0.0.4 6379 6380"
+
+
+def test_follower_adds_the_node_if_the_leader_does_not_know_join(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    on_request = leader.group.membership.on_request
+
+    def as_version_0_7_0(peer: str, request: wire.MembershipRequest) -> None:
+        if request.arguments[0] == b"JOIN":
+            leader.send_frame(peer, wire.membership_reply(request.number, UNKNOWN_REQUEST))
+        else:
+            on_request(peer, request)
+
+    leader.group.membership.on_request = as_version_0_7_0  # type: ignore[method-assign]
+    client = cluster.nodes["node2"].client()
+    assert len(join(client, NODE4)) == 4
+    assert "node4 is already a member" in join(client, NODE4.replace("10.0.0.4", "10.0.0.5"))
+
+
+@pytest.mark.parametrize("setting", ["", "revoked"])
+def test_new_node_obeys_nobody_until_it_has_the_users(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, setting: str
+) -> None:
+    cluster = make_cluster(server={"requirepass": setting}).boot()
+    login = [f"AUTH {setting}"] if setting else []
+    leader = cluster.elect("node1")
+    leader.client().ask(*login, "CONFIG SET requirepass pw")
+    cluster.crash("node3")
+    shutil.rmtree(cluster.path / "node3")
+    told = parse_members(maps(join(leader.client(), f"c node3 {address_of(cluster, 'node3')} LEARNER")))
+    monkeypatch.setattr("ironkv.node.node.first_configuration", lambda _: told)
+    cluster.isolate("node3")
+    node = cluster.boot("node3").nodes["node3"]
+    for command in ("CONFIG SET maxclients 7", "RAFT REMOVE node2", "MONITOR"):
+        assert node.client().ask(*login, command)[-1].startswith("-LOADING")
+    assert b"raft_fresh:1" in node.client().ask(*login, "INFO raft")[-1]
+    cluster.heal()
+    cluster.advance(1000)
+    assert node.client().ask("AUTH pw", "CONFIG SET maxclients 7") == [b"OK", b"OK"]
+
+
+@pytest.mark.parametrize(
+    "commands", ["RAFT REMOVE node2", "RAFT ADD evil 10.6.6.6 1 2", "MULTI; RAFT TRANSFER node2; EXEC"]
+)
+def test_lagging_follower_forwards_no_change_for_a_revoked_password(
+    make_cluster: Maker, commands: str
+) -> None:
+    cluster = make_cluster(server={"requirepass": "revoked"}).boot()
+    leader = cluster.elect("node1")
+    cluster.cut.add(("node1", "node3"))
+    leader.client().send("AUTH revoked", "CONFIG SET requirepass pw")
+    cluster.settle()
+    cluster.nodes["node3"].client().send("AUTH revoked", *commands.split("; "))
+    cluster.settle().heal()
+    cluster.advance(1000)
+    assert cluster.leader() is leader
+    assert members(cluster) == set(cluster.names)
+    operator = cluster.nodes["node3"].client().send("AUTH pw", "RAFT REMOVE node2")
+    cluster.advance(1000)
+    assert operator.take() == [b"OK", b"OK"]

@@ -1,4 +1,4 @@
-"""Validates the arguments of the membership commands RAFT ADD, PROMOTE, REMOVE and TRANSFER.
+"""Validates the arguments of the membership commands RAFT ADD, JOIN, PROMOTE, REMOVE and TRANSFER.
 
 The node that receives such a command from a client validates it. If that node forwards the command, the
 leader validates it again.
@@ -15,19 +15,21 @@ from ironkv.state.commands.table import Args
 
 NAME: Final = rb"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
 HOST_MAX: Final = 255
-REQUESTS: Final = {b"ADD": (5, 6), b"PROMOTE": (2, 2), b"REMOVE": (2, 2), b"TRANSFER": (1, 3)}
+REQUESTS: Final = {
+    b"ADD": (5, 6), b"JOIN": (5, 6), b"PROMOTE": (2, 2), b"REMOVE": (2, 2), b"TRANSFER": (1, 3),
+}  # fmt: skip
 """Membership requests, with their minimum and maximum number of words."""
-_UNKNOWN_REQUEST: Final = "ERR this version does not know this membership request"
+UNKNOWN_REQUEST: Final = "ERR this version does not know this membership request"
 
 
 def check_request(words: Args) -> None:
     """Check a membership request of a client or of another node. Raises CommandError."""
     if not words or words[0] not in REQUESTS:
-        raise CommandError(_UNKNOWN_REQUEST)
+        raise CommandError(UNKNOWN_REQUEST)
     minimum, maximum = REQUESTS[words[0]]
     if not minimum <= len(words) <= maximum:
-        raise CommandError(_UNKNOWN_REQUEST)
-    if words[0] == b"ADD":
+        raise CommandError(UNKNOWN_REQUEST)
+    if words[0] in (b"ADD", b"JOIN"):
         _check_address(words[1:])
         if words[5:] and words[5].upper() != b"STANDBY":
             raise CommandSyntaxError
