@@ -60,8 +60,8 @@ def index_of(key: bytes) -> int:
     """Return the index of an entry's key. Raises FatalError if the key is not an index."""
     if len(key) != _INDEX.size:
         raise FatalError(
-            f"the journal has an entry under {key[:32]!r}, which is not an index: it is damaged. "
-            f"{KEEP_DIRECTORY}"
+            f"the journal (the Raft log on disk) is damaged: an entry has the key {key[:32]!r}, which is "
+            f"not a log index. {KEEP_DIRECTORY}"
         )
     index: int = _INDEX.unpack(key)[0]
     return index

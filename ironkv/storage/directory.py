@@ -114,8 +114,8 @@ class DataDirectory:
         for key, value in mine.items():
             if found.get(key) != value:
                 raise FatalError(
-                    f"data directory {self.path} belongs to {key} {found.get(key)!r}, this is {key} "
-                    f"{value!r}. Correct the settings, or choose another directory with --dir"
+                    f"data directory {self.path} belongs to {key} {found.get(key)!r}, but the settings name "
+                    f"{key} {value!r}. Correct the settings, or choose another directory with --dir"
                 )
         try:
             self.first = first_of(found)

@@ -29,9 +29,9 @@ def test_a_directory_opens_again_for_the_same_node(tmp_path: Path) -> None:
 
 def test_a_directory_of_another_node_or_cluster_is_rejected(tmp_path: Path) -> None:
     DataDirectory(tmp_path, "node1", "c").close()
-    with pytest.raises(FatalError, match="belongs to node 'node1', this is node 'node2'"):
+    with pytest.raises(FatalError, match="belongs to node 'node1', but the settings name node 'node2'"):
         DataDirectory(tmp_path, "node2", "c")
-    with pytest.raises(FatalError, match="belongs to cluster 'c', this is cluster 'd'"):
+    with pytest.raises(FatalError, match="belongs to cluster 'c', but the settings name cluster 'd'"):
         DataDirectory(tmp_path, "node1", "d")
     DataDirectory(tmp_path, "node1", "c").close()
 

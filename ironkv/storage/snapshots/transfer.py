@@ -313,8 +313,8 @@ class SnapshotReceiver:
             raise Damaged(str(fault)) from fault
         if manifest.term > term:
             raise Damaged(
-                f"the offered snapshot ends with an entry of term {manifest.term}, but the current term is "
-                f"{term}"
+                f"the leader offered an invalid snapshot: its last entry has term {manifest.term}, which is "
+                f"later than the current term {term}"
             )
         if manifest.index != index or index <= applied or self._loading:
             return

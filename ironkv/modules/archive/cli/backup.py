@@ -190,7 +190,8 @@ def _check_replaceable(folder: Path, names: Collection[str], *, force: bool) -> 
         return
     if not folder.is_dir():
         raise Refused(
-            f"{folder} is not the backup of a sharded cluster: move it away, or choose another name"
+            f"{folder} already exists and is not a folder, but the backup of a sharded cluster needs a "
+            "folder: move that file away, or choose another name"
         )
     for file in sorted(folder.iterdir()):
         if file.name not in names or not file.is_file():
@@ -314,8 +315,8 @@ def _check_origin(shard: ShardInfo, sharding: Sharding | None) -> None:
     """Raise Refused if a snapshot is not of the shard that was meant."""
     if not shard.name and sharding is not None:
         raise Refused(
-            "the cluster has shards, so the backup needs the command SHARDS STATUS: give the user "
-            "+shards|status"
+            "the cluster has shards, but the backup could not list them with SHARDS STATUS: give the ACL "
+            "user the permission +shards|status"
         )
     if shard.name and (sharding is None or sharding.name != shard.name):
         raise Refused(f"a node of {shard.name} has not received the data of that shard yet: try again")

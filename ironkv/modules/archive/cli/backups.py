@@ -102,7 +102,10 @@ def named(found: Sequence[History], history_id: str) -> Archive:
     for archive in archives:
         if archive.history_id == history_id:
             return archive
-    raise Refused(f"the archive has no history {history_id}, only {', '.join(each.id for each in found)}")
+    raise Refused(
+        f"the archive has no history {history_id}. Use the ID of one of its histories: "
+        f"{', '.join(each.id for each in found)}"
+    )
 
 
 def chosen_history(

@@ -102,38 +102,47 @@ def run(options: argparse.Namespace, limit: Limit) -> int:
     """Restore all shards. Raises Refused, FatalError, OSError."""
     if options.journal or options.rejoin or options.unsharded or limit.entry != UNLIMITED:
         raise WrongUsage(
-            "--journal, --rejoin, --unsharded and --at INDEX work only for a single shard: name the backup "
-            "file or archive of that shard, and use --into ID=DIR"
+            "--journal, --rejoin, --unsharded and --at INDEX cannot be used to restore all shards "
+            "together. Omit these options, or restore a single shard: name the backup file or archive of "
+            "that shard, and use --into ID=DIR"
         )
     at_ms = limit.time_ms
     into = _by_shard(options.into)
     addresses = dict(options.address)
     if unknown := addresses.keys() - options.into.keys():
-        raise WrongUsage(f"--address names {min(unknown)}, but no --into does")
+        raise WrongUsage(
+            f"--address names the node {min(unknown)}, which is not being restored: correct the name, or "
+            f"add --into {min(unknown)}=DIR"
+        )
     keys = backups.identities(options)
     with ExitStack() as stack:
         report = stack.enter_context(output.progress(options.quiet))
         if isinstance(options.file, str):
             logs = _of_archives(backups.chosen_history(options, options.file, keys, *limit), at_ms)
         elif at_ms != UNLIMITED:
-            raise WrongUsage("when all shards are restored, --at works only with an archive")
+            raise WrongUsage(
+                "--at cannot be used to restore all shards from backup files or data directories: omit "
+                "--at, or give the URL of an archive"
+            )
         elif options.file is not None and options.file.is_dir():
             logs = _of_folder(options.file, keys, stack)
         else:
             raise WrongUsage(
-                "--into SHARD/ID=DIR needs a folder written by `ironkv backup`, or the URL of an archive"
+                "--into SHARD/ID=DIR restores all shards, but no backup of all shards was given: name a "
+                "folder written by `ironkv backup`, or the URL of an archive"
             )
         found = _first_pass(logs, report)
         _check_begun(found, at_ms)
         replaced = _replaced(found, at_ms)
         if replaced and isinstance(options.file, str) and not options.accept_loss:
-            raise Refused(f"{replaced[0]}. Add --accept-loss to restore the earlier history anyway")
+            raise Refused(f"{replaced[0]}. Add --accept-loss to restore this older data anyway")
         copies = _choose(found, report)
         absent = _absent(found)
         if absent and not options.accept_loss:
             raise Refused(
-                f"{absent[0]}. Add --accept-loss to restore these slots from the older data that other "
-                "shards have"
+                f"{absent[0]}. Supply the data of that shard, or add --accept-loss to restore these slots "
+                "from any older copy that the other shards have, which loses the later writes to these "
+                "slots"
             )
         names, new_map = _new_map(found, copies, into, addresses, options)
         results = _second_pass(found, copies, names, new_map, into, report, options)
@@ -273,7 +282,10 @@ def _first_pass(logs: list[ShardLog], report: Report) -> dict[str, SurveyedShard
         machine, excerpt = _survey(log.sections[-1], report)
         # After SHARDS DISABLE, the excerpt ends before the restore point, and would lose all later writes.
         if excerpt is None or SHARDING.of(machine.keyspace) is None:
-            raise Refused(f"{log.where} is not a shard at this point in time: restore it with --into ID=DIR")
+            raise Refused(
+                f"{log.where} is not a shard at this point in time, because sharding was not enabled then: "
+                "restore it with --into ID=DIR"
+            )
         sharding = excerpt.point.sharding
         for other in found.values():
             if other.excerpt.point.sharding.map.id != sharding.map.id:
@@ -402,7 +414,10 @@ def _new_map(
             "shard's name in --into"
         )
     if lacking := [name for name in needed if name not in into]:
-        raise WrongUsage(f"--into SHARD/ID=DIR must also name the nodes of {', '.join(lacking)}")
+        raise WrongUsage(
+            "some shards have no directory to restore into: --into SHARD/ID=DIR must also name the nodes "
+            f"of {', '.join(lacking)}"
+        )
     if lacking := [f"{first}/{node}" for node in into[first] if f"{first}/{node}" not in addresses]:
         raise WrongUsage(
             "the other shards need the addresses of the first shard: add --address "

@@ -145,7 +145,9 @@ def with_journal(
     _check_same_log(header, node)
     node.must_be_complete()
     if limit.entry < manifest.index or limit.time_ms < manifest.stamp_ms:
-        raise Refused(f"--at is before the backup, which is of entry {manifest.index}: use an older backup")
+        raise Refused(
+            f"--at is before the backup, which was taken at log entry {manifest.index}: use an older backup"
+        )
     end = Point(manifest.index, manifest.term, manifest.stamp_ms)
     for entry in _until(node.entries(manifest.index + 1, limit.entry), limit):
         end = end_of(end, [entry])

@@ -75,7 +75,9 @@ class EvidenceKeeper:
         try:
             told = msgspec.json.decode(message[1], type=dict[str, Evidence])
         except msgspec.MsgspecError as error:
-            raise ValueError(f"not the evidence for archives: {error}") from None
+            raise ValueError(
+                f"another node sent a malformed message about the contents of the archives: {error}"
+            ) from None
         for name, evidence in told.items():
             known = self.get(name)
             is_newer = known is None or known.noted_us < evidence.noted_us

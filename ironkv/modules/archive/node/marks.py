@@ -121,7 +121,7 @@ class ArchiveMarks:
     def _set_trouble(self, name: str, is_loss: bool, reason: str) -> None:
         """Note a loss or a failure. Raises TypeError if a peer's message is malformed."""
         if type(name) is not str or type(reason) is not str:
-            raise TypeError("not the trouble of an archive")
+            raise TypeError("another node sent a malformed report of an archive's failure")
         if not self.has_room_for(name):
             return
         mark = self.marks.setdefault(name, Mark(0, NOTHING))
@@ -148,7 +148,7 @@ class ArchiveMarks:
     def _set(self, name: str, *progress: int) -> None:
         """Set or remove a mark. Raises TypeError or ValueError if a peer's message is malformed."""
         if type(name) is not str or any(type(each) is not int or each < 0 for each in progress):
-            raise TypeError("not an archive mark")
+            raise TypeError("another node sent a malformed report of an archive's upload progress")
         count = len(self.marks)
         if not progress:
             self.marks.pop(name, None)

@@ -196,7 +196,9 @@ class UploaderSupervisor:
                     await self._end_child()
         if name and is_in_charge and self._uploaded(name) < applied:
             log.warning(
-                "the last writes may be missing from the archive %s until the cluster is started again", name
+                "the node is shutting down before the upload of its last writes to the archive %s was "
+                "confirmed. These writes may be missing from the archive until the cluster is started again",
+                name,
             )
 
     def _uploaded(self, name: str) -> int:

@@ -290,12 +290,15 @@ def choose(
 def _only(candidates: Sequence[Listed], named: Collection[str], owner: str) -> Listed:
     ids = ", ".join(each.archive.history_id for each in candidates)
     if len(candidates) > 1:
-        raise ChoiceNeeded(f"the histories {ids}{owner} may come from a cluster and from a copy of its disks")
+        raise ChoiceNeeded(
+            f"the archive has several histories{owner} with the same cluster ID ({ids}), probably because "
+            "both a cluster and a copy of its disks have uploaded to it"
+        )
     (only,) = candidates
     if only.catalog.refusals and only.archive.history_id not in named:
         raise ChoiceNeeded(
-            f"the history {ids}{owner} may come from a copy of the cluster's disks "
-            f"({only.catalog.refusals[0]})"
+            f"the history {ids}{owner} may have been uploaded by nodes that run on a copy of the cluster's "
+            f"disks ({only.catalog.refusals[0]})"
         )
     return only
 
@@ -305,13 +308,17 @@ def _in_use(histories: Sequence[History], index: int, time_ms: int) -> History:
     if index < UNLIMITED:
         having = [each for each in histories if each.has_entry(index)]
         if len(having) > 1:
-            raise ChoiceNeeded(f"entry {index} exists in {len(having)} histories")
+            raise ChoiceNeeded(
+                f"--at is ambiguous, because log entry {index} exists in {len(having)} histories of the "
+                "archive"
+            )
         return having[0] if having else histories[-1]
     *earlier, last = [each for each in histories if each.began_ms <= time_ms] or histories[:1]
     earlier = [each for each in earlier if each.archive.log_url != last.archive.log_url]
     if rivals := [each.id for each in earlier if each.ran_beside(last)]:
         raise ChoiceNeeded(
-            f"the clusters of the histories {', '.join(rivals)} and {last.id} ran at the same time"
+            "it is unclear which data to restore, because the clusters that uploaded the histories "
+            f"{', '.join(rivals)} and {last.id} ran at the same time"
         )
     if earlier and not last.catalog.ranges:
         raise ChoiceNeeded(

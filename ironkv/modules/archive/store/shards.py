@@ -122,8 +122,8 @@ def log_of(source: Source, history: str = "") -> str:
             raise NodeError(f"{source.address} cannot reach a leader")
         if history not in ("", source.cluster_id):
             raise NodeError(
-                f"{source.address} is a node from before the shard was restored: it does not have the "
-                f"history {history}"
+                f"{source.address} is an old node of a shard that has since been restored: its cluster ID "
+                f"is not {history}, the ID of the restored shard"
             )
 
     with closing(source):
