@@ -1,4 +1,4 @@
-"""Administration: all that sees a cluster from outside, through its ports or the files of a stopped node.
+"""Code for administration tools, which see a cluster from outside: through its ports, processes and files.
 
     client      a small blocking Redis client, and the search for a leader
     local       nodes on this machine: their files, processes and status

@@ -1,11 +1,12 @@
-"""Makes the commands that a message recommends run as they are printed.
+"""Adds connection options to the commands that messages recommend, so that these can be pasted and run.
 
 A message puts a command in backticks, as in "To abort it, run `ironkv shards cancel`". Many such messages
-come from nodes or from health checks, which cannot know how the operator has connected. After
-`ironkv doctor -h node1 --tls`, the bare command would go to 127.0.0.1, or to a different cluster that the
-environment names. So a tool adds its own connection options to these commands before it prints a message.
+come from nodes or from health checks, which cannot know how the operator has connected. After `ironkv doctor
+-h node1 --tls`, the bare command would go to 127.0.0.1, or to a different cluster that the environment names.
+So a tool adds its own connection options to these commands before it prints a message.
 
-A word in capitals, such as FILE, stands for a value that only the operator knows.
+In such a command, a word in capitals, such as FILE, is left as it is. It stands for a value that only the
+operator knows.
 """
 
 from __future__ import annotations

@@ -339,7 +339,8 @@ def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:
 def _leases(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Report settings and clocks that could make lease reads stale.
 
-    A leader reads locally while it assumes that no other node can have started an election. That assumption
+    With lease reads, a leader answers reads without asking the followers, for a short time after it has last
+    heard from a majority. It assumes that no other node can start an election in that time. That assumption
     fails if another node has a shorter election timeout, or if the leader's clock stops during a VM pause.
     """
     timeouts = {

@@ -115,8 +115,8 @@ def certificate_rejection(node: NodeStatus) -> str:
 
     A node tests its certificate against its own trusted CAs and the names that it knows for itself. The other
     nodes may be configured differently, so a failed test often does not prove that they reject the
-    certificate. Unless the node is certain, the failure is reported only while the node is connected to no
-    other member.
+    certificate. So the failure is reported only if the node says that the rejection is certain, or if the
+    node has no connection to any other member.
     """
     others = [each for each in node.members if each["id"] != node.id]
     is_cut_off = bool(others) and not any(each["online"] for each in others)

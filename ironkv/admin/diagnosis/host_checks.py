@@ -220,7 +220,7 @@ def _kernel(node: NodeStatus) -> Iterator[Finding]:
     """Warn about kernel settings that can make allocations fail, pause the node, or drop connections.
 
     Redis has further warnings about overcommit and huge pages, because it forks for snapshots. IronKV does
-    not.
+    not fork for snapshots, so it does not need those warnings.
     """
     if node.info.get("host_overcommit_memory") == "2":
         yield warning(

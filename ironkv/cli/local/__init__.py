@@ -1,7 +1,7 @@
 """`ironkv cluster` and start_cluster.sh: a cluster on this machine, for development.
 
-Apart from `sharding` and the checks of health, this package needs only the standard library. So `status` and
-`stop` work before anything is installed.
+Apart from sharded clusters and the health checks, this package needs only the standard library. So `status`
+and `stop` work before anything is installed.
 
     start_cluster   the subcommands and their arguments
     directory       the files of a cluster: find, create, read, lock

@@ -219,11 +219,14 @@ class ClusterDirectory:
         return self.path / local_cluster.TOKEN
 
     def share_token(self, cluster: NodeSet) -> str:
-        """Add the console's token to each node's environment, and return the token.
+        """Add the web console's access token to each node's environment, and return the token.
 
-        A new cluster gets a random token. Nothing is added, and the result is empty, if the user has
-        configured a token, or if there is no token yet and the cluster has members elsewhere or has already
-        run. /metrics requires the token too, so adding one to an existing cluster would break its monitoring.
+        A new cluster gets a random token. Nothing is added, and the result is empty, in two cases:
+
+        - The user has configured a token.
+        - No token was generated earlier, and the cluster has already run, or has members outside this
+          directory. /metrics requires the token too, so adding one to an existing cluster would break its
+          monitoring.
         """
         if os.environ.get(TOKEN) or any(node.settings.has_token for node in cluster.nodes):
             return ""

@@ -237,9 +237,9 @@ def _short(path: Path) -> str:
 def _make_preferred_lead(cluster: NodeSet, started: Sequence[Node]) -> None:
     """Transfer leadership to the node with the highest `raft.priority`, if that node has just been started.
 
-    The cluster would do this by itself, but only after the node has been stable for a while. The RAFT
-    TRANSFER has the option NOPIN. Without that option, the new leader would count as the operator's choice,
-    and would not hand the leadership on if it stalls.
+    The cluster would do this by itself, but only after the node has been stable for a while. This function
+    sends RAFT TRANSFER with the option NOPIN. A leader that stalls normally hands the leadership to another
+    node. Without NOPIN, the new leader would count as the operator's explicit choice, and would not do that.
     """
     preferred = max(cluster.nodes, key=lambda node: node.settings.priority)
     if preferred not in started:
@@ -284,10 +284,10 @@ def _check_ports(nodes: Sequence[Node]) -> None:
 def wait_for_leader(cluster: NodeSet, started: Sequence[Node], shard: str = "") -> bool:
     """Wait until there is a leader, and all running nodes have loaded their data and may vote.
 
-    A node that started with an empty directory may not vote until it has caught up, so a new cluster cannot
-    survive the loss of a node before that. Returns True on success, and also if too few nodes run for an
-    election. Returns False after `START_TIMEOUT`, which restarts while a node makes progress. Raises Refused
-    if a node exits or rejects the password.
+    A node that started with an empty directory may not vote until it has caught up. Until then, a new cluster
+    cannot survive the loss of a node, which is why this function waits for it. Returns True on success, and
+    also if too few nodes run for an election. Returns False if no node has made progress for `START_TIMEOUT`
+    seconds. Raises Refused if a node exits or rejects the password.
     """
     # Other nodes may be stopped on purpose, so only nodes that run are expected to answer.
     expected = [node for node in cluster.nodes if node in started or node.process() is not None]

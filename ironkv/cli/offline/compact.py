@@ -1,16 +1,17 @@
 """`ironkv compact`: replace a stopped node's old log entries with a snapshot, and shrink its files.
 
-LMDB reuses free pages, but never returns them to the file system. So the tool writes a new snapshot database
-and a new journal database into the folder `compact.new`, flushes them, and reads them back to verify them. It
-then renames each new file over the old one, first the snapshots and then the journal.
+A node keeps its snapshots and its *journal* (the Raft log) in two LMDB databases. LMDB reuses free pages, but
+never returns them to the file system. So the tool writes a new snapshot database and a new journal database
+into the folder `compact.new`, flushes them, and reads them back to verify them. It then renames each new file
+over the old one, first the snapshots and then the journal.
 
 A crash at any point loses nothing. Before the first rename, the old files are untouched, and the next run
 removes `compact.new`. Between the two renames, the directory has the new snapshot and the old journal. That
 is a valid directory, in which the journal merely reaches back further than necessary.
 
 With `--into NEW`, the files go into another directory, which takes over the node's identity. If a node could
-start from both directories, it could vote twice in one term, or forget acknowledged writes. So the identity
-file changes hands in two renames, which also work on a full disk:
+start from both directories, it could vote twice in one term, or forget acknowledged writes. A node cannot
+start without its file `identity`, so the tool moves that file in two renames, which also work on a full disk:
 
     1. The old directory's `identity` is renamed to a `MOVED` marker. Now neither directory can start.
     2. The new directory's `ARRIVING` file, a copy of the identity, is renamed to `identity`.

@@ -1,7 +1,7 @@
 """The interface through which `dump`, `verify` and `export` read a data directory or a backup file.
 
-A data directory has snapshots and a log (`data_dir`). A backup is one snapshot without a log. Its format
-belongs to a module, which registers a function in `Module.backup_openers`.
+A data directory has snapshots and a log (`data_dir`). A backup is one snapshot without a log. The code that
+reads backups is in IronKV's optional archive module, which registers it in `Module.backup_openers`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Replay of the log for a single key, so that `ironkv dump --key` need not load all other keys.
 
 The state contains only the keys with the requested name, in all databases, and the tables (users, functions
-and the other state outside the keys). Each entry is reduced to the writes that affect these, and is then
-applied as usual. For example, if the requested key is `a`:
+and the other state outside the keys). Each log entry is reduced to the writes that affect those keys or the
+tables, and is then applied as usual. For example, if the requested key is `a`:
 
     SET b 1          is dropped, because a write changes only the keys that it names
     INCR a           is kept, because the result depends only on `a` and on the entry's time

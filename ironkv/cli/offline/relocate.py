@@ -1,10 +1,11 @@
 """`ironkv relocate`: record in a stopped node's directory that its cluster has moved to new addresses.
 
 The addresses of the members are stored in the Raft log, and changing them needs a leader. If most nodes move
-at the same time, no leader can be elected at the old addresses. A node does not simply trust the new
-addresses in its settings, because the node might be a copy of a cluster that is still running. With this
-command, the operator confirms that the old nodes are gone. `members.relocation` does the rest at the next
-start.
+at the same time, they look for each other at the old addresses, and cannot elect a leader. A node does not
+simply trust the new addresses in its settings, because it might have been started from a copy of the disks,
+while the original cluster is still running. There would then be two clusters with the same identity. With
+this command, the operator confirms that the old nodes are gone. `members.relocation` does the rest at the
+next start.
 """
 
 from __future__ import annotations

@@ -6,8 +6,9 @@ the flush has 100 elements, and the cluster has 2. The replay without the flush 
 Without the mistake, later commands may behave differently than they did in the cluster: the first RPUSH
 returns 101 instead of 1, and a SETNX may now do nothing. The operator should check the keys of such commands.
 The log holds no replies, so the tool replays it twice, first unchanged and then without the mistake, and
-compares the replies. It also compares whether each written key existed, because SET replies OK whether it
-creates a key or overwrites a rescued one. Only one of the two states is in memory at a time.
+compares the replies. Replies alone would miss some differences: SET replies OK whether it creates a key, or
+overwrites one that exists only because the mistake was left out. So the tool also compares whether each
+written key existed. The data of only one replay is in memory at a time.
 """
 
 from __future__ import annotations

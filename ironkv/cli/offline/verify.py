@@ -1,8 +1,9 @@
 """`ironkv verify`: check the data directories of stopped nodes or backups, and compare them with each other.
 
 Each directory is first checked alone: the checksums and terms of all entries in its *journal* (the Raft log
-on disk), and the digest of each snapshot. Directories without problems are then compared in pairs, entry by
-entry where both journals have the entries, and by the digest of the rebuilt state.
+on disk), and the digest of each snapshot. Directories without problems are then compared in pairs, in two
+ways. The entries that both journals contain are compared one by one. And the data is rebuilt from each
+directory as of the same entry, and the digests are compared.
 """
 
 from __future__ import annotations

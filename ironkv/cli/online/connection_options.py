@@ -4,8 +4,9 @@ Each value comes from an option, which is named as in redis-cli, or else from an
 etcdctl. The *endpoints* are the addresses at which a tool may enter the cluster: the one address on the
 command line, or else the list in IRONKV_ENDPOINTS. Most tools only call `add_options` and `access_from`.
 
-`ironkv serve` reads IRONKV_SECTION_KEY as a setting, so no variable here may resemble the name of a section.
-That rules out IRONKV_NODES and IRONKV_TLS, for example.
+Take care when adding an environment variable. `ironkv serve` treats names of the form IRONKV_SECTION_KEY as
+settings, so a tool's variable must not resemble the name of a section. That rules out IRONKV_NODES and
+IRONKV_TLS, for example, which resemble the sections `node` and `tls`.
 """
 
 from __future__ import annotations
