@@ -16,8 +16,9 @@ Every module has the same layout, and leaves out what it does not need:
     cli/          subcommands of `ironkv`
     checks.py     health checks for `ironkv doctor`
 
-Unlike Redis modules, these are not plug-ins, and no setting turns one off. Every replica and every offline
-tool must be able to apply every log entry. See docs/decisions/0067-modules.md and docs/internals/recipes.md.
+Unlike Redis modules, these are not plug-ins, and no setting turns one off. The reason is that any log entry
+may use a module's commands, and every replica and every offline tool must be able to apply it. See
+docs/decisions/0067-modules.md and docs/internals/recipes.md.
 """
 
 NAMES: tuple[str, ...] = ("json", "search", "feeds", "shards", "archive", "migration", "bloom")

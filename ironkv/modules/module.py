@@ -13,7 +13,8 @@ Each field, such as `commands`, is a *hook*: a place where the core can be exten
 followed by a colon and a name in that file.
 
 References are strings so that each layer of the core can import only the code for its own hooks. Real imports
-would form cycles: the registry of data types would load the module's HTTP routes, which import that registry.
+would form cycles. For example, the core's registry of data types imports the declaration. If the declaration
+imported all of the module's code, that would include HTTP routes, which in turn import the registry.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""JSON in a node: only a check at its start."""
+"""Checks at a node's start that the JSON library formats documents in the same way as on other nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks of a migration from Redis (`ironkv migrate`)."""
+"""Health checks of a migration from Redis (`ironkv migrate`)."""
 
 from __future__ import annotations
 

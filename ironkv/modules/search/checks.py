@@ -1,4 +1,4 @@
-"""Checks of search indexes."""
+"""Health checks of search indexes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks across shards: their leaders, the map, moves, and how evenly they share the work."""
+"""Health checks across shards: their leaders, the slot map, slot moves, and the balance of the load."""
 
 from __future__ import annotations
 

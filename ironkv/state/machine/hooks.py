@@ -59,9 +59,9 @@ class Recorder(ABC):
     the same records. An `Observer`, in contrast, exists on only one node, and must never write.
 
     A recorder must write only in `append`, which is called after the entry's last command. The reason is that
-    the leader executes scripts and dry runs before it logs them, without a recorder. If a command could see
-    the records of earlier commands in its entry, it might get a different result when the entry is applied
-    than it did in that earlier run.
+    the leader executes scripts and costly writes on a private copy of the data before it logs them, and no
+    recorder is active then. If a command could see the records of earlier commands in its entry, it might get
+    a different result when the entry is applied than it did in that earlier run.
     """
 
     has_notes: bool

@@ -55,10 +55,11 @@ class Structure(Protocol):
         """Return an equal value that shares no mutable data with this one."""
 
     def fork(self) -> Self:
-        """Return a copy-on-write copy for a script or a dry run. The cost must not depend on the size.
+        """Return a copy-on-write copy, in a time that does not depend on the size of the value.
 
-        Changes to the copy never affect the original. The original must not change while the copy is in use,
-        but other threads may read it. An immutable value returns itself.
+        The leader runs scripts and costly writes on such copies before it logs them. Changes to the copy
+        never affect the original. The original must not change while the copy is in use, but other threads
+        may read it. An immutable value returns itself.
         """
 
     def pieces(self, maximum: int) -> Iterator[list[Any]]:

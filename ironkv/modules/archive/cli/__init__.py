@@ -1,10 +1,12 @@
 """The subcommands that write backups and archives, and that restore them.
 
-backups         what they share: URLs, keys, and opening a backup file
-backup          write a backup, or verify one
-backup_source   a backup file as the input of dump, verify, export and import
-archive         back up continuously; the module's `store` does the work
-restore         new directories from a backup or an archive (`restore_steps`; `restore_shards` divides slots)
+Reading order
+    backups         helpers for all these subcommands: URLs, encryption keys, and opening a backup file
+    backup          `ironkv backup`: writes a backup file, or verifies one
+    backup_source   lets dump, verify, export and import read a backup file
+    archive         `ironkv archive`: backs up continuously, using the package `store`
+    restore         `ironkv restore`: creates data directories from a backup file or an archive, with the
+                    help of `restore_steps`, and of `restore_shards` for a sharded cluster
 """
 
 from ironkv.cli.subcommand import Heading, Subcommand

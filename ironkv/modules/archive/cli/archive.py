@@ -1,7 +1,8 @@
 """`ironkv archive`: backs up a cluster continuously to an object store, and manages such an archive.
 
 An archive can hold several *histories*: the log of the original cluster, and those of clusters that were
-restored from it. The *facts* of a command are the dict that --json prints.
+restored from it. Each subcommand collects its results in a dict, called its *facts*, which the option --json
+prints.
 """
 
 from __future__ import annotations

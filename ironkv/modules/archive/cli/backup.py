@@ -2,8 +2,8 @@
 
 The backup of a sharded cluster is a folder with one file per shard. All shards take their snapshots at about
 the same moment. If a hash slot moves to another shard just then, its keys may be in none of the files
-(`modules.archive.store.restore_points`), and the backup is repeated. A cluster without shards is treated as a
-single shard.
+(`modules.archive.store.restore_points`). The tool detects that, and takes the backup again. A cluster without
+shards is treated as a single shard.
 """
 
 from __future__ import annotations

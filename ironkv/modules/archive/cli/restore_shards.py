@@ -1,11 +1,11 @@
 """`ironkv restore` for a sharded cluster: restores all shards from archives, backups or data directories.
 
-The shards' restore points are not at exactly the same moment, so a hash slot that was moving may have a
-*copy* in two shards, or in none. The restore therefore replays each shard twice, with only one shard in
-memory at a time. The first pass finds out which slots each shard owned, and
-`modules.archive.store.restore_points` chooses one copy of every slot. The second pass writes the new data
-directories, with a new *map* of slots to shards. Maps have version numbers, and are issued by the *first
-shard*, with which the cluster began.
+Each shard is restored to a point in its own log, and these points are not at exactly the same moment. So if a
+hash slot was moving, two shards may have a *copy* of its keys, or none may. To sort that out, the restore
+replays each shard twice, with only one shard in memory at a time. The first pass finds out which slots each
+shard owned, and `modules.archive.store.restore_points` chooses one copy of every slot. The second pass writes
+the new data directories, with a new *map* of slots to shards. Maps have version numbers, and are issued by
+the *first shard*, with which the cluster began.
 
 A *section* is a snapshot plus the log entries after it. A *history* is the log of a cluster or shard since it
 was created or last restored. An archive (a continuous backup) has a folder for each history of each shard.
@@ -173,9 +173,9 @@ def check_newest(history: History, report: Report) -> dict[str, str]:
 def has_given_up_shards(history: History, report: Report) -> bool:
     """Return whether the archived cluster has run SHARDS DISABLE, so that only its first shard is needed.
 
-    The cluster may have been sharded again after the last archived entry of the first shard. Another shard's
-    folder then has a map that is newer than the last map before SHARDS DISABLE, and the result is False.
-    Raises Refused or OutOfReach.
+    The first shard's archive may end with sharding disabled, although the cluster was sharded again
+    afterwards. This shows in the folder of another shard, whose map is then newer than the last map before
+    SHARDS DISABLE. The result is False in that case. Raises Refused or OutOfReach.
     """
     first, *others = _of_archives(history, UNLIMITED)
     machine, _ = replay(first.sections[-1], report)

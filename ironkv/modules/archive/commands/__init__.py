@@ -1,1 +1,4 @@
-"""Declares the commands by which the uploader talks to a node. Their handlers are in the package `node`."""
+"""Declares the commands that a node serves for the process that uploads its log to an archive.
+
+Their handlers are in the package `node`.
+"""

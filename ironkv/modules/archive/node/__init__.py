@@ -6,7 +6,7 @@ Reading order
     part                  connects the following components to the node
     archives              the commands that the uploader sends
     marks                 how far each archive is uploaded, so that the node keeps the later entries
-    evidence              the record by which the uploader recognizes this cluster's own archive
+    evidence              a record of past uploads, which proves that an archive belongs to this cluster
     uploader_supervisor   runs the uploader as a child process of the leader
     metrics               the Prometheus metrics
 """

@@ -124,9 +124,10 @@ class Archives(Feature):
             IRONKV ARCHIVED name EVIDENCE [json]   set the evidence, or return it (nil if none)
             IRONKV ARCHIVED name SKIPS             return one line for each use of `ironkv skip` on this node
 
-        The *ancestry* has the cluster's ID, and the clusters from which it was restored. The *evidence* is
-        the record of past uploads by which the uploader tells this cluster from a clone of its disks. `ironkv
-        skip` is the tool that removes a write from the log.
+        The *ancestry* has the cluster's ID, and the clusters from which it was restored. The *evidence* is a
+        record of what this cluster has uploaded. A clone of the cluster's disks has the same ID, so the
+        uploader needs this record to check whose log an archive holds. `ironkv skip` is the tool that removes
+        a write from the log.
         """
         name = _name(args[2])
         marks = self.marks

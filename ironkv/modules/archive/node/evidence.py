@@ -1,13 +1,18 @@
 """Keeps a node's record of what the cluster has uploaded to each archive, and shares it with the peers.
 
-This record is the *evidence*. It lets the uploader verify that an archive contains this cluster's log and not
-that of a clone, even after the nodes have trimmed the archived entries (`storage.archive_evidence`).
+This record is the *evidence*. An *archive* is a continuous backup of the Raft log, and the *uploader* is the
+process that writes it. A clone of the cluster's disks has the same cluster ID, so the uploader must check
+whose log an archive holds. It normally compares the last archived entry with the node's log. Once the node
+has trimmed that entry, the uploader uses the evidence instead (`storage.archive_evidence`).
 
 The evidence is not in the Raft log, because each upload would then cause a new entry, which would need
 another upload. The nodes send it to each other every two seconds instead, so it also reaches a node that
-joins while the object store is down. `ironkv archive forget` does not remove it, because a clone that the
-archive has refused could then upload again. Lost or stale evidence is safe: it can fail to confirm an
-archive, but cannot confirm a wrong one.
+joins while the object store is down.
+
+`ironkv archive forget` does not remove the evidence. Without it, a clone could no longer be recognized as
+one, and could upload again after it has been refused. Losing the evidence never corrupts an archive, though.
+With missing or outdated evidence, the uploader may fail to recognize the cluster's own archive, but never
+takes another cluster's archive for it.
 """
 
 from __future__ import annotations

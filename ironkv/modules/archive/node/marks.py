@@ -2,16 +2,16 @@
 
 The *uploader*, the process that writes an archive, reports its position every second. The node stores that
 position as the archive's *mark*, which works like a replication slot in PostgreSQL. The node keeps the
-entries after the mark, up to a limit, and reports the age of the oldest one as the archive's lag. So the
-nodes' metrics reveal an uploader that has died.
+entries after the mark, up to a limit, and reports the age of the oldest one as the archive's lag. If the
+uploader dies, that lag grows in the nodes' metrics.
 
 Marks are not in the Raft log, because each upload would then cause a new entry, which would need another
 upload. The node that gets a report forwards it to its peers, and each node stores its marks in the file
 `archives`. A stale mark only makes a node keep more entries and report a larger lag, until the next report.
 
 An uploader also reports failures and lost objects. But a dead uploader reports nothing, and one that never
-ran has no mark. So a node also measures the time without a report, for each mark and for the archive in its
-`archive.url`.
+ran has no mark. So a node also measures how long it has had no report. It does so for each archive that has a
+mark, and for the archive in its setting `archive.url` even if that has no mark.
 """
 
 from __future__ import annotations

@@ -8,8 +8,9 @@ The child inherits one end of a socket pair, the *control socket*, which serves 
     heartbeats    The child sends a byte each second. The node kills a child that has stopped doing so.
     lifetime      The child exits when the node's end is closed, which also happens if the node is killed.
 
-A leader that steps down keeps its child until it knows of a new leader, because a node without a majority may
-have the last copy of the newest writes. Two uploaders at the same time do no harm.
+A leader that steps down keeps its child running until it knows of a new leader. If the other nodes are lost
+for good, this node may have the only copy of the newest writes, and these should still reach the archive. Two
+uploaders at the same time do no harm.
 """
 
 from __future__ import annotations

@@ -8,12 +8,12 @@ and a *range* is a snapshot plus the segments that continue it without a gap. Th
     log/FIRST-LAST-TERM-TIME                              a segment with the entries from FIRST to LAST
     snapshots/INDEX-TERM-TIME-KIND-TOKEN/NUMBER-of-COUNT  one part of a backup file of the data at INDEX
     skips/INDEX-TERM-CHECKSUM-ITEM                        empty; records a use of `ironkv skip`
-    refusals/INDEX-TERM-TIME                              empty; a cluster without this entry was refused
+    refusals/INDEX-TERM-TIME                              empty; uploads from a different log were refused
     claim-CLUSTER-TOKEN                                   empty; a cluster is about to start a new archive
 
-TERM and TIME are those of the last entry. KIND is `start` for the first snapshot and for the first one after
-a gap, and `periodic` otherwise. TOKEN is random, so that the parts from two uploaders do not mix. Segments
-may overlap. `ironkv skip` is the tool that removes a write from a log entry.
+TERM and TIME belong to the entry at LAST or INDEX. KIND is `start` for the first snapshot and for the first
+one after a gap, and `periodic` otherwise. TOKEN is random, so that the parts from two uploaders do not mix.
+Segments may overlap. `ironkv skip` is the tool that removes a write from a log entry.
 
 Because the names say all this, listing an encrypted archive needs no key. This module does no I/O.
 """

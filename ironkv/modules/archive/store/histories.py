@@ -13,10 +13,15 @@ cluster without shards. Each folder is a complete archive of one log, and descri
 archive.json. Only that log's *uploaders*, the processes that copy it to the archive, write or delete in the
 folder. So histories cannot mix, and deleting old objects of one history never harms another (DESIGN.md).
 
-A clone of the nodes' disks has the same cluster ID as the original. It can cause a branch, a record that one
-of the two was refused, or a folder with two *sides* to which both have written (mixtures.py). The archive
-cannot tell the original from the clone. So in these cases a restore never chooses by itself, and the operator
-must name the history.
+A clone of the nodes' disks has the same cluster ID as the original. If both upload to the archive, there are
+three possible results:
+
+- One of them continues in a branch.
+- One of them is refused, and leaves a record of the refusal.
+- Both write to one folder, in which the objects of each are then called a *side* (mixtures.py).
+
+The archive cannot tell which cluster is the original. So in these cases a restore never chooses by itself,
+and the operator must name the history.
 """
 
 from __future__ import annotations
@@ -270,7 +275,8 @@ def choose(
     """Return the history to restore. Raises ChoiceNeeded if the operator must choose.
 
     `named` has the IDs that the operator has given with --history. If none of them names one of `histories`,
-    this takes the history that contains entry `index`, that was in use at `time_ms`, or that was in use last.
+    the history is chosen automatically: the one that contains entry `index` if that is given, or the one that
+    was in use at `time_ms` if that is given, or else the one that was in use last.
 
     A further shard can have several folders with the same cluster ID, such as a branch. `named` chooses among
     those folders too, and the result contains only the chosen one.

@@ -4,9 +4,9 @@ Once a minute, the thread lists the archive. It reports lost objects, merges sma
 uploads a snapshot if one is due, and deletes the objects that have expired. Each task is safe if the process
 is killed, or if another *uploader*, a process that writes the archive, does the same task.
 
-The thread changes a folder only after the uploader has verified that the folder's last entry is in this
-cluster's log, which is called the *proof*. Otherwise a clone of the cluster could add its snapshots to the
-original's archive, or delete objects there.
+The thread changes a folder of the archive only after the uploader has verified that the last entry archived
+there is also in this cluster's log. That check is called the *proof*. Without the proof, a clone of the
+cluster could add its snapshots to the original's archive, or delete objects there.
 """
 
 from __future__ import annotations

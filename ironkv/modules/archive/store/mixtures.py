@@ -7,10 +7,11 @@ each range is one *segment* of entries:
     snapshot 1 ── 2-100 ── 101-200 ── 201-300     the original; entry 300 was written at 12:05
     snapshot 5000 ── 5001-5100                    the clone; entry 5000 was written at 12:03
 
-Two objects *conflict* if they cannot come from the same log: either the later entry has the earlier time or
-term, as above, or they have different entries at the same index. In an encrypted archive, comparing the
-entries needs the private key. A clone that has only written after the original's last upload is not detected,
-and looks like an ordinary gap.
+Two objects *conflict* if they cannot come from the same log: either the entry with the higher index has the
+earlier time or term, as entries 5000 and 300 above, or the objects have different entries at the same index.
+In an encrypted archive, comparing the entries needs the private key. If a clone began to upload only after
+the original's last upload, there may be no conflict. The mixture is then not detected, and looks like one log
+with a gap.
 """
 
 from __future__ import annotations

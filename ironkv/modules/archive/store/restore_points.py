@@ -1,17 +1,19 @@
 """Decides from which shard a restore of a sharded cluster takes the keys of each hash slot.
 
 Each shard is restored to a point in its own log, and these points are not at exactly the same moment. If a
-slot has moved in between, both shards may have its keys. Or neither has them, because the source has already
-*released* the slot, while the target's point is before the import. So a restore takes the newest complete
-*copy* of each slot. That can be the copy which the source had just before it released the slot. A slot is
-*frozen* during a move and accepts no writes, so this copy is exactly what the target was to receive.
+slot has moved in between, both shards may have its keys. Or neither has them: at its point, the source has
+already *released* the slot, which means given it up, while the target has not imported the slot yet.
+
+So a restore takes the newest complete *copy* of each slot. If neither shard has the slot, that is the
+source's copy from just before the release. The slot was *frozen* by then and accepted no writes, so this copy
+is exactly what the target was to receive.
 
 The chosen copy is the slot's true content at some moment between the earliest and the latest of the points.
 If the available logs cannot prove that, the slot is *unsure*, and the restore is refused.
 
 The *map* is the versioned assignment of slots to shards. All maps are issued by one shard, the *first shard*.
-An *excerpt* says how a shard's slots changed in the range of its log that the restore has read, which ends at
-the shard's point. This module does no I/O.
+The restore reads each shard's log from a snapshot up to the shard's point. An *excerpt* is a summary of how
+the shard's slots changed in that range. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -99,9 +101,9 @@ def rank(known: ShardMap, excerpts: Mapping[str, LogExcerpt]) -> tuple[bool, int
     """Return a sort key for the map `known`, by which newer maps sort later.
 
     Maps normally sort by version. But suppose that the first shard had issued version 9, was restored to
-    version 7, and has then issued a different version 8. A shard that has the old version 9 never accepts a
-    map from the restored first shard. So a map that is missing from the first shard's record of its maps
-    sorts after all others.
+    version 7, and has then issued a different version 8. Another shard that still has the old version 9 will
+    never accept a map from the restored first shard, whatever its version. So the old map must count as the
+    newer one. In general, a map that the first shard has no record of issuing sorts after all others.
     """
     states = (each.point.sharding for each in excerpts.values())
     first = next((each for each in states if each.is_first), None)

@@ -1,10 +1,10 @@
 """The uploader's connection to a cluster, from which it reads log entries and snapshots for the archive.
 
 A `Source` reads from one node at a time, and switches to another one if that node fails. A frozen node
-accepts connections and never answers, while a slow node may just need a few seconds. No timeout can tell the
-two apart within the two seconds that an archive may lag. So when a node is silent, the source also opens
-connections to the other nodes, which is called *greeting* them, and uses whichever node answers first. That
-is the method of "Happy Eyeballs" (RFC 8305).
+accepts connections and never answers, while a slow node may just need a few seconds. A timeout cannot tell
+the two apart in time, because an archive should lag by at most two seconds. So when a node is silent, the
+source also opens connections to the other nodes, which is called *greeting* them, and uses whichever node
+answers first. That is the method of "Happy Eyeballs" (RFC 8305).
 """
 
 from __future__ import annotations

@@ -9,9 +9,11 @@ A clone of the nodes' disks has the same cluster ID, but soon has a different lo
 appends to a folder, it verifies that the folder's last entry is in the nodes' log. If the nodes have trimmed
 that entry, it uses their *evidence*, a record of what they have uploaded before (DESIGN.md):
 
-    the node has that entry, or its evidence names it       continue
-    the node has or had a different entry at that index     refuse to upload, and record that in the folder
-    neither is known, or a clone has written to the folder  start over in a new subfolder, called a *branch*
+    the node has that entry, or its evidence lists it    continue to append
+    the node has or had another entry at that index      refuse to upload, and record that in the folder
+    the node cannot tell                                 start over in a new subfolder, called a *branch*
+
+The uploader also starts a branch if it finds that both this cluster and a clone have written to the folder.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The subcommand `watch`, and the rules in the overview of `ironkv dump` (`listing`)."""
+"""`ironkv watch`, and the list of change feeds in the overview of `ironkv dump` (`listing`)."""
 
 from ironkv.cli.subcommand import Heading, Subcommand
 

@@ -1,1 +1,1 @@
-"""CHANGEFEED (`change_feeds`), and the cost of the records that a write causes (`estimates`)."""
+"""The command CHANGEFEED (`change_feeds`), and the cost of recording a write in a feed (`estimates`)."""

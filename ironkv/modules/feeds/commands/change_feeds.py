@@ -4,8 +4,8 @@ A change feed appends a *record* to a stream for each change of certain keys. It
 which stream. Each record holds the id of the previous record in the field `prev`, so that a reader can detect
 missed records.
 
-CREATE and DROP are always the last command of their Raft log entry. So the same rules apply to all writes of
-an entry, and the code that makes the records only reads the rules once for each entry.
+CREATE and DROP are always the last command of their Raft log entry, so the rules never change between two
+writes of one entry. The code that makes the records therefore needs to read the rules only once per entry.
 """
 
 from __future__ import annotations

@@ -2,8 +2,9 @@
 
 A change feed appends a *record* to a stream for each change of the keys that its *rule* selects, and the
 record may include the key's value. So a tiny write can use much memory, and the leader must know that before
-it logs the write. It gets either an upper bound from the request alone (`bound_of_records`), or the real
-sizes after it has run the write on a *draft*, a private copy-on-write view of the data (`costs_on_draft`).
+it logs the write. The leader has two ways to find out. It can compute an upper bound from the request alone
+(`bound_of_records`). Or it can run the write on a *draft*, a private copy-on-write view of the data, and look
+at the real sizes (`costs_on_draft`).
 
 *Work* is CPU time in nanoseconds. The upper bound considers the rules of all databases, because MOVE and COPY
 can write to another database.

@@ -1,1 +1,1 @@
-"""The recorder, which makes the records while an entry is applied."""
+"""The code that appends the records of change feeds to their streams while a log entry is applied."""

@@ -11,13 +11,15 @@ three steps:
     2. After the item, `end_item` makes a record of each of these keys, and keeps the records.
     3. After the entry's last item, `append` adds the records to their streams, and trims the streams.
 
-So every command sees a stream as the previous entry left it. That matters for scripts, which the leader runs
-in advance, without a recorder. If records were appended after each command, a script could see a different
-stream than the replicas have at that point.
+So every command sees a stream as the previous entry left it. That matters for scripts. The leader runs a
+script before it logs the script's writes, and no recorder is active then. If records were appended after each
+command, a script that reads the stream would miss the records of earlier commands in its entry, although they
+would be there when its writes are applied.
 
-Records are replicated state, so all versions of IronKV in a cluster must make the same ones. A change to
-their contents, to `PURGE_STEP` or `PURGE_WORK_NS`, or to the cost estimates that `purge` uses, needs a new
-feature level (the cluster's agreed version of formats). See DESIGN.md.
+Records are replicated state, so all versions of IronKV in a cluster must make the same ones. Any change to
+the records must therefore wait for a new *feature level*, a version number that is raised only when all nodes
+are upgraded. That includes changes to `PURGE_STEP`, `PURGE_WORK_NS` and the cost estimates in `purge`,
+because these decide in which entry an expired key gets its record. See DESIGN.md.
 """
 
 from __future__ import annotations

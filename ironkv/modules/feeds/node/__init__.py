@@ -1,1 +1,1 @@
-"""Change feeds in a running node: their cost for admission, and their status in INFO and the metrics."""
+"""Change feeds in a running node: the cost that they add to writes, and their status in INFO and metrics."""

@@ -1,4 +1,4 @@
-"""The part of change feeds in a node: builds their features, and reports their figures."""
+"""Connects change feeds to a node: creates their components, and reports their status."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The table of the rules."""
+"""The replicated state of change feeds: which changes of keys are recorded in which stream."""

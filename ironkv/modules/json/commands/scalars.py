@@ -1,4 +1,4 @@
-"""Commands for numbers, strings and booleans: JSON.NUMINCRBY and its kind, STRAPPEND, STRLEN and TOGGLE."""
+"""Commands for numbers, strings and booleans, such as JSON.NUMINCRBY, STRAPPEND, STRLEN and TOGGLE."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """JSON documents, and the JSONPath expressions that select values in them.
 
-A document is stored as immutable JSON text in a normalized form, and each write creates a new text. There is
-no cached parse tree, so a command costs the same on every replica, and after a restart (DESIGN.md).
+A document is stored as immutable JSON text in a normalized form, and each write creates a new text. No parsed
+form is cached. With a cache, a write could be cheap on the leader, which checks its cost before logging it,
+but slow on a follower or after a restart (DESIGN.md).
 
 Nothing here modifies a shared object, except for one assignment in `JsonDocument.text`. So a command can be
 aborted at any point, and a script's thread can read a document at the same time as the event loop.

@@ -3,10 +3,12 @@
 A short path can be very expensive. `$..*..*..*` selects each value of a deep document thousands of times, and
 each additional `[0,0]` doubles the number of matches. The cost only shows when the path runs.
 
-Reads have a budget. So do writes while the leader tries them out, before it logs them. A committed write is
-applied without a budget, so the limits here can change without making replicas diverge. Work is estimated
-from the path and the document, and is not measured with a clock. So if a search index skips a document as too
-expensive, every node skips the same document.
+The budget applies to reads. It also applies to a write while the leader tries it out on a private copy of the
+data, before logging it. A committed write is applied without a budget, so the limits here can change without
+making replicas diverge.
+
+The CPU time is estimated from the path and the document, and is not measured with a clock. That matters for
+search indexes, which evaluate paths too: if a document is too expensive to index, it is so on every node.
 
 To *open* an array or object means to scan its text in order to find its members.
 """

@@ -2,8 +2,8 @@
 
 Replication copies none of these from the Redis server (the *source*). If they differ, the cluster could serve
 the data without a password after the cutover, or reject the application's password. This matters most if a
-proxy moves the clients over without any change on their side. The two settings are `maxmemory-policy` and
-`notify-keyspace-events`.
+proxy moves the clients from Redis to the cluster, because the clients then keep their old logins. The two
+settings are `maxmemory-policy` and `notify-keyspace-events`.
 """
 
 from __future__ import annotations

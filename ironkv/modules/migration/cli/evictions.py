@@ -1,8 +1,8 @@
 """Detects whether the cluster has evicted keys during `ironkv import` or `ironkv migrate --mode scan`.
 
 A cluster that is at `maxmemory` answers each RESTORE with OK, but evicts other keys, so the copy would be
-incomplete without any error. Every node counts evictions in INFO, but restarts that count at 0 when it
-restarts. So all nodes are asked: it is enough if one node of each shard has run for the whole time.
+incomplete without any error. Every node counts evictions in INFO, but a restart resets its count to 0. So all
+nodes are asked, and an eviction is detected as long as one node of its shard has not restarted.
 """
 
 from __future__ import annotations

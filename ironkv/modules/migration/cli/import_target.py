@@ -2,8 +2,9 @@
 
 A key counts as imported if the cluster has it with the same value and expiry time as the file, no matter
 which attempt wrote it. So any batch, or the whole import, can safely be repeated. To resume quickly after an
-interruption, the import compares each batch with the cluster before writing it, for as long as most keys turn
-out to be there already. With shards, a batch follows MOVED redirects until each key has reached its shard.
+interruption, the import first checks which keys of a batch the cluster already has, and writes only the
+others. It stops checking once at least half of a batch turns out to be missing or different. With shards, a
+batch follows MOVED redirects until each key has reached its shard.
 """
 
 from __future__ import annotations

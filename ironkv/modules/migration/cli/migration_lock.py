@@ -6,9 +6,10 @@ start together, at least one sees the other.
 
 Both the Redis server (the *source*) and the IronKV nodes are locked. A cutover stops the source's writes with
 CLIENT PAUSE, and lifts the pause if it fails. Without a lock on the source, that could lift the pause of
-another process's cutover. The nodes need their own lock because `--abort` deletes the cluster's keys, and
-must work even if the source is gone. A managed Redis service may not allow CLIENT LIST, so only the lock on
-the nodes is mandatory.
+another process's cutover. The nodes are locked too, because `--abort` deletes the cluster's keys, which must
+not happen during another process's cutover. The lock on the source cannot ensure that, since `--abort` must
+work even if the source is gone. A managed Redis service may not allow CLIENT LIST, so only the lock on the
+nodes is mandatory.
 """
 
 from __future__ import annotations

@@ -7,10 +7,10 @@ shards counts as one shard, and follows the server that the operator has named. 
 `--finish` performs the *switch*, which moves the writes from Redis to IronKV. Each step is done for all
 shards before the next:
 
-1. Redis's replicas are configured to reject writes if they are ever promoted (`source_replicas`).
-2. Proxies that relay to Redis hold their requests, and the primaries pause all writes (CLIENT PAUSE).
-3. The shards receive the rest of the replication streams.
-4. The primaries are *fenced*: they reject all writes (`min-replicas-to-write`). So two servers never accept
+1. Redis's replicas are configured to reject writes if they are ever promoted (`source_replicas`). 2. Proxies
+that relay to Redis hold their requests, and the primaries pause all writes (CLIENT PAUSE). 3. The shards
+receive the rest of the replication streams. 4. The primaries are *fenced*: they reject all writes
+(`min-replicas-to-write`). So two servers never accept
    writes for the same key.
 5. The shards stop following and accept writes, by an entry in their logs (`switch_log`).
 
@@ -18,8 +18,9 @@ If a step before the last one fails, the earlier steps are undone. Before it sta
 the search indexes are built, and until any Sentinels confirm the primary that the cluster follows.
 
 A Redis Cluster must not move slots during the migration. The tool checks this while it runs, and again during
-the pause. A slot that moves away and back between two checks is harmless if it is empty. If it has keys, the
-shard that receives the first of them stops its migration (`modules.migration.commands.follow`).
+the pause. The checks miss a slot that moves to another primary and back between two of them. That is harmless
+if the slot is empty. If it has keys, the other primary replicates them to a shard that does not own the slot,
+and that shard stops its migration (`modules.migration.commands.follow`).
 """
 
 from __future__ import annotations

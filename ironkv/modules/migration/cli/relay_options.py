@@ -1,4 +1,4 @@
-"""`ironkv proxy --relay-to`: the option. `modules.migration.proxy` does the work."""
+"""The option --relay-to of `ironkv proxy`. `modules.migration.proxy` implements the relaying."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `ironkv migrate` checks and says about the proxies that relay to the source (`--relay-to`)."""
+"""Checks and messages of `ironkv migrate` about proxies that pass requests to Redis (`--relay-to`)."""
 
 from __future__ import annotations
 

@@ -9,12 +9,13 @@ This is weaker than replication: until the switch, the copied keys are from diff
 keeps clients from writing to the cluster. Some changes also cause no keyspace event, and need special
 handling:
 
-- FLUSHALL, FLUSHDB and SWAPDB are detected by their call counts in INFO, and make the copy start over. So
-  does CONFIG RESETSTAT, which could hide one of them. If the source hides these statistics, CLIENT TRACKING
-  still reveals a flush.
+- FLUSHALL, FLUSHDB and SWAPDB are detected by their call counts in INFO, and make the copy start over. CONFIG
+  RESETSTAT makes it start over too, because resetting the counts could hide such a call. If the source hides
+  these statistics, CLIENT TRACKING still reveals a flush.
 - XREADGROUP and XACK are covered by copying all streams with consumer groups again at the switch.
 - Search indexes and function libraries are compared again at the switch.
-- Types such as Bloom filters are scanned again at the switch (`ValueType.silent_in_redis`).
+- Writes to some types, such as Bloom filters, cause no event, so these keys are scanned again at the switch
+  (`ValueType.silent_in_redis`).
 - An application may turn the events off with CONFIG SET, so the tool keeps checking that setting.
 """
 

@@ -4,13 +4,15 @@ During the *switch*, the Redis server (the *source*) delays writes with CLIENT P
 *fenced*: `min-replicas-to-write` is so high that all writes fail with NOREPLICAS. CONFIG REWRITE makes the
 fence survive a restart.
 
-Only the cluster that set the fence knows whether it has taken over, and so whether the fence may be removed.
-So the value also encodes a *tag* of that cluster, and the original setting: 1,481,516,002 is 1,000,000,000
-plus the tag 481,516 and the old value 2. The tag is 0 if several clusters have fenced the source.
+The fence may be removed only if the cluster has not taken over, and only the cluster that set the fence knows
+that. So the setting's value includes a *tag*, a number that identifies this cluster. It also includes the
+original value, so that this can be restored. For example, 1,481,516,002 consists of a leading 1, the tag
+481,516 and the original value 2. The tag is 0 if several clusters have fenced the source.
 
 A source that does not allow CONFIG can only be paused, and any of its clients can undo that with CLIENT
 UNPAUSE. The tool cannot prevent this, but it renews the pause, and checks INFO to see whether a write got
-through. A source older than Redis 7.0 also stays paused, because its scripts ignore `min-replicas-to-write`.
+through. A source older than Redis 7.0 is fenced, but is kept paused as well, because its scripts ignore
+`min-replicas-to-write`.
 """
 
 from __future__ import annotations

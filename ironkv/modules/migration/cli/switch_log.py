@@ -7,8 +7,8 @@ the reply says whether one already has.
 
 Before the switch, the Redis server (the *source*) is *fenced*, which makes it reject writes (`source_fence`).
 
-Each shard has its own log, so the functions take `attempts`, with one `Attempt` for each shard. It has the
-attempt's number, and says whether the shard was still migrating or had switched when the attempt began.
+Each shard has its own log, so the functions take `attempts`, with one `Attempt` object for each shard. The
+object holds the attempt's number, and says whether the shard had already switched before the attempt began.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Questions to the source and its Sentinels, which both the leader and the tools ask."""
+"""Queries to the Redis server being migrated and to its Sentinels, for both the leader and the tools."""

@@ -1,1 +1,1 @@
-"""IRONKV FOLLOW and its effects (`follow`), with `source_commands` and `sealed_password`."""
+"""The command IRONKV FOLLOW, and the code that applies the writes which a Redis server replicates."""

@@ -11,8 +11,8 @@ tells the link, which may then acknowledge that offset to the source.
 After any failure, the importer closes the link and discards the waiting parts. The next link resumes from the
 offset in the replicated state, so nothing is lost or applied twice.
 
-The importer also logs when Sentinel has failed the source over to a new primary (`sentinel_poller`), and when
-contact with the source is lost or regained. So all nodes know these facts, including the next leader.
+Two other events are written to the Raft log too, so that all nodes know of them, including the next leader: a
+failover of the source by Sentinel (`sentinel_poller`), and the loss or return of contact with the source.
 """
 
 from __future__ import annotations

@@ -7,8 +7,8 @@
   accepted stale reads with READONLY.
 
 A Redis replica gives the same two errors, the second with `replica-serve-stale-data no`. Both conditions are
-part of the replicated state, and a read is checked again after it has waited for the node to catch up. So all
-nodes give the same answer. See DESIGN.md.
+part of the replicated state. A lagging node does not reject a read immediately, but first catches up and
+checks again, so all nodes give the same answer. See DESIGN.md.
 """
 
 from __future__ import annotations

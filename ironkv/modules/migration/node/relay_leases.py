@@ -6,9 +6,11 @@ from Redis. So a proxy relays only while it has a one-second lease, which it ren
 
 Three rules guarantee that no lease is valid once the cluster accepts writes:
 
-1. Only a leader with a confirmed, current state grants leases, so it knows of every earlier switch.
-2. The leader logs a switch only after all leases have expired, and grants none while that entry is pending.
-3. A new leader assumes that its predecessor granted a lease at the last possible moment.
+- Only a leader that has confirmed its leadership and applied all committed entries grants leases. So it knows
+  if the switch has already happened.
+- The leader logs a switch only after all leases have expired, and grants none until that entry is applied.
+- A new leader does not know which leases its predecessor has granted. So it waits for the full duration of a
+  lease before it logs a switch.
 
 See DESIGN.md, and `modules.migration.proxy` for the proxy's side.
 """

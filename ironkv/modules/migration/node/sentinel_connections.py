@@ -4,13 +4,15 @@ During a migration, the leader appears in the Redis server's list of replicas. S
 never forgets it. Sentinel logs in with the Redis server's password, which is usually the cluster's password
 too, and may then send these commands:
 
-    INFO             Sentinel promotes any replica whose priority is not 0, but reads the priority only after
-                     `role:slave`. So a node that reported `role:master` could be promoted even if it rejected
-                     all other commands, and Sentinel would send the clients and the real replicas to it.
+    INFO             to read the node's role and replica priority
     REPLICAOF        in one transaction with CONFIG REWRITE and a CLIENT KILL of all clients
     SCRIPT KILL      after PING has returned BUSY
     FAILOVER ABORT   from Valkey's Sentinel
     PUBLISH          to announce its own address, every two seconds
+
+Rejecting all of these except INFO would not be enough. Sentinel may promote any replica whose priority is not
+0, and it reads the priority only if INFO says `role:slave`. A node that reported `role:master` could thus be
+chosen, and Sentinel would send the clients and the real replicas to it.
 
 So a connection from Sentinel gets a special reply to INFO, and is not allowed to change anything, even after
 the migration. Sentinel is recognized by its CLIENT SETNAME, which it sends before any of these commands.

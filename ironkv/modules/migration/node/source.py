@@ -6,9 +6,9 @@ as an RDB file, which is called the *transfer*. The file begins either with `$le
 where the mark is 40 random bytes that are repeated after the file.
 
 IronKV cannot read the definitions of search indexes from an RDB file, so the link asks the source for them
-(`modules.migration.client.source_indexes`). They must match the moment of the transfer, which the source
-chooses some time after PSYNC. So the link asks before PSYNC, and again on a second connection after the
-reply. If the answers differ, it starts over.
+(`modules.migration.client.source_indexes`). The definitions must be those of the moment at which the source
+takes its snapshot for the transfer, which is some time after PSYNC. So the link asks twice: before PSYNC, and
+on a second connection after the reply to PSYNC. If the two answers differ, the link starts over.
 
 The thread decodes the data, and passes it to the event loop in *parts*, each of which becomes one log entry.
 At most `PARTS_MAX` parts are uncommitted at a time. If the cluster is slower than the source, the thread

@@ -6,8 +6,8 @@ objects to a `ProxyClient`, which continues at the cluster as it would after a f
 connection could cut a pipeline in half, and client libraries then repeat the whole pipeline.
 
 Sending a request to Redis requires a valid lease from the cluster's leader, but passing on a reply does not.
-So even a proxy that was paused until after the switch still delivers the replies to the writes that Redis has
-executed.
+For example, a proxy's process may be suspended until after the switch, so that its lease expires. When it
+resumes, it still delivers the replies to the writes that Redis has executed.
 """
 
 from __future__ import annotations

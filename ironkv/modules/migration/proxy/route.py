@@ -80,13 +80,13 @@ class Route:
     def may_pass(self, questions: int, now: float) -> bool:
         """Return whether a request that the proxy has already read may be sent to Redis.
 
-        It may if the client has provably sent it before the switch. The request is then concurrent with every
-        write to the cluster, so Redis's answer is valid however late the request arrives there. Either of two
-        facts is proof:
+        It may if the client has provably sent it before the switch. The request then began before any client
+        wrote to the cluster, so an answer from Redis's data is still linearizable, however late the request
+        arrives there. Either of two facts is proof:
 
         - The leader has granted a lease for a question that was asked after the request was read. Questions
           are numbered, and `questions` is how many had been asked when the request was read.
-        - The lease is still valid at `now`, which is any time after the request was read. This is no proof on
-          a machine whose clock a hypervisor can pause.
+        - The lease is still valid at `now`, which is any time after the request was read. This fact is not
+          used if a hypervisor can pause the machine's clock, because an expired lease could then look valid.
         """
         return questions < self._granted or (self._trusts_clock and now < self.expires_at)

@@ -5,9 +5,9 @@ stays cached for as long as the connection lasts. ioredis then sends only EVALSH
 NOSCRIPT inside a transaction. Neither can redis-py, which checks with SCRIPT EXISTS before each transaction.
 So while the proxy relays requests to Redis, it remembers the scripts that it sees.
 
-Usually Redis has had a script since before the proxy was started, and no command returns a script's text. So
-the proxy makes SCRIPT EXISTS report every script that it has not seen as missing. The library then loads the
-script again, through the proxy.
+Usually a script was loaded into Redis before the proxy was started. The proxy has then never seen the
+script's text, and no Redis command returns it. So the proxy makes SCRIPT EXISTS report every script that it
+has not seen as missing. The library then loads the script again, through the proxy.
 """
 
 from __future__ import annotations

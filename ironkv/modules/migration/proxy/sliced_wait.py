@@ -1,10 +1,11 @@
 """Runs a blocking command such as BLPOP at Redis in one-second *slices*, so that it can move to IronKV.
 
 During a migration, the proxy relays requests to Redis (the *source*), and later moves its clients to the
-cluster. A blocked command may only move once Redis has confirmed that the command has taken nothing. CLIENT
-UNBLOCK needs a permission that applications often lack, and closing the connection could discard an element
-that was just popped. But a timeout gives that confirmation to any user, as a null reply. So the proxy sends
-the command with a short timeout, and repeats it until the client's own timeout has passed.
+cluster. A blocked command may move only once Redis has ended it and confirmed that it has popped nothing.
+There are three ways to end it. CLIENT UNBLOCK needs a permission that applications often do not have. Closing
+the connection could discard an element that was just popped. Only a timeout works for any user, and its null
+reply is the confirmation. So the proxy sends the command with a short timeout, and repeats it until the
+client's own timeout has passed.
 """
 
 from __future__ import annotations

@@ -5,20 +5,20 @@ in three ways, and `view_of` corrects each of them:
 
 - *Dirty keys* were written, but are not indexed yet. They are indexed now, one at a time.
 - Expired keys stay in the index until they are purged. So the index stores each document's expiry time, and
-  the view reads the document again once that time has passed. If no log entry has a timestamp that late yet,
-  the read raises ExpiryNotLogged, as a GET of the key would: a key may only be reported as expired once the
-  log shows that its time has passed.
+  the view reads the document again once that time has passed. As for a GET, a key may be reported as expired
+  only after a log entry's timestamp has reached that time. Until then the query raises ExpiryNotLogged, and
+  is retried.
 - A query may run on a *draft*, the leader's private view of the keyspace with uncommitted writes. Those
   writes must not enter the index, because they may never be committed. The view hides the old versions of the
   keys, and puts the new versions in a temporary index for this one query.
 
-A query normally waits until its index is built (`modules.search.node.indexing`). It cannot wait if its own
-transaction has created the index, or if the index was replaced after the query was queued to run together
-with writes. In those two cases, all documents go into the temporary index if they are few, and otherwise the
-query fails. A query never returns a partial result.
+A query normally waits until its index is built (`modules.search.node.indexing`). It cannot wait in two cases:
+if its own transaction has created the index, or if the query is already scheduled to run with a log entry
+when the index is replaced. The view then puts all documents into the temporary index if they are few. If
+there are many, the query fails. A query never returns a partial result.
 
-A long transaction may run in the script thread. In that time the event loop neither applies entries nor
-indexes keys, so only one thread uses an index at a time.
+A long transaction may run its queries outside the event loop, in the thread that also runs scripts. In that
+time the event loop neither applies entries nor indexes keys, so only one thread uses an index at a time.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Cursors of FT.AGGREGATE WITHCURSOR, which hand out a result page by page through FT.CURSOR READ.
 
 FT.AGGREGATE computes the whole result, and the cursor only stores the finished rows. Cursors are not
-replicated, so only the node that ran the aggregation knows the cursor. If a follower that forwards writes
-gets an unknown cursor id, it passes the request to the leader, because an aggregation that was pipelined
-after writes may have run there.
+replicated, so only the node that ran the aggregation knows the cursor. A follower may have forwarded the
+aggregation to the leader, together with writes in the same pipeline. So a follower that forwards writes also
+forwards a request with a cursor id that it does not know.
 
 Cursor ids are chosen so that a client never gets the wrong rows:
 
@@ -13,9 +13,9 @@ Cursor ids are chosen so that a client never gets the wrong rows:
   id, as in Redis, the client would get the following page and never notice the gap. So each page comes with a
   new id, and repeating a READ gives an error.
 
-Some clients keep sending the first id, because Redis never changes it. That is accepted on the connection
-that read the previous page. Replies on one connection arrive in order, so the client cannot have missed that
-page.
+Some clients ignore the new ids and keep sending the first one, because Redis never changes it. The first id
+is therefore still accepted, but only on the connection that has read the previous page. Replies on one
+connection arrive in order, so the client cannot have missed that page.
 """
 
 from __future__ import annotations

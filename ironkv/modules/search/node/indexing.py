@@ -5,18 +5,20 @@ new indexes, in *slices* of a few milliseconds on the event loop.
 
 A query is an ordinary read, but first waits for two things:
 
-- The replies to the client's earlier writes. Other reads do not wait, but run together with those writes when
-  their log entry is applied. A query that ran during the entry could not wait for an index that the same
-  entry creates. And a query from a proxy or follower would run on the uncommitted writes, so each such query
-  would have to index the uncommitted documents again.
-- Its index, which is *ready* once it is built and has so few dirty keys that the query can index them itself.
-  An index that is broken by an indexing error also counts as ready: waiting would not repair it, so the query
-  fails immediately.
+- The client's earlier writes must have been applied.
+- Its index must be *ready*, which means that the index is built, and has so few dirty keys that the query can
+  index them itself. An index that is broken by an indexing error also counts as ready: waiting would not
+  repair it, so the query fails immediately.
 
-EXEC of a transaction with queries waits in the same way, and so does FT.DROPINDEX DD.
+Other reads, such as GET, do not wait for earlier writes in their pipeline, but run in the middle of the log
+entry that holds those writes. That would not suit a query, for two reasons. It could not pause there until an
+index that the same entry creates is built. And for a request from a proxy or follower, the leader computes
+such reads before it logs the entry, so each query would have to index the uncommitted documents anew.
 
-This waiting only keeps queries from failing or running long. Results are correct without it, because of
-`modules.search.commands.views`.
+EXEC of a transaction with queries waits like a query, and so does FT.DROPINDEX DD.
+
+This waiting only keeps queries from failing or running long. Results would be correct without it, because
+each query corrects for the keys that are not indexed yet (`modules.search.commands.views`).
 """
 
 from __future__ import annotations

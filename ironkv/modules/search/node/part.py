@@ -1,4 +1,4 @@
-"""The part of search in a node: builds its features, and reports their figures."""
+"""Connects search to a node: creates its components, and reports their status."""
 
 from __future__ import annotations
 

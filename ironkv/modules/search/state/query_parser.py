@@ -12,10 +12,13 @@
                   | FIELD ("==" | "!=" | "<" | "<=" | ">" | ">=") number
     attributes    = "=>" "{" {"$" name ":" value [";"]} "}"
 
-This is Redis's dialect 2. Dialect 1 differs in three rules: a field applies to all the unquoted words behind
-it, a field that the index lacks is no error, and only double quotes are quotes (`query_scanner`).
+This is Redis's dialect 2. Dialect 1 differs in three ways:
 
-A stop word is no condition at all, so the methods return None for a clause that has only stop words.
+- `@field:` applies to all the unquoted words that follow it, and not just to the first.
+- Naming a field that the index does not have is not an error.
+- Only double quotes delimit a phrase, and single quotes do not (`query_scanner`).
+
+Stop words, such as `the`, are ignored, so the methods return None for a clause that has only stop words.
 """
 
 from __future__ import annotations

@@ -3,9 +3,9 @@
 The vectors are the rows of a matrix, which is divided into blocks. A search has two phases. The first phase
 multiplies the query vector with all candidates using BLAS, which runs at the speed of memory. But the
 rounding of those products depends on a row's position in its block, which differs between nodes. So the
-products are only used as lower and upper bounds on each distance. The second phase recomputes the few
-distances that can still affect the result, row by row and in double precision. These values do not depend on
-where a row is stored.
+products are used only to compute a lower and an upper bound of each distance. These bounds rule out most
+candidates. The second phase recomputes the distances of the remaining few, row by row and in double
+precision. These values do not depend on where a row is stored.
 
 Distances are defined as in Redis: L2 is the squared Euclidean distance, IP is 1 minus the dot product, and
 COSINE is 1 minus the cosine. The cosine of a zero vector with any vector is taken as 0. Redis returns `-nan`

@@ -1,1 +1,1 @@
-"""The writes of SHARDS, and the rows of its other subcommands."""
+"""The command SHARDS: handlers of the subcommands that write, and declarations of the others."""

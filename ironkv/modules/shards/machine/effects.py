@@ -10,8 +10,9 @@ the keys of the highest one.
 A leader may log a step twice, or too late, for example after the move was cancelled. So each step names the
 state that it expects, and does nothing in any other state.
 
-A step is always alone in its log entry, which `slot_fence` relies on. The numeric tags and the order of the
-fields are part of the log format (docs/internals/data-format.md).
+A step is always alone in its log entry. So the served slots cannot change between two writes of one entry,
+and `slot_fence` needs to check them only once per entry. The numeric tags and the order of the fields are
+part of the log format (docs/internals/data-format.md).
 """
 
 from __future__ import annotations
@@ -266,8 +267,9 @@ def _store(db: Database, part: Part) -> bool:
 def attempt_after(attempt: Attempt) -> Attempt:
     """Return the attempt that directly follows `attempt`.
 
-    To discard a partial copy, the target opens this attempt by itself. That does not lock the source out: the
-    source's own next attempt has at least this number, so the target will still accept it.
+    The target keeps only the keys of the highest attempt. So to discard a partial copy, it switches to the
+    following attempt by itself, without being asked by the source. The target will still accept the source's
+    next attempt, because that has the same or a higher number.
     """
     return attempt[0], attempt[1] + 1
 

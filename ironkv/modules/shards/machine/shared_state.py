@@ -9,8 +9,8 @@ Other replicated tables can be shared too, by setting `for_all_shards`. If any o
 contents, the image gets a fourth item: a map with all their fields, as in a snapshot.
 
 An image may omit what the receiver already has: nil means that the users are unchanged, and a library's name
-alone means that the library is unchanged. Otherwise each password change would send and log all libraries
-again, and all libraries together would have to fit in one log entry.
+alone means that the library is unchanged. Without these omissions, each password change would send and log
+all libraries again, and all libraries together would have to fit in one log entry.
 """
 
 from __future__ import annotations

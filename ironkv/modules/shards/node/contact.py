@@ -3,8 +3,9 @@
 Users are changed on the first shard of the cluster, which sends the other shards only its latest state, and
 not each change. It also does not wait indefinitely for a shard that it cannot reach. Suppose that a user is
 deleted and created again while this shard is cut off. This shard never sees the deletion, so it would keep
-the connections that the deletion should have closed. `features.acl.stale_logins` therefore asks this
-component whether an update of the users follows a gap in contact, and closes doubtful connections if so.
+the connections that the deletion should have closed. This file therefore tracks the gaps in contact with the
+first shard. When an update of the users arrives after such a gap, `features.acl.stale_logins` closes the
+connections whose user may have been deleted in that time.
 """
 
 from __future__ import annotations

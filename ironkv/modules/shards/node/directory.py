@@ -4,9 +4,9 @@ The slot map lists the nodes of each shard, but not its leader. The map is store
 it named leaders, every failover would need that shard to be available and to log an entry.
 
 Instead, each leader announces itself with heartbeats, which are separate from Raft's. A new leader sends one
-to all nodes of the other shards. After that, it sends one per second to the leader of the first shard and to
-`FANOUT` other nodes in rotation, so that traffic grows only linearly with the number of shards. A node that
-has not heard from a shard asks that shard's nodes for a heartbeat.
+to all nodes of the other shards. After that, it sends a heartbeat every second, but only to the leader of the
+first shard and to `FANOUT` other nodes, which take turns. The total traffic therefore grows only linearly
+with the number of shards. A node that has not heard from a shard asks that shard's nodes for a heartbeat.
 """
 
 from __future__ import annotations

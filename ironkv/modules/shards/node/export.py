@@ -11,10 +11,12 @@ ignores late parts of an old attempt.
 
 An attempt fails if the target runs out of memory, if the target's version is too old for a value, or if this
 node cannot encode a value. The leader then opens a new attempt immediately, which makes the target delete the
-partial copy. But the leader sends no keys until success is likely, and until then reports the reason as an
-*obstacle* (`_Setback`). If the slots are already frozen, the leader asks the first shard to restart the move.
-It must never unfreeze the slots by itself: the last part may still reach the target, and then both shards
-would serve the slots.
+partial copy. But the leader sends no keys while the same failure is likely to recur (`_Setback`). The reason
+for such a wait is called an *obstacle*, and is shown to the operator.
+
+If an attempt fails after `Freeze`, the leader asks the first shard to restart the move. The source must never
+resume serving the slots by its own decision. Its last part may still reach the target, which would then
+become the owner, and both shards would serve the slots.
 """
 
 from __future__ import annotations

@@ -2,13 +2,15 @@
 
 For example, a transaction on keys in different hash slots would fail, and the proxy would split such an MGET.
 Counting runs on every node that has `cluster.sharded` set, until the cluster becomes a shard. `ironkv shards
-add` reads the counts with SHARDS CHECK, and stops if any request would fail. The counts have one *row* for
-each kind of request, and resetting them starts a new numbered *round*.
+add` reads the counts with SHARDS CHECK, and stops if any request would fail. There is one counter, or *row*,
+for each kind of request. An operator can reset the counters, which starts a new *round* with the next higher
+number.
 
 An empty report must mean that no such request was seen, and never that the counts were lost. Nearly all
 requests go to the leader, which may later crash, lose its disk or be removed. So each node sends its counts
 to the other nodes, and saves all counts that it knows in a file. The counts are not in the Raft log, because
-followers count their reads too, and because backups have no use for them (DESIGN.md).
+followers, which cannot append to the log, count their reads too, and because backups have no use for them
+(DESIGN.md).
 """
 
 from __future__ import annotations

@@ -7,11 +7,12 @@ can reveal this, mainly through the slot map, which the *first shard* keeps (DES
 of *evidence*:
 
     ShardHistory   The first shard has recorded a later restore of this shard.
-    ShownMap       This is the first shard, and another shard has a map that this shard never produced.
+    ShownMap       This node is in the first shard, and another shard has a map that it never issued.
     ShardMap       A map moves slots to or from this shard, but this shard has no record of the move.
 
-A healthy node that is lagging, or is a deposed leader, can see the last two kinds as well. So the node first
-confirms with a majority that its state is current, and then checks the evidence again.
+The last two kinds can be false alarms: a node that is merely lagging, or is a deposed leader, may not have
+applied the entries that explain the map. So the node first confirms with a majority that its state is
+current, and then checks the evidence again.
 
 The decision to stop is not written to the Raft log, because the old nodes may have no majority. Each node
 saves it in the file `stopped`, and forwards the evidence to the other members, which check it themselves. A

@@ -6,8 +6,8 @@ of the target continues where the old one stopped.
 
 Imported keys use memory, but until the move is complete, they cannot be used, deleted or evicted. If they
 filled the memory, the target's own clients could no longer write. So an import pauses well below
-`limits.maxmemory`. If it stays stuck there, the target discards the imported keys, and the source starts a
-new *attempt* when there is enough memory.
+`limits.maxmemory`. If the pause lasts long, and the target's own clients need the memory, the target discards
+the imported keys, and the source starts a new *attempt* when there is enough memory.
 
 Keys are left over at the source after a completed move, and at the target after a cancelled move or a failed
 attempt. The leader of each shard deletes them in many small `Sweep` entries, so that no single entry stalls

@@ -2,8 +2,8 @@
 
 This follows the same rules as between the nodes of one shard (`features.pubsub.exchange`). If a receiving
 node is slow, publishers wait. Each process numbers its messages, and a node that detects a gap disconnects
-its subscribers, so that they do not miss messages silently. Subscribers behind a proxy do not depend on this,
-because the proxy subscribes at every shard.
+its subscribers, so that they do not miss messages silently. Subscribers behind a proxy do not need this
+forwarding, because the proxy subscribes at every shard.
 """
 
 from __future__ import annotations

@@ -4,13 +4,15 @@ A node connects to another node's cluster port when it first has a message for t
 connection only for sending. The handshake is the same as within a shard (`replication.peers.links`), with
 `wire.ANY_SHARD` as the cluster name. Messages may be lost.
 
-If DNS is slow or down, the node connects to the last known IP address (`system.resolver`). That is harmless
-if the address now belongs to another cluster, which rejects the first message. But it may belong to a node of
-a third shard that has the same node id, and that node would accept the messages forever. So the connection is
-closed once DNS answers with different addresses.
+If DNS is slow or down, the node connects to the last known IP address (`system.resolver`), which another node
+may have taken over since. A node of another cluster rejects the first message, so that case is harmless. But
+node ids are unique only within a shard. If the address now belongs to a node with the same id in a third
+shard, that node would accept the messages forever. So the connection is closed once DNS answers with
+different addresses.
 
-A node may have two connections, one in each direction, for every node of the other shards. They never use the
-file descriptors that are reserved for its own shard and its disk (`system.open_files`).
+A node may have two connections, one in each direction, for every node of the other shards. These connections
+never use the file descriptors that the node reserves for its own shard and for its data files
+(`system.open_files`).
 """
 
 from __future__ import annotations
@@ -81,8 +83,8 @@ class ShardLinks:
 
         Set `is_published` for pub/sub messages, which a full buffer should not drop. They are queued for a
         slow node instead. To keep that queue short, the caller must make publishing clients wait while
-        `has_backlog` returns True. Once publishers no longer wait for a node that stays behind, its messages
-        are dropped too.
+        `has_backlog` returns True. If a node stays behind for too long, publishers stop waiting for it, and
+        its pub/sub messages are then dropped too.
         """
         link = self._to.get((node, address))
         if link is None:

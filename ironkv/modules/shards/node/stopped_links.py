@@ -4,10 +4,12 @@ Instead of replying with MOVED, the node *stops the link*: it sends a special no
 requests from that connection. The proxy then routes all its unanswered requests again. An ordinary error
 reply would be wrong for three reasons:
 
-- If the slot move is cancelled, a later pipelined write to the same key could succeed. The proxy would then
-  retry the earlier write after the later one.
-- The node stores replies for the proxy to fetch after a failover. A later write would store the error as a
-  final reply, and the application could see it.
+- Suppose that `SET k 1` gets an error because its slot is moving, and that the move is then cancelled. The
+  next request in the pipeline, `SET k 2`, could succeed. The proxy would then retry `SET k 1`, and so reverse
+  the order of the writes.
+- With each write of a proxy, the node also logs the replies to the requests before it, so that the proxy can
+  fetch them after a failover. If a write followed the rejected request, the MOVED would be logged in this
+  way. After a failover, the proxy could pass it on to the application as that request's result.
 - A Lua script can return any error, even after it has written data, so the proxy could not trust an error to
   mean that nothing happened. A script cannot send the notice.
 """
@@ -36,8 +38,8 @@ def stop_if_routed(client: Client, verdict: Verdict) -> Verdict:
     """Return `verdict`, or an action that stops the link if `verdict` is a temporary error for a proxy.
 
     `verdict` is the result of checking a request's slots, and temporary errors are those such as MOVED and
-    TRYAGAIN. An exception is IRONKV RESTORE, by which a proxy sets up the state of a connection. It gets the
-    plain error, because that command fails as a whole anyway.
+    TRYAGAIN. IRONKV RESTORE, by which a proxy sets up the state of a connection, never stops the link. It
+    gets the plain error, because that command fails as a whole anyway.
     """
     if isinstance(verdict, NotAvailable) and is_routed(client) and client.state(Restoring) is None:
         return stop_link

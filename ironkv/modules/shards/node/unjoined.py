@@ -34,7 +34,7 @@ class Unjoined(Gate):
 
     A cluster that has keys is exempt. So an operator can set `cluster.sharded` on a cluster that is in use,
     before making it the first shard. A cluster that has run SHARDS DISABLE is exempt too, even if it is
-    empty, because it could not remember that command if it had lost its disks.
+    empty, because its record of that command proves that it has not lost its disks.
     """
 
     def __init__(self, clients: Clients) -> None:

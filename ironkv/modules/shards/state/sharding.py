@@ -10,7 +10,7 @@ From the point of view of one shard, each slot is in one of five states:
     served      This shard owns the slot, and runs commands for it.
     frozen      This shard has stopped serving the slot to hand it over. The target may already own it.
     importing   The slot's keys are arriving from another shard. Commands cannot see them.
-    imported    All keys have arrived. This shard may already own the slot without knowing it.
+    imported    All keys have arrived. A map that is not here yet may already name this shard as the owner.
     foreign     Another shard owns the slot. Any leftover keys are deleted in the background (the *sweep*).
 
 Frozen and imported slots are *undecided*, and requests for them wait until a newer map arrives. No timeout
@@ -222,9 +222,10 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
     def with_histories(self, histories: tuple[ShardHistory, ...]) -> Sharding:
         """Return this state with `histories`, the records of shard restores, merged in.
 
-        Only the newest record of each shard is kept. A record about this node's own shard is ignored. If it
-        is newer, a restored copy has replaced this shard, and by adopting the copy's record the old nodes
-        could pose as the copy.
+        Only the newest record of each shard is kept. A record about this node's own shard is ignored. A newer
+        record about this shard means that a restored copy has replaced it, and that this node is one of the
+        old nodes. If the old nodes stored that record, they would be indistinguishable from the restored
+        ones.
         """
         newest = {each.token: each for each in self.histories}
         for each in histories:

@@ -16,5 +16,6 @@ Reading order
     aggregate           runs a request
     pages               builds the reply, as a whole or in pages
 
-This file imports nothing, because every node imports `pages`, while the other modules need numpy.
+This file must import nothing. A node without indexes should not load numpy, but does import `pages`, and most
+other files of this package need numpy.
 """

@@ -1,8 +1,8 @@
 """Converts between Unix times and text, for the functions `timefmt` and `parsetime` of FT.AGGREGATE.
 
 Times are in seconds and in UTC, and formats are those of C's `strftime`. This file has its own parser,
-because Python's `strptime` does not support `%F`, `%T` and `%s`. It also compiles regular expressions while
-it holds a lock, so a slow query could not be aborted safely there.
+because Python's `strptime` does not support `%F`, `%T` and `%s`. `strptime` also holds a lock while it
+compiles regular expressions. If a slow query were aborted at that point, the lock might never be released.
 """
 
 from __future__ import annotations
