@@ -282,6 +282,7 @@ def site(request: pytest.FixtureRequest) -> Iterator[Installation]:
 
 @pytest.mark.system
 @pytest.mark.slow
+@pytest.mark.timeout(1800)  # most of the time is spent waiting, and a busy machine needs over ten minutes
 def test_one_cluster_lives_through_the_guides(site: Installation) -> None:
     steps = {step.__name__: step for step in WEEK}
     chosen = os.environ.get("GUIDE_STEPS", ",".join(steps)).split(",")
