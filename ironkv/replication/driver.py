@@ -134,6 +134,8 @@ class Driver:
         """Whether this node believes that it is the leader, and therefore accepts writes."""
         self.applied_term = applied_term
         """Term of the last applied entry."""
+        self._applied_index = machine.applied
+        """Independent copy of `machine.applied`, only for `assert_applied_index`."""
         self._committed: list[Entry] = []
         """Committed entries that are not applied yet."""
         self._is_applying = False
@@ -238,8 +240,21 @@ class Driver:
         adopt()
         self._committed.clear()
         self.applied_term = term
+        self._applied_index = index
         self._process_ready(now)
         return True
+
+    def assert_applied_index(self) -> None:
+        """Raise InvariantViolation unless the state machine is at the entry that the driver applied last.
+
+        Call this before a snapshot stores the index. With a wrong index, the next start would repeat or skip
+        entries. The check is skipped while entries are being applied, because `_apply` has just made its own.
+        """
+        if not self._is_applying and self.machine.applied != self._applied_index:
+            raise InvariantViolation(
+                f"the data counts as that of entry {self.machine.applied}, but the last applied entry is "
+                f"{self._applied_index}"
+            )
 
     def change(self, wanted: Callable[[Configuration], Configuration]) -> None:
         """Start a membership change. `wanted` maps the current configuration to the new one.
@@ -523,12 +538,12 @@ class Driver:
         while True:
             ready = core.ready(now)
             if ready is not None:
-                # Handle this first: a new leader's messages must carry the cluster time, not the time of the
-                # leader's own machine.
-                if (core.role, hard.term, core.leader) != self._seen:
-                    self._role_changed(now)
                 if ready.committed:  # before any callback that may enter this function again
                     self._committed += ready.committed
+                # Handle this before sending: a new leader's messages must carry the cluster time, not the
+                # time of the leader's own machine.
+                if (core.role, hard.term, core.leader) != self._seen:
+                    self._role_changed(now)
                 leads = core.role is LEADER
                 # Start the write before sending, because a follower on this machine may take over the CPU.
                 if leads and ready.persist is not None:
@@ -611,6 +626,7 @@ class Driver:
                 raise self._env.cannot_apply(entry, fault) from fault
             size += len(entry.data)
             self.applied_term = entry.term
+        self._applied_index = entries[-1].index
         self._is_applying = False
         if self.leading:
             self._advance_clock(began)

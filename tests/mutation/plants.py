@@ -4269,7 +4269,7 @@ PLANTS: Final = (
     Plant(
         "scrubbing: a damaged entry is trimmed before a snapshot covers it",
         "replication/disk/scrubbing.py",
-        " or newest.index < after:",
+        " or self._compaction.snapshot_index < after:",
         ":",
         (*SCRUBBING, WHOLE),
     ),
@@ -4573,8 +4573,43 @@ PLANTS: Final = (
     Plant(
         "invariants: the journal may be trimmed without a snapshot",
         "replication/disk/persistence.py",
-        "if goal > self.snapshots.highest_index:",
+        "if goal > 0 and not self.snapshots.covers(goal):",
         "if False:",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: a snapshot may store a wrong index",
+        "replication/disk/persistence.py",
+        "self._env.scheduler.guard(self._env.driver.assert_applied_index)",
+        "pass",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: the journal may take back a term or a vote",
+        "storage/journal.py",
+        "self._assert_keeps_vote(persist)",
+        "pass",
+        INVARIANTS,
+    ),
+    Plant(
+        "snapshots: a replaced manifest stays on disk",
+        "storage/snapshots/store.py",
+        "for each in older:",
+        "for each in self.manifests:",
+        INVARIANTS,
+    ),
+    Plant(
+        "snapshots: a transfer writes into a newer snapshot",
+        "storage/snapshots/transfer.py",
+        "if not self._snapshots.covers(manifest.index):",
+        "if True:",
+        INVARIANTS,
+    ),
+    Plant(
+        "scrubbing: a snapshot counts before it is loaded",
+        "replication/disk/scrubbing.py",
+        "self._compaction.snapshot_index < after",
+        "not self._snapshots.covers(after)",
         INVARIANTS,
     ),
     # -- the first published message after a start

@@ -6,18 +6,20 @@ import contextlib
 import random
 import subprocess
 import sys
+from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from ironkv.errors import FatalError, InvariantViolation, NotAvailable
+from ironkv.errors import DamagedEntry, FatalError, InvariantViolation, NotAvailable
 from ironkv.exit_status import TEMPORARY_FAILURE
 from ironkv.raft.config import HardState, RaftConfig
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import (
     BATCH,
+    NOOP,
     Append,
     AppendReply,
     Entry,
@@ -30,8 +32,10 @@ from ironkv.raft.messages import (
 )
 from ironkv.raft.persistent_state import PersistentState
 from ironkv.storage import journal as journal_module
+from ironkv.storage.io_thread import Done
 from ironkv.storage.journal import DiskFull, Journal
-from tests.node.virtual import Cluster, VirtualNode
+from ironkv.storage.snapshots.store import Damaged, Manifest, SnapshotStore
+from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.raft.test_core import THREE, alone, follower
 from tests.storage.test_journal import MAP, entries, held, persist
 
@@ -155,6 +159,16 @@ def test_the_journal_keeps_committed_entries(journal: Journal, write: Persist) -
     assert held(journal) == list(entries(1, 5))
 
 
+@pytest.mark.parametrize(("term", "vote"), [(2, "a"), (3, "b"), (3, None)])
+def test_the_journal_keeps_the_term_and_the_vote(journal: Journal, term: int, vote: str | None) -> None:
+    journal.write(persist(term=3, vote="a", commit=3))
+    position = journal.position
+    with pytest.raises(InvariantViolation, match="would replace term 3 and the vote for a"):
+        journal.write(persist(*entries(6, 6), term=term, vote=vote, commit=3))
+    journal.note_commit(5)
+    assert journal.position == position
+
+
 def test_a_truncation_is_repeated_after_a_full_disk(
     journal: Journal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -178,6 +192,11 @@ def test_a_truncation_is_repeated_after_a_full_disk(
 
 def skip_an_entry(node: VirtualNode) -> None:
     node.group.machine.applied -= 1
+    node.client().send("SET k v")
+
+
+def erase_the_vote(node: VirtualNode) -> None:
+    node.core.hard.voted_for = None
     node.client().send("SET k v")
 
 
@@ -213,10 +232,11 @@ def overtake_a_snapshot(node: VirtualNode) -> None:
     ("corrupt", "text"),
     [
         (skip_an_entry, "would be applied after entry"),
+        (erase_the_vote, "and a vote for None"),
         (repeat_an_entry_in_memory, "entries in memory"),
         (forget_the_write_in_progress, "another one is in progress"),
         (overstate_the_commit_of_the_journal, "would remove the entries"),
-        (trim_without_a_snapshot, "no snapshot goes beyond"),
+        (trim_without_a_snapshot, "which no snapshot has"),
         (overtake_a_snapshot, "would replace the newer snapshot"),
     ],
 )
@@ -236,11 +256,137 @@ def test_a_violation_stops_only_its_node(
     assert cluster.boot(leader.id).elect().client().ask("GET before") == [b"1"]
 
 
+def test_a_snapshot_never_stores_a_wrong_index(cluster: Cluster, leader: VirtualNode) -> None:
+    leader.client().ask("INCR n")
+    leader.group.machine.applied -= 1
+    leader.client().ask("SAVE")  # a real process exits within the command
+    (fault,) = leader.faults
+    assert isinstance(fault, InvariantViolation)
+    assert "the last applied entry is" in str(fault)
+    cluster.crash(leader.id)
+    assert cluster.boot(leader.id).nodes[leader.id].persistence.snapshots.newest is None
+
+
 def test_a_snapshot_never_replaces_newer_data(cluster: Cluster, leader: VirtualNode) -> None:
     node = cluster.followers()[0]
     index = node.group.machine.applied = node.core.commit + 1
     with pytest.raises(InvariantViolation, match="would replace the newer data"):
         node.driver.install(index, node.core.term, None, lambda: pytest.fail("the data was replaced"))
+
+
+def test_entries_stay_in_order_if_a_change_of_role_enters_the_driver_again(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = cluster.advance(500).followers()[0]
+    last = node.core.last_index
+    term = node.core.term + 1
+
+    def commit(index: int) -> None:
+        entry = Entry(index, term, NOOP, b"")
+        append = Append(
+            leader.id, node.id, term, index - 1, node.core.log.term(index - 1), index, 1, (entry,)
+        )
+        node.driver.received([append], cluster.now)
+
+    monkeypatch.setattr(node.group.wiring, "role_changed", lambda: commit(last + 2))
+    commit(last + 1)
+    assert node.group.machine.applied == last + 2
+
+
+# -- states that a correct node reaches, and that must neither stop it nor spoil its files
+
+
+def test_the_snapshot_that_was_finished_last_is_current_after_a_restart(tmp_path: Path) -> None:
+    with contextlib.closing(SnapshotStore(tmp_path / "snapshots", MAP)) as store:
+        for index in (3, 5, 4):
+            store.finish(Manifest(index, 1, index, 0, b""))
+    with contextlib.closing(SnapshotStore(tmp_path / "snapshots", MAP)) as store:
+        assert [manifest.index for manifest in store.manifests] == [3, 4]
+
+
+@pytest.mark.parametrize("is_newer", [False, True], ids=["same index", "higher index"])
+@pytest.mark.parametrize("crashes_early", [False, True])
+def test_a_snapshot_that_ends_as_a_refetch_begins_does_not_bring_wrong_data_back(
+    cluster: Cluster,
+    leader: VirtualNode,
+    monkeypatch: pytest.MonkeyPatch,
+    is_newer: bool,
+    crashes_early: bool,
+) -> None:
+    client = leader.client()
+    client.ask("SET a right")
+    node = cluster.advance(100).followers()[0]
+    node.keyspace.database(0).set(b"a", b"wrong")
+    node.persistence.begin()  # the next snapshot shares the wrong image with this one
+    cluster.advance(500)
+    client.ask("SET x 1")
+    difference = leader.group.machine.applied
+    client.send("SAVE")
+    cluster.advance(500)
+    if is_newer:
+        client.ask("SET y 1")
+        cluster.advance(100)
+
+    # The disk thread stalls just before it writes the manifest, until the leader's snapshot has arrived.
+    tasks: deque[tuple[Callable[[], object], Done]] = deque()
+
+    def run_tasks() -> None:
+        for _ in range(len(tasks)):
+            node.in_thread(*tasks.popleft())
+
+    with monkeypatch.context() as patch:
+        patch.setattr(node.persistence, "in_thread", lambda work, done: tasks.append((work, done)))
+        assert node.persistence.begin()
+        job = node.persistence._snapshotting._job
+        assert job is not None
+        while not job.finishing:
+            run_tasks()
+            cluster.advance(1)
+        node.persistence.refetch(difference)
+        node.group.stop_serving()
+        cluster.advance(1_500)
+        assert node.persistence._receiving._loading
+    run_tasks()
+    assert node.persistence.snapshots.covers(job.index)
+
+    if not crashes_early:
+        cluster.advance(5_000)
+    cluster.crash(node.id)
+    node = cluster.boot(node.id).advance(5_000).nodes[node.id]
+    assert not node.persistence.refetching.active
+    assert node.client().ask("GET a") == [b"right"]
+
+
+def test_the_journal_is_not_trimmed_for_a_snapshot_that_fails_to_load(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = make_cluster(3, snapshot={"trailing_log_entries": 1}).boot()
+    client = cluster.elect().client()
+    node = cluster.followers()[0]
+    for _ in range(10):
+        client.ask("INCR n")
+    cluster.advance(100).isolate(node.id)
+    for _ in range(10):
+        client.ask("INCR n")
+    cluster.advance(20_000)
+    client.send("SAVE")
+    cluster.advance(2_000)
+
+    def load_slowly_and_fail(*_: object) -> Iterator[float]:
+        node.journal._note(DamagedEntry(5, "damaged"))
+        for _step in range(50):
+            cluster.now += 10
+            yield 0.0
+        cluster.isolate(node.id)
+        raise Damaged("cannot be decoded")
+
+    monkeypatch.setattr(node.persistence.snapshots, "load", load_slowly_and_fail)
+    cluster.heal(lose=True)
+    cluster.advance(3_000)
+    assert node.persistence.scrubber.damage_count == 1
+    cluster.crash(node.id)
+    cluster.boot(node.id).heal(lose=True)
+    assert cluster.advance(3_000).nodes[node.id].client().ask("GET n") == [b"20"]
 
 
 @pytest.mark.smoke

@@ -167,7 +167,7 @@ def test_a_large_log_is_replayed_in_parts(journal: Journal) -> None:
 
 def test_every_flipped_byte_is_noticed(journal: Journal, path: Path) -> None:
     journal.write(persist(*entries(1, 3), term=2, vote="node2", commit=1))
-    journal.write(persist(Entry(4, 2, EntryKind.NOOP, b""), term=2, vote="node3", commit=3))
+    journal.write(persist(Entry(4, 2, EntryKind.NOOP, b""), term=2, vote="node2", commit=3))
     journal.close()
     for table, key, value in records(path):
         for place in range(len(value)):
@@ -311,10 +311,10 @@ def test_a_journal_behaves_like_a_list(
         new = [Entry(i, term, EntryKind.BATCH, data) for i in range(first, first + count)]
         if new:
             model[first - 1 :] = new
-        journal.write(persist(*new, term=term, vote=f"node{count}"))
+        journal.write(persist(*new, term=term, vote=f"node{term}"))
         if again:
             reopen(journal)
-            assert (journal.term_at_open, journal.voted_for) == (term, f"node{count}")
+            assert (journal.term_at_open, journal.voted_for) == (term, f"node{term}")
         assert held(journal) == model
         assert [journal.term(entry.index) for entry in model] == [entry.term for entry in model]
     journal.close()

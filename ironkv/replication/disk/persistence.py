@@ -157,7 +157,7 @@ class Persistence:
         self.disk = DiskMonitor(space, self.journal, self.snapshots, self.compaction)
         self.undo_point = UndoPoint(settings.snapshot, self)
         self.limit_trimming(self.undo_point.last_unneeded)
-        self.scrubber = Scrubber(self, self.journal, self.writer, self.snapshots)
+        self.scrubber = Scrubber(self, self.journal, self.writer, self.snapshots, self.compaction)
         self._waiting: list[ReplyFuture] = []
         """Replies that wait for the current snapshot."""
         self._queued: list[ReplyFuture] = []
@@ -258,11 +258,8 @@ class Persistence:
         goal = min([goal, *(limit() for limit in self._trim_limits)])
         # Followers and archives cannot get past a damaged entry, so the journal does not keep it for them.
         goal = max(goal, min(self.scrubber.must_trim_to, self._machine.applied))
-        if goal > self.snapshots.highest_index:  # D2
-            raise InvariantViolation(
-                f"the journal would be trimmed up to entry {goal}, but no snapshot goes beyond entry "
-                f"{self.snapshots.highest_index}"
-            )
+        if goal > 0 and not self.snapshots.covers(goal):  # D2
+            raise InvariantViolation(f"the journal would be trimmed to entry {goal}, which no snapshot has")
         self.writer.trim_to(min(goal, core.durable_index))
 
     def _scrub(self, now: float) -> None:
@@ -299,6 +296,8 @@ class Persistence:
         self._snapshotting.pinned |= self.undo_point.pinned  # the flush may be newer than `run_periodic`
         if not self._snapshotting.begin(self._env.driver.applied_term):
             return False
+        # Nothing is written yet. The caller may be a command, whose exceptions only become an error reply.
+        self._env.scheduler.guard(self._env.driver.assert_applied_index)
         self.compaction.begun(self._env.monotonic_ms())
         self._begun_changes = self._machine.keyspace.counters.changes
         log.info("taking a snapshot at entry %d", self._machine.applied)

@@ -28,6 +28,7 @@ from ironkv.raft.log import Log
 from ironkv.storage.journal import Journal
 from ironkv.storage.journal_writer import JournalWriter
 from ironkv.storage.page_cache import drop_cached_pages
+from ironkv.storage.snapshots.policy import SnapshotPolicy
 from ironkv.storage.snapshots.store import Damaged, SnapshotStore
 from ironkv.storage.snapshots.writer import WriterEnv
 from ironkv.system import clock
@@ -42,12 +43,18 @@ class Scrubber:
     """Background check of one node's files, and the record of all damage that was found in them."""
 
     def __init__(
-        self, env: WriterEnv, journal: Journal, writer: JournalWriter, snapshots: SnapshotStore
+        self,
+        env: WriterEnv,
+        journal: Journal,
+        writer: JournalWriter,
+        snapshots: SnapshotStore,
+        compaction: SnapshotPolicy,
     ) -> None:
         self._env = env
         self._journal = journal
         self._writer = writer
         self._snapshots = snapshots
+        self._compaction = compaction
         journal.on_damage = self._on_damage
         snapshots.on_damage = self._on_damage
         self.damage_count = 0
@@ -97,11 +104,11 @@ class Scrubber:
 
         If entry 70 is corrupt, the value is 71. The journal keeps the term and the checksum of the last entry
         that it trims, so that entry must be intact. The value is 0 if no entry is corrupt, or if no snapshot
-        covers entry 71 yet.
+        covers entry 71 yet. A received snapshot only counts once it is loaded, because it is deleted again if
+        the load fails.
         """
-        newest = self._snapshots.newest
         after = self._journal.damaged_index + 1
-        if not self._journal.is_damaged or newest is None or newest.index < after:
+        if not self._journal.is_damaged or self._compaction.snapshot_index < after:
             return 0
         return after
 

@@ -388,11 +388,21 @@ class SnapshotReceiver:
         self.steps += 1
         self._loading = not more
         self._env.in_thread(
-            lambda: self._snapshots.put_records(records),
+            lambda: self._store(manifest, records),
             lambda error: self._stored(manifest, error, last=not more),
         )
         if more:
             self._ask()
+
+    def _store(self, manifest: Manifest, records: list[Record]) -> None:
+        """Write received records in the disk thread, unless this node has a snapshot that is at least as new.
+
+        That can happen although the offer was checked. The transfer aborts the node's own snapshot, but the
+        disk thread may already be about to write its manifest. The received images would then hide or
+        overwrite images which that snapshot uses, and the node could not start after a crash.
+        """
+        if not self._snapshots.covers(manifest.index):
+            self._snapshots.put_records(records)
 
     def _stored(self, manifest: Manifest, error: BaseException | None, *, last: bool = False) -> None:
         if manifest is not self._manifest:
@@ -405,6 +415,9 @@ class SnapshotReceiver:
                 self._from,
                 error,
             )
+            self.abandon()
+        elif self._snapshots.covers(manifest.index):
+            log.info("snapshot %d is not needed: this node has one that is at least as new", manifest.index)
             self.abandon()
         elif last:
             self._verify(manifest)
