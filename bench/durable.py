@@ -54,22 +54,29 @@ def replicated_redis(parent: Path) -> Iterator[int]:
         yield port
 
 
-def measure(parent: Path, rounds: int, requests: int, log: Callable[[str], None]) -> dict[int, Rates]:
-    """Return the rates by number of clients; nothing if this redis-server lacks WAITAOF."""
-    found = {clients: Rates() for clients in CLIENTS}
+def compare(own_port: int, redis_port: int, clients: int, rounds: int, requests: int) -> Rates:
+    """Send the same SETs to IronKV and to a `replicated_redis` in turns, and return the throughputs."""
     rng = Random(1)
     writes = [("SET", f"key:{rng.randrange(KEYS):012d}", "x" * VALUE_BYTES) for _ in range(requests)]
     plain = [chunk_of([each]) for each in writes]
     waiting = [chunk_of([each, WAIT]) for each in writes]
+    rates = Rates()
+    with Driver(own_port, clients) as own, Driver(redis_port, clients) as other:
+        own.run(plain)
+        other.run(waiting)
+        for _ in range(rounds):
+            rates.ironkv.append(requests / own.run(plain))
+            rates.redis.append(requests / other.run(waiting))
+    return rates
+
+
+def measure(parent: Path, rounds: int, requests: int, log: Callable[[str], None]) -> dict[int, Rates]:
+    """Return the rates by number of clients; nothing if this redis-server lacks WAITAOF."""
+    found = {}
     try:
         with replicated_redis(parent) as port, ironkv(parent, is_filled=False) as cluster:
-            for clients, rates in found.items():
-                with Driver(cluster.port, clients) as own, Driver(port, clients) as other:
-                    own.run(plain)
-                    other.run(waiting)
-                    for _ in range(rounds):
-                        rates.ironkv.append(requests / own.run(plain))
-                        rates.redis.append(requests / other.run(waiting))
+            for clients in CLIENTS:
+                rates = found[clients] = compare(cluster.port, port, clients, rounds, requests)
                 log(f"SET, {clients} connections: {median(rates.ratios):.2f} of the rate of replicated redis")
     except ErrorReply as error:
         log(f"! not measured, because WAITAOF needs Redis 7.2 or newer: {error}")

@@ -3,6 +3,9 @@
 The README shows these figures. IronKV runs as we recommend, with three nodes and a proxy. Redis runs with
 `appendfsync always`. The clients are redis-benchmark and BullMQ, because a client written in Python could not
 saturate Redis.
+
+One more row compares SET with the Redis that makes the same promise as IronKV (`durable`). Its client is
+written in Python, because redis-benchmark cannot send WAITAOF after each write.
 """
 
 from __future__ import annotations
@@ -17,17 +20,20 @@ from statistics import median
 from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
+from bench import durable
 from bench.durable import Rates
 from bench.machine import ROOT
 from bench.servers import FSYNC_ALWAYS, benchmark_program, preload, redis
 from bench.throughput import Workload, run
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster
 
 CLIENTS: Final = 50
 SET: Final = f"SET, {CLIENTS} clients"
+DURABLE_SET: Final = "SET, if Redis has two replicas and `WAITAOF`"
 GET: Final = f"GET, {CLIENTS} clients"
 BULLMQ: Final = "BullMQ, 40 jobs at a time"
-UNITS: Final = {SET: "requests/s", GET: "requests/s", BULLMQ: "jobs/s"}
+UNITS: Final = {SET: "requests/s", DURABLE_SET: "requests/s", GET: "requests/s", BULLMQ: "jobs/s"}
 REQUESTS_PER_JOB: Final = 20
 """Ratio of the number of requests in a round to the number of jobs, so that both take similar times."""
 NODE_MODULES: Final = ROOT / "tests/clients/node/node_modules"
@@ -67,7 +73,16 @@ def measure(parent: Path, rounds: int, requests: int, log: Callable[[str], None]
                 rates.ironkv.append(load(proxy_port, requests))
                 rates.redis.append(load(other.port(), requests))
             log(f"{name}: {median(rates.ironkv):,.0f} {UNITS[name]}, Redis {median(rates.redis):,.0f}")
-    return found
+    try:
+        found[DURABLE_SET] = _beside_replicated_redis(parent, rounds, requests // 3)
+    except ErrorReply as error:
+        log(f"! a replicated Redis is not measured, because WAITAOF needs Redis 7.2 or newer: {error}")
+    return {name: found[name] for name in UNITS if name in found}
+
+
+def _beside_replicated_redis(parent: Path, rounds: int, requests: int) -> Rates:
+    with Cluster(3, parent=parent) as cluster, durable.replicated_redis(parent) as port:
+        return durable.compare(urlsplit(cluster.url).port or 0, port, CLIENTS, rounds, requests)
 
 
 def answers(found: dict[str, Rates]) -> tuple[list[str], list[list[str]]]:

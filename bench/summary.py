@@ -190,7 +190,7 @@ def readme_rows(report: Report) -> dict[str, list[str]]:
     """Return the cells for IronKV and Redis by label, for each row whose figures the report has."""
     rows = {}
     if report.faults is not None:
-        for fault in (Fault.CUT, Fault.KILL, Fault.KILL_ALL):
+        for fault in (Fault.CUT, Fault.KILL, Fault.POWER_OFF, Fault.KILL_ALL):
             rows[fault.value] = [report.faults.summary(fault, setup, _range) for setup in (IRONKV, REDIS)]
     rows |= _headline_rows(report)
     if report.memory:

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 class Fault(Enum):
     KILL = "primary killed"
+    POWER_OFF = "primary's machine dies"
     FREEZE = "primary frozen"
     KILL_ALL = "all three killed"
     CUT = "primary cut off"

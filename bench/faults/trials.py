@@ -97,6 +97,13 @@ def _inflicted(fault: Fault, deployment: Deployment) -> Iterator[None]:
             primary.kill()
             yield
             primary.start()
+        case Fault.POWER_OFF:
+            # The host falls silent first, so that no other host learns that the connections have closed.
+            deployment.network.disconnect(host)
+            primary.kill()
+            yield
+            deployment.network.heal()
+            primary.start()
         case Fault.FREEZE:
             primary.send(signal.SIGSTOP)
             yield

@@ -97,6 +97,9 @@ class Network:
     def cut(self, sender: int, receiver: int) -> None:
         self._rule(sender, "-A", "-d", self.addresses[receiver])
 
+    def disconnect(self, sender: int) -> None:
+        self._rule(sender, "-A", "-o", "eth0")
+
     def cut_from_clients(self, sender: int) -> None:
         self._rule(sender, "-A", "-d", BRIDGE)
 
