@@ -7,6 +7,8 @@
     workloads          CPU time for the mixed requests of typical applications
     ways               the same through the proxy and through a follower
     durable            SET beside a replicated Redis with WAITAOF
+    job_queues         CPU time and commits for a job of BullMQ, Celery and RQ
+    proxy_connections  short connections through the proxy, and a failover with thousands of clients
     data_sets          memory for typical keys
     pauses             latency over time during a snapshot, mass expiry, UNLINK and FLUSHALL
     commands           CPU time of every data command
@@ -20,6 +22,8 @@
     join_under_load    write throughput while a node joins
     restart            time to restart with a long log
     connections        thousands of clients at once
+    json_documents     JSON commands beside those for strings, and by the size of the document
+    search             indexing, queries and the memory of an index
     overload           misbehaving and idle clients; cost of metrics, ACL, rate limits and TLS
     busy               elections and errors during heavy commands, with all cores busy
     report, targets    targets, tables, JSON

@@ -20,11 +20,13 @@ from bench import (
     durable,
     failover,
     headline,
+    job_queues,
     join_under_load,
     json_documents,
     key_sizes,
     overload,
     pauses,
+    proxy_connections,
     restart,
     search,
     summary,
@@ -36,11 +38,12 @@ from bench.report import Report
 from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
-    "headline", "workloads", "ways", "durable", "memory", "pauses", "commands", "sizes", "cost",
-    "failover", "replay", "connections", "json", "search", "limits", "busy", "faults",
+    "headline", "workloads", "ways", "durable", "jobs", "proxy", "memory", "pauses", "commands", "sizes",
+    "cost", "failover", "join", "replay", "connections", "json", "documents", "search", "limits", "busy",
+    "faults",
 )  # fmt: skip
-NEED_ROOT = frozenset({"faults"})
-"""Sections that run only if they are named."""
+NOT_IN_ALL = frozenset({"jobs", "faults"})
+"""Sections that need the packages of the tests, and so are not a part of `all`."""
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -65,7 +68,7 @@ def main(arguments: Sequence[str]) -> int:
     log(f"data in {parent} ({report.machine.filesystem})")
     wanted = set(options.sections)
     if "all" in wanted:
-        wanted |= set(SECTIONS) - NEED_ROOT
+        wanted |= set(SECTIONS) - NOT_IN_ALL
     if options.sections == ["docs"]:
         wanted = set(summary.SECTIONS)
     for section in (s for s in SECTIONS if s in wanted):
@@ -100,6 +103,10 @@ def _measure(
             )
         case "durable":
             report.durable = durable.measure(parent, report.rounds, 2_000 if quick else 20_000, log)
+        case "jobs":
+            report.jobs = job_queues.measure(parent, report.rounds, 10 if quick else 100, log)
+        case "proxy":
+            report.proxy = proxy_connections.measure(parent, report.rounds, 200 if quick else 2_000, log)
         case "memory":
             report.memory = data_sets.measure(parent, 0.1 if quick else 1.0, is_wanted, log)
         case "pauses":
@@ -113,8 +120,9 @@ def _measure(
         case "cost":
             report.cost = cost.measure(parent, 1 if quick else 5, 0.2 if quick else 1.0, log)
         case "failover":
-            tries = failover.Tries(3, 3, 3) if quick else failover.Tries(50, 10, 20)
+            tries = failover.Tries(3, 3, 3) if quick else failover.Tries(20, 5, 10)
             report.failover = failover.measure(parent, tries, log)
+        case "join":
             keys, joins, beside_s = (5_000, 1, 0.5) if quick else (500_000, 3, 4.0)
             report.growth = join_under_load.measure(parent, keys, joins, beside_s, log)
         case "replay":
@@ -123,6 +131,8 @@ def _measure(
             report.connections = connections.measure(parent, [1_000] if quick else [1_000, 10_000], log)
         case "json":
             report.json = json_documents.measure(parent, quick, log)
+        case "documents":
+            report.documents = json_documents.measure_sizes(parent, quick)
         case "search":
             report.search = search.measure(parent, 10_000 if quick else 100_000, is_wanted, log)
         case "limits":
@@ -130,7 +140,7 @@ def _measure(
         case "busy":
             report.busy = busy.measure(parent, report.rounds, log)
         case "faults":
-            from bench.faults import trials  # only this section needs the packages of the tests
+            from bench.faults import trials  # imports redis-py, which only the tests install
 
             report.faults = trials.measure(parent, report.rounds, log)
 
@@ -156,9 +166,9 @@ def _parser() -> argparse.ArgumentParser:
         nargs="*",
         default=["all"],
         metavar="SECTION",
-        help=f"{', '.join(SECTIONS)}, all. faults needs root, and runs only if it is named. "
+        help=f"{', '.join(SECTIONS)}, all. all omits jobs and faults, and faults needs root. "
         "docs updates the figures in the documentation: "
-        "all of them, or those of the sections that are named with it",
+        "all but those of faults, or those of the sections that are named with it",
     )
     parser.add_argument("--quick", action="store_true", help="rough results in a few minutes")
     parser.add_argument(

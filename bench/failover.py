@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
+from statistics import median
 from typing import NamedTuple
 
 from ironkv.admin.client.cluster_client import ClusterClient
@@ -83,6 +84,19 @@ def measure(parent: Path, tries: Tries, log: Callable[[str], None]) -> Pauses:
                 found.append(_pause(cluster, end))
                 log(f"[{number + 1:2}/{count}] {what} {found[-1] * 1000:6.0f} ms")
     return pauses
+
+
+def answers(pauses: Pauses) -> tuple[list[str], list[list[str]]]:
+    """Return the heads and the rows of the table."""
+    events = {
+        "from SIGKILL of the leader to the next acknowledged write": pauses.killed,
+        "pause in writes after SIGTERM to the leader": pauses.asked_to_go,
+        "pause in writes during RAFT TRANSFER": pauses.handed_over,
+    }
+    return ["event", "median", "worst", "tries"], [
+        [name, f"{median(times) * 1000:,.0f} ms", f"{max(times) * 1000:,.0f} ms", str(len(times))]
+        for name, times in events.items()
+    ]
 
 
 def _kill(leader: Node) -> None:

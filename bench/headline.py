@@ -46,9 +46,18 @@ def _redis_benchmark(command: str, port: int, requests: int) -> float:
     return run(benchmark_program(), port, Workload(1, CLIENTS, command), requests).per_second
 
 
-def _bullmq(port: int, requests: int) -> float:
+def has_bullmq(log: Callable[[str], None]) -> bool:
+    """Return whether BullMQ is installed. If it is not, log how to install it."""
+    if shutil.which("node") and (NODE_MODULES / "bullmq").is_dir():
+        return True
+    log("! BullMQ is not measured: install Node.js, and run npm ci in tests/clients/node")
+    return False
+
+
+def bullmq_rate(port: int, jobs: int) -> float:
+    """Run this number of jobs, 40 at a time, and return the jobs per second."""
     script = Path(__file__).with_name("bullmq.cjs")
-    command = ["node", str(script), str(port), str(requests // REQUESTS_PER_JOB)]
+    command = ["node", str(script), str(port), str(jobs)]
     environment = {**os.environ, "NODE_PATH": str(NODE_MODULES)}
     return float(subprocess.check_output(command, env=environment, timeout=600))
 
@@ -56,10 +65,8 @@ def _bullmq(port: int, requests: int) -> float:
 def measure(parent: Path, rounds: int, requests: int, log: Callable[[str], None]) -> dict[str, Rates]:
     """Run each load against both servers in turns, and return the throughputs by the name of the load."""
     loads: dict[str, Load] = {SET: partial(_redis_benchmark, "SET"), GET: partial(_redis_benchmark, "GET")}
-    if shutil.which("node") and (NODE_MODULES / "bullmq").is_dir():
-        loads[BULLMQ] = _bullmq
-    else:
-        log("! BullMQ is not measured: install Node.js, and run npm ci in tests/clients/node")
+    if has_bullmq(log):
+        loads[BULLMQ] = lambda port, count: bullmq_rate(port, count // REQUESTS_PER_JOB)
     found = {name: Rates() for name in loads}
     with Cluster(3, parent=parent) as cluster, redis(parent, *FSYNC_ALWAYS) as other:
         preload(cluster.wait_for_leader().port)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from statistics import median
-from typing import Final
+from typing import Final, NamedTuple
 
 from bench.cost import Server
 from bench.driver import Driver, Request, chunk_of
@@ -29,6 +30,15 @@ RECORDS: Final = (12, 120, 1_200, 12_000, 48_000)
 Figures = list[tuple[Target, float]]
 
 
+class SizeCosts(NamedTuple):
+    """CPU times of three commands for a document of one size."""
+
+    size_bytes: int
+    store_ms: float
+    read_ms: float
+    change_ms: float
+
+
 def _document(records: int) -> bytes:
     """Return a document with records of about 80 bytes."""
     items = [
@@ -38,18 +48,21 @@ def _document(records: int) -> bytes:
     return json.dumps({"version": 1, "items": items}, separators=(",", ":")).encode()
 
 
-def measure(parent: Path, quick: bool, log: Callable[[str], None]) -> Figures:
-    """Measure all figures. Times are CPU time of all threads of the node."""
+@contextmanager
+def _started(parent: Path) -> Iterator[tuple[Server, Client]]:
     with Cluster(1, parent=parent) as cluster:
         leader = cluster.wait_for_leader()
         process = leader.process()
         assert process is not None
-        server = Server(leader.port, [process.pid])
         with leader.connect(300) as client:
-            figures = _beside_strings(server, 2_000 if quick else 20_000, log)
-            _by_size(server, client, log)
-            client.call("FLUSHALL")
-    with Cluster(1, parent=parent) as cluster, cluster.wait_for_leader().connect(300) as client:
+            yield Server(leader.port, [process.pid]), client
+
+
+def measure(parent: Path, quick: bool, log: Callable[[str], None]) -> Figures:
+    """Measure the figures that have targets. Times are CPU time of all threads of the node."""
+    with _started(parent) as (server, _):
+        figures = _beside_strings(server, 2_000 if quick else 20_000, log)
+    with _started(parent) as (_, client):
         figures.append((MEMORY, _bytes_beyond_text(client, 40_000 if quick else 200_000)))
     return figures
 
@@ -78,24 +91,34 @@ def _beside_strings(server: Server, count: int, log: Callable[[str], None]) -> F
     ]
 
 
-def _by_size(server: Server, client: Client, log: Callable[[str], None]) -> None:
-    """Log the time of three commands for each size. A single client sends them, one at a time."""
+def measure_sizes(parent: Path, quick: bool) -> list[SizeCosts]:
+    """Return the times of three commands for each size. A single client sends them, one at a time."""
+    found = []
+    with _started(parent) as (server, client):
 
-    def each_ms(count: int, *request: str | bytes) -> float:
-        _wait_for_snapshot(client)
-        began_us = server.cpu_us()
-        for _ in range(count):
-            client.call(*request)
-        return (server.cpu_us() - began_us) / count / 1000
+        def each_ms(count: int, *request: str | bytes) -> float:
+            _wait_for_snapshot(client)
+            began_us = server.cpu_us()
+            for _ in range(count):
+                client.call(*request)
+            return (server.cpu_us() - began_us) / count / 1000
 
-    for records in RECORDS:
-        text = _document(records)
-        count = min(max(120_000 // records, 10), 1_000)
-        path = f"$.items[{records // 2}].score"
-        whole_ms = each_ms(count, "JSON.SET", "sized", "$", text)
-        read_ms = each_ms(count, "JSON.GET", "sized", path)
-        change_ms = each_ms(count, "JSON.SET", "sized", path, "1")
-        log(f"{len(text):,} B: store {whole_ms:.2f}, read {read_ms:.2f}, change {change_ms:.2f} ms")
+        for records in RECORDS:
+            text = _document(records)
+            count = 2 if quick else min(max(120_000 // records, 10), 1_000)
+            path = f"$.items[{records // 2}].score"
+            store_ms = each_ms(count, "JSON.SET", "sized", "$", text)
+            read_ms = each_ms(count, "JSON.GET", "sized", path)
+            change_ms = each_ms(count, "JSON.SET", "sized", path, "1")
+            found.append(SizeCosts(len(text), store_ms, read_ms, change_ms))
+    return found
+
+
+def answers(found: list[SizeCosts]) -> tuple[list[str], list[list[str]]]:
+    """Return the heads and the rows of the table of sizes."""
+    return ["document size", "store the document", "read one value", "change one value"], [
+        [f"{size / 1000:,.0f} kB", *(f"{ms:.1f} ms" for ms in times)] for size, *times in found
+    ]
 
 
 def _wait_for_snapshot(client: Client) -> None:

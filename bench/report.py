@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from statistics import median
@@ -17,9 +17,13 @@ from bench import (
     cost,
     data_sets,
     durable,
+    failover,
     headline,
+    job_queues,
+    json_documents,
     key_sizes,
     pauses,
+    proxy_connections,
     throughput,
     ways,
     workloads,
@@ -56,6 +60,8 @@ class Report:
     workloads: workloads.Results = field(default_factory=dict)
     ways: ways.Results = field(default_factory=dict)
     durable: dict[int, durable.Rates] = field(default_factory=dict)
+    jobs: dict[str, job_queues.JobCosts] = field(default_factory=dict)
+    proxy: proxy_connections.ConnectionCosts | None = None
     memory: dict[str, data_sets.Sizes] = field(default_factory=dict)
     pauses: pauses.Latencies | None = None
     commands: list[commands.Result] = field(default_factory=list)
@@ -68,6 +74,7 @@ class Report:
     replay: Replay | None = None
     connections: list[Crowd] = field(default_factory=list)
     json: list[tuple[Target, float]] = field(default_factory=list)
+    documents: list[json_documents.SizeCosts] = field(default_factory=list)
     search: SearchFigures | None = None
     limits: Limits | None = None
     busy: dict[str, busy.Outcome] = field(default_factory=dict)
@@ -116,6 +123,9 @@ class Report:
             workloads.answers(self.workloads),
             *ways.answers(self.ways),
             durable.answers(self.durable),
+            job_queues.answers(self.jobs, _median),
+            *(proxy_connections.answers(self.proxy, _median) if self.proxy else ()),
+            json_documents.answers(self.documents),
             data_sets.answers(self.memory),
             commands.answers(self.commands),
             key_sizes.answers(self.key_sizes),
@@ -128,9 +138,9 @@ class Report:
         if self.cost:
             parts += ["", *table(*cost.answers(self.cost))]
         if self.failover is not None:
-            parts += ["", *_failover_table(self.failover)]
+            parts += ["", *table(*failover.answers(self.failover))]
         if self.faults is not None:
-            parts += ["", *table(*self.faults.table(lambda values, digits: f"{median(values):,.{digits}f}"))]
+            parts += ["", *table(*self.faults.table(_median))]
         if self.growth:
             parts += ["", *_growth_table(self.growth)]
         if self.replay is not None:
@@ -138,7 +148,7 @@ class Report:
         if self.connections:
             parts += ["", *_connections_table(self.connections)]
         if self.search is not None:
-            parts += ["", *table(["search", "found"], self.search.answers())]
+            parts += ["", *table(*self.search.answers())]
         if self.limits is not None:
             parts += ["", *table(["limits", "found"], self.limits.answers())]
         if self.busy:
@@ -168,6 +178,8 @@ class Report:
                 for name, styles in self.ways.items()
             },
             "durable": {clients: asdict(rates) for clients, rates in self.durable.items()},
+            "jobs": {name: asdict(costs) for name, costs in self.jobs.items()},
+            "proxy": asdict(self.proxy) if self.proxy else None,
             "memory_bytes": {name: sizes._asdict() for name, sizes in self.memory.items()},
             "pauses_ms": pauses.plain(self.pauses) if self.pauses else None,
             "commands_us": {each.case.request: each.us for each in self.commands},
@@ -183,6 +195,8 @@ class Report:
             "growth": [each._asdict() for each in self.growth],
             "replay": asdict(self.replay) if self.replay else None,
             "connections": [asdict(crowd) for crowd in self.connections],
+            "documents": [each._asdict() for each in self.documents],
+            "search": [each._asdict() for each in self.search.indexes] if self.search else None,
             "limits": dict(self.limits.answers()) if self.limits else None,
             "busy": {name: asdict(outcome) for name, outcome in self.busy.items()},
             "targets": [
@@ -205,21 +219,8 @@ def table(heads: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
     return [line(heads), rule, *(line(row) for row in rows)]
 
 
-def _failover_table(pauses: Pauses) -> list[str]:
-    rows = [
-        [
-            name,
-            f"{median(times) * 1000:,.0f} ms",
-            f"{min(times) * 1000:,.0f} … {max(times) * 1000:,.0f} ms",
-            str(len(times)),
-        ]
-        for name, times in (
-            ("leader killed (SIGKILL) to the next acknowledged write", pauses.killed),
-            ("leader stopped (SIGTERM), pause in writes", pauses.asked_to_go),
-            ("leadership transferred (RAFT TRANSFER), pause in writes", pauses.handed_over),
-        )
-    ]
-    return table(["failover", "median", "range", "tries"], rows)
+def _median(values: Iterable[float], digits: int) -> str:
+    return f"{median(values):,.{digits}f}"
 
 
 def _growth_table(growth: Sequence[Growth]) -> list[str]:

@@ -10,13 +10,13 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import median
-from typing import Final
+from typing import Final, NamedTuple
 
 from bench.targets import Target
 from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Cluster
 
-# These times depend on the machine. Each limit is a tenth above the range in docs/guides/search.md.
+# These times depend on the machine. Each limit is a tenth above the slowest run on two shared cores.
 FIELDS: Final = Target("indexing a document of 7 tags and numbers", 70, 30, " µs", True)
 WORDS: Final = Target("indexing a document of 100 words", 360, 200, " µs", True)
 TAG_QUERY: Final = Target("a tag query that finds 10 documents", 1_050, 200, " µs", True)
@@ -52,16 +52,38 @@ VOCABULARY: Final = 20_000
 Words = list[str | bytes | int]
 
 
+class IndexCosts(NamedTuple):
+    """Costs of an index for one kind of document."""
+
+    document: str
+    documents: int
+    indexing_us: float
+    """CPU time to index one document."""
+    size_bytes: float
+    """Memory of the index for one document."""
+    query_ms: float | None = None
+    """CPU time of a query that finds 10 documents."""
+
+
 @dataclass(slots=True)
 class SearchFigures:
     documents: int
     figures: list[tuple[Target, float]] = field(default_factory=list)
-    notes: list[list[str]] = field(default_factory=list)
-    """Rows with the figures that have no target."""
+    indexes: list[IndexCosts] = field(default_factory=list)
 
-    def answers(self) -> list[list[str]]:
-        """Return the rows of the table."""
-        return [["documents", f"{self.documents:,}"], *self.notes]
+    def answers(self) -> tuple[list[str], list[list[str]]]:
+        """Return the heads and the rows of the table."""
+        heads = ["document", "documents in the index", "time to index one", "index memory for one"]
+        return [*heads, "time to find 10"], [
+            [
+                each.document,
+                f"{each.documents:,}",
+                f"{each.indexing_us:,.0f} µs",
+                f"{round(each.size_bytes, -1):,.0f} bytes",
+                "" if each.query_ms is None else f"{each.query_ms:.1f} ms",
+            ]
+            for each in self.indexes
+        ]
 
 
 class _Node:
@@ -161,11 +183,10 @@ def _tags(node: _Node, found: SearchFigures) -> None:
     node.load(count, lambda number: _seven_fields(count, number))
     before = node.allocated()
     took_s, longest_s = node.build(SCHEMA)
-    found.notes.append(
-        ["index entry with 7 tags and numbers", f"{(node.allocated() - before) / count:.0f} bytes"]
-    )
+    size = (node.allocated() - before) / count
     queries: list[Words] = [[f"@ten:{{t{number}}}"] for number in range(min(1000, count // 10))]
     query_s = median(node.query_s(queries) for _ in range(3))
+    found.indexes.append(IndexCosts("7 tags and numbers", count, 1e6 * took_s / count, size, 1000 * query_s))
     found.figures += [
         (FIELDS, 1e6 * took_s / count),
         (BUILD, took_s * 100_000 / count),
@@ -187,7 +208,7 @@ def _text(node: _Node, found: SearchFigures) -> None:
     took_s, _ = node.build(["body", "TEXT"])
     found.figures.append((WORDS, 1e6 * took_s / count))
     size = (node.allocated() - before) / count
-    found.notes.append([f"index entry with 100 words, of {count:,} texts", f"{size:.0f} bytes"])
+    found.indexes.append(IndexCosts("100 words", count, 1e6 * took_s / count, size))
 
 
 def _vectors(node: _Node, dimensions: int, found: SearchFigures) -> None:
@@ -198,7 +219,8 @@ def _vectors(node: _Node, dimensions: int, found: SearchFigures) -> None:
     vectors = np.random.default_rng(1).random((count, dimensions), dtype=np.float32)
     node.load(count, lambda number: [*_seven_fields(count, number), "v", vectors[number].tobytes()])
     before = node.allocated()
-    node.build([*SCHEMA, *f"v VECTOR FLAT 6 TYPE FLOAT32 DIM {dimensions} DISTANCE_METRIC COSINE".split()])
+    vector_field = f"v VECTOR FLAT 6 TYPE FLOAT32 DIM {dimensions} DISTANCE_METRIC COSINE".split()
+    took_s, _ = node.build([*SCHEMA, *vector_field])
     size = (node.allocated() - before) / count
 
     def numpy_s() -> float:
@@ -216,5 +238,5 @@ def _vectors(node: _Node, dimensions: int, found: SearchFigures) -> None:
     if dimensions == min(NEAREST):
         found.figures.append((MEMORY, size - 1.15 * 4 * dimensions))
     query_ms = 1000 * median(ours for ours, _ in rounds)
-    found.notes.append([f"the 10 nearest vectors of {dimensions:,} dimensions", f"{query_ms:.1f} ms"])
-    found.notes.append([f"index entry with 7 fields and {dimensions:,} dimensions", f"{size:.0f} bytes"])
+    document = f"7 tags and numbers, and a FLOAT32 vector of {dimensions:,} dimensions"
+    found.indexes.append(IndexCosts(document, count, 1e6 * took_s / count, size, query_ms))

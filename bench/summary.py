@@ -12,16 +12,44 @@ from collections.abc import Iterable, Sequence
 from statistics import median
 from typing import Final
 
-from bench import data_sets, headline, pauses, plot, ways
+from bench import (
+    data_sets,
+    failover,
+    headline,
+    job_queues,
+    json_documents,
+    pauses,
+    plot,
+    proxy_connections,
+    ways,
+)
 from bench.faults.outcomes import IRONKV, REDIS, Fault
 from bench.machine import ROOT
 from bench.report import Report
 from bench.servers import redis_version
 
-SECTIONS: Final = ("headline", "ways", "durable", "memory", "pauses")
-"""Sections whose results the documentation shows."""
+PERFORMANCE_SECTIONS: Final = (
+    "headline",
+    "ways",
+    "durable",
+    "jobs",
+    "proxy",
+    "memory",
+    "pauses",
+    "failover",
+    "replay",
+)
+"""Sections whose results performance.md shows."""
+SECTIONS: Final = (*PERFORMANCE_SECTIONS, "documents", "search")
+"""Sections that `tools/bench docs` measures if none is named."""
 README: Final = "README.md"
-PAGES: Final = (README, "docs/reference/performance.md", "docs/get-started/comparison.md")
+PAGES: Final = (
+    README,
+    "docs/reference/performance.md",
+    "docs/get-started/comparison.md",
+    "docs/guides/json.md",
+    "docs/guides/search.md",
+)
 LATENCY_PLOT: Final = "docs/images/latency.svg"
 RECOMMENDED: Final = {
     "job queues": "queue",
@@ -77,12 +105,16 @@ def blocks(report: Report) -> dict[str, str]:
 
     Each section can be measured alone, so each table is followed by the conditions of their own run.
     """
-    once = _conditions(report, has_ranges=False)
-    with_ranges = _conditions(report, has_ranges=True)
+    measured = f"Measured on {time.strftime('%Y-%m-%d')}"
+    load = f"The load average before the run was {report.load:.1f}."
+    ranges = f" Each range covers {report.rounds} rounds." if report.rounds > 1 else ""
+    without_redis = f"{measured}. {load}"
+    once = f"{measured} with Redis {redis_version()}. {load}"
+    with_ranges = once + ranges
     machine = f"The machine: {report.machine}.\nAll servers and the load generator shared its cores."
     texts = {}
-    # This block heads the page on performance. The faults are on another page, and are measured separately.
-    if any(getattr(report, section) for section in SECTIONS):
+    # This block heads the page on performance. The tables on other pages name their own machine.
+    if any(getattr(report, section) for section in PERFORMANCE_SECTIONS):
         texts["machine"] = machine
     if report.headline:
         rows = [[name, *cells] for name, cells in _headline_rows(report).items()]
@@ -95,10 +127,29 @@ def blocks(report: Report) -> dict[str, str]:
         texts["durable_applications"] = _durable_applications(report)
     if report.durable:
         texts["durable"] = f"{_durable(report)}\n\n{with_ranges}"
+    if report.jobs:
+        texts["jobs"] = f"{_table(*job_queues.answers(report.jobs, _range))}\n\n{with_ranges}"
+    if report.proxy is not None:
+        short, reconnections = proxy_connections.answers(report.proxy, _range)
+        texts["short_connections"] = f"{_table(*short)}\n\n{without_redis}{ranges}"
+        texts["reconnections"] = f"{_table(*reconnections)}\n\n{without_redis}{ranges}"
     if report.memory:
         texts["memory"] = f"{_table(*data_sets.answers(report.memory))}\n\n{once}"
     if report.pauses is not None:
         texts["pauses"] = f"{_table(*pauses.answers(report.pauses))}\n\n{once}"
+    if report.failover is not None:
+        texts["failover"] = f"{_table(*failover.answers(report.failover))}\n\n{without_redis}"
+    if report.replay is not None:
+        replay = report.replay
+        texts["replay"] = (
+            f"A node with a log of {replay.writes:,} SETs restarts in {replay.one_node_s:.1f} s."
+        )
+    if report.documents:
+        texts["documents"] = (
+            f"{_table(*json_documents.answers(report.documents), labels=0)}\n\n{without_redis}\n{machine}"
+        )
+    if report.search is not None:
+        texts["search"] = f"{_table(*report.search.answers())}\n\n{without_redis}\n{machine}"
     if report.faults is not None:
         texts["faults"] = f"{_table(*report.faults.table(_range), labels=2)}\n\n{with_ranges}\n{machine}"
     if report.load > report.machine.cores:
@@ -207,14 +258,6 @@ def _with_rows(readme: str, report: Report) -> str:
             r"(?<=shared )\d+ cores of .*(?=\. )", f"{machine.cores} cores of {machine.cpu}", readme
         )
     return readme
-
-
-def _conditions(report: Report, *, has_ranges: bool) -> str:
-    text = (
-        f"Measured on {time.strftime('%Y-%m-%d')} with Redis {redis_version()}. "
-        f"The load average before the run was {report.load:.1f}."
-    )
-    return f"{text} Each range covers {report.rounds} rounds." if has_ranges and report.rounds > 1 else text
 
 
 def _range(values: Iterable[float], digits: int = 2) -> str:

@@ -15,6 +15,15 @@ from ironkv.testing import free_ports, surroundings, wait_for
 @contextlib.contextmanager
 def running_proxy(nodes: Sequence[tuple[str, int]], log_path: Path, *options: str) -> Iterator[int]:
     """Run a proxy in front of these nodes, and yield its port once it serves."""
+    with started_proxy(nodes, log_path, *options) as (port, _):
+        yield port
+
+
+@contextlib.contextmanager
+def started_proxy(
+    nodes: Sequence[tuple[str, int]], log_path: Path, *options: str
+) -> Iterator[tuple[int, int]]:
+    """Run a proxy as `running_proxy` does, but yield its port and its process id."""
     (port,) = free_ports(1)
     words = [sys.executable, "-m", "ironkv.cli", "proxy", "--port", str(port), *options]
     with log_path.open("ab") as log:
@@ -31,7 +40,7 @@ def running_proxy(nodes: Sequence[tuple[str, int]], log_path: Path, *options: st
 
     try:
         wait_for(serves, "the proxy serves")
-        yield port
+        yield port, process.pid
     finally:
         process.kill()
         process.wait()

@@ -11,7 +11,22 @@ import pytest
 
 import bench.__main__
 import bench.cost_check  # only a nightly test runs it, so an error at its import would show late
-from bench import commands, data_sets, durable, headline, pauses, summary, ways, workloads
+from bench import (
+    commands,
+    data_sets,
+    durable,
+    failover,
+    headline,
+    job_queues,
+    json_documents,
+    pauses,
+    proxy_connections,
+    restart,
+    search,
+    summary,
+    ways,
+    workloads,
+)
 from bench.faults import trials
 from bench.faults.outcomes import IRONKV, REDIS, SETUPS, Fault, Outcome, Results, Write
 from bench.machine import ROOT, Machine
@@ -86,6 +101,13 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
         {(fault, setup): [Outcome(9, 0, 0, 0, 0.3)] for fault in Fault for setup in SETUPS}
     )
     report.faults.rounds[Fault.CUT, REDIS] = [Outcome(2_000, 1_500, 0, 4, 0.1), Outcome(900, 800, 1, 4, 0.2)]
+    report.jobs = {"RQ, one worker": job_queues.JobCosts([12.0, 13.0], [2.6, 2.6], [16, 16])}
+    rounds = {proxy_connections.PLAIN: [proxy_connections.Sample(0.5, 0.6, 1.5)]}
+    report.proxy = proxy_connections.ConnectionCosts(2_000, rounds, rounds)
+    report.failover = failover.Pauses([0.3, 0.4, 0.9], [0.01], [0.01])
+    report.replay = restart.Replay(1_000_000, 1 << 27, 0.3, 3.0, 4.0)
+    report.documents = [json_documents.SizeCosts(94_000, 8, 0.6, 2)]
+    report.search = search.SearchFigures(100, indexes=[search.IndexCosts("100 words", 20, 200, 1_500)])
     only_faults = Report(report.machine, 2, quick=False, faults=report.faults)
     assert summary.blocks(only_faults).keys() == {"faults"}
     summary.update(report)
@@ -99,6 +121,9 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     labels = [line.split(" | ")[0][2:] for line in pages[0].splitlines() if line.startswith("|")]
     assert labels[2:] == [*summary.readme_rows(report)]
     assert "| primary cut off | Redis | 800 to 1,500 | 0 to 1 | 4 | 0.1 to 0.2 s |" in pages[2]
+    assert "| RQ, one worker | 12.0 to 13.0 ms | 2.60 ms | 16.0 |" in pages[1]
+    assert "| through the proxy | 0.5 ms | 0.6 ms | 1.5 s |" in pages[1]
+    assert "| 94 kB | 8.0 ms | 0.6 ms | 2.0 ms |" in pages[3]
     assert "| job queues | 5 to 10 | 0.9 to 1.2 |" in pages[2]
     assert {found[2] for page in pages for found in summary.BLOCK.finditer(page)} == {*summary.blocks(report)}
     for name, page in zip(summary.PAGES[1:], pages[1:], strict=True):
@@ -146,6 +171,7 @@ def test_a_cut_loses_writes_of_redis_and_none_of_ironkv(tmp_path: Path) -> None:
 def test_the_bench_measures_workloads_memory_and_commands(tmp_path: Path) -> None:
     programs.REDIS.require()
     sections = ["headline", "workloads", "ways", "durable", "memory", "pauses", "commands"]
+    sections += ["jobs", "proxy", "documents"]
     bench.__main__.main([*sections, "--quick", "--only", "^locks|^set of|^xadd", "--out", str(tmp_path)])
     found = json.loads((tmp_path / "bench.json").read_text())
     assert all(
@@ -158,5 +184,8 @@ def test_the_bench_measures_workloads_memory_and_commands(tmp_path: Path) -> Non
             "memory_bytes",
             "pauses_ms",
             "commands_us",
+            "jobs",
+            "proxy",
+            "documents",
         )
     )

@@ -205,7 +205,7 @@ def test_the_bench_measures_cost_failover_and_connections(
     monkeypatch.setattr(failover, "Tries", lambda *_: once)
     monkeypatch.setattr(signal, "signal", lambda *_: None)  # this process keeps its own handlers
     places = ("--out", str(tmp_path / "out"), "--data-dir", str(tmp_path / "data"))
-    status = bench.__main__.main(["cost", "failover", "connections", "--quick", *places])
+    status = bench.__main__.main(["cost", "failover", "join", "connections", "--quick", *places])
     shown = capsys.readouterr().out
     assert status in (0, 1), "1 means a missed target, and this test must not fail on a slow machine"
     assert "leader killed: to the next acknowledged write" in shown
