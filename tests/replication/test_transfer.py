@@ -362,7 +362,7 @@ def test_follower_that_has_freed_its_keys_in_vain_restarts_with_them(
 
     monkeypatch.setattr(pair.follower.snapshots, "load", load)
     pair.receiving.has_room = lambda size: False
-    with pytest.raises(FatalError, match="has freed its old keys"):
+    with pytest.raises(FatalError, match="dropped its previous data from memory"):
         pair.turn()
     assert pair.follower.snapshots.newest is None
     assert not pair.installed

@@ -474,8 +474,8 @@ class SnapshotReceiver:
             if has_discarded:
                 self._snapshots.forget_above(manifest.index - 1)
                 raise FatalError(
-                    f"snapshot {manifest.index} cannot be loaded, and this node has freed its old keys. "
-                    "Restart the node, which will reload those keys from disk"
+                    f"snapshot {manifest.index} cannot be loaded, and this node has already dropped its "
+                    "previous data from memory. Restart the node, which will load that data from disk"
                 )
             self._env.in_thread(
                 lambda: self._snapshots.forget_above(manifest.index - 1), lambda error: self.abandon()

@@ -337,7 +337,10 @@ def _verify(options: argparse.Namespace) -> int:
     if in_folder:
         for each in files:
             if each.sharding is None:
-                raise Refused(f"{each.name} is not the backup of a shard: verify that file separately")
+                raise Refused(
+                    f"{each.name} is the backup of a cluster without shards, but a folder is verified as the "
+                    "backups of one cluster's shards: name that file instead of its folder"
+                )
         if flaw := flaw_of(files):
             raise Refused(f"{options.file} cannot be restored: {flaw}", exit_status.FATAL_ERROR)
         files = [each._replace(size=Path(each.name).stat().st_size) for each in files]  # with the encryption

@@ -317,8 +317,8 @@ def _check_begun(found: Mapping[str, SurveyedShard], at_ms: int) -> None:
         history = sharding.history_of(sharding.token)
         if history is not None and at_ms < history.began_ms:
             raise Refused(
-                f"--at is before {name} was restored, at {shown_time(history.began_ms)}, and this archive "
-                "has no data of the shard from before that restore: choose a later time"
+                f"this archive has the data of {name} only since an earlier restore of that shard, which "
+                f"took place at {shown_time(history.began_ms)}: give --at a later time"
             )
 
 
@@ -410,7 +410,7 @@ def _new_map(
     needed = [name for name in slots if slots[name] or name == first]
     if unknown := into.keys() - found.keys():
         raise WrongUsage(
-            f"there is no shard {min(unknown)} at this point in time, only {', '.join(found)}: correct the "
+            f"the data to restore has no shard {min(unknown)}, only {', '.join(found)}: correct the "
             "shard's name in --into"
         )
     if lacking := [name for name in needed if name not in into]:
@@ -442,8 +442,8 @@ def _new_names(kept: list[str], old: Iterable[str], options: argparse.Namespace)
     names = {name: f"{options.cluster}-{number}" for number, name in enumerate(kept, 1)}
     if taken := {*names.values()}.intersection(old):
         raise Refused(
-            f"the old cluster also has a shard named {min(taken)!r}, so its nodes could join the new one: "
-            "choose another name, or add --same-name if the old cluster is gone"
+            f"the old cluster also has a shard named {min(taken)!r}, so old nodes might connect to the "
+            "restored cluster: choose another name, or add --same-name if the old cluster is gone"
         )
     if not re.fullmatch(NAME, names[kept[-1]].encode()):
         raise WrongUsage(f"--cluster: {names[kept[-1]]!r} is not a valid cluster.name")
