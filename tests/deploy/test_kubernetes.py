@@ -305,4 +305,5 @@ def test_the_proxy_is_a_deployment_of_its_own(values: dict[str, Any]) -> None:
     options = parse([*container["command"][1:], *container["args"]])
     assert options.nodes[0] == ("ironkv-0.ironkv-nodes.ironkv.svc", 6379)
     assert options.failover_timeout == 30
-    assert options.tls == (options.tls_port == 6379) == ("volumes" in pod["spec"]) == (values is EVERYTHING)
+    has_tls = "tls" in options
+    assert has_tls == (options.tls_port == 6379) == ("volumes" in pod["spec"]) == (values is EVERYTHING)

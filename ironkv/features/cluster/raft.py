@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.features.acl.stale_logins import provisional_login
 from ironkv.features.cluster.status import is_transferring, raft_status
@@ -17,16 +15,13 @@ from ironkv.state.commands.cluster.raft import check_request
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command
 
-_FORWARDED: Final = frozenset({"RAFT|ADD", "RAFT|PROMOTE", "RAFT|REMOVE", "RAFT|TRANSFER"})
-"""Commands that a follower passes on to the leader on behalf of a user."""
-
 
 class RaftCommands(Feature):
     """RAFT and its subcommands."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
-        self.wrap(self._run_when_confirmed, lambda command: command.name in _FORWARDED)
+        self.wrap(self._run_when_confirmed, lambda command: command.is_membership_request)
 
     def _awaits_login(self, client: Client) -> bool:
         """Return whether this follower must confirm a client's login before it forwards the client's request.

@@ -485,13 +485,14 @@ TRANSFER [<id>] [FORCE]
 )
 declare("RAFT|STATUS", 2, "admin noscript loading stale allow_busy +reports_roles +harmless")
 declare("RAFT|MEMBERS", 2, "admin noscript loading stale allow_busy +reports_roles +harmless")
-declare("RAFT|TRANSFER", -2, "admin noscript stale allow_busy +not_repeated +audited +audits_arguments")
-declare("RAFT|ADD", -6, "admin noscript no_multi stale +not_repeated +audited +audits_arguments")
+_MEMBERSHIP: Final = "admin noscript stale +not_repeated +audited +audits_arguments +is_membership_request"
+declare("RAFT|TRANSFER", -2, f"{_MEMBERSHIP} allow_busy")
+declare("RAFT|ADD", -6, f"{_MEMBERSHIP} no_multi")
 _OF_NEW_NODES: Final = "admin noscript no_auth no_multi stale skip_slowlog +direct_only +unknown_to_acl"
 declare("RAFT|CHALLENGE", 2, _OF_NEW_NODES)
 declare("RAFT|JOIN", 9, f"{_OF_NEW_NODES} +audited +audits_arguments", secrets_from=8)
-declare("RAFT|PROMOTE", 3, "admin noscript no_multi stale +not_repeated +audited +audits_arguments")
-declare("RAFT|REMOVE", 3, "admin noscript no_multi stale +not_repeated +audited +audits_arguments")
+declare("RAFT|PROMOTE", 3, f"{_MEMBERSHIP} no_multi")
+declare("RAFT|REMOVE", 3, f"{_MEMBERSHIP} no_multi")
 declare("RAFT|SNAPSHOT", 2, "admin noscript no_async_loading no_multi")
 container(
     "SENTINEL",

@@ -141,6 +141,8 @@ class Traits:
 
     For example, a repeated SHUTDOWN would stop one leader after the other.
     """
+    is_membership_request: bool = False
+    """LOCAL: a follower passes the command on to the leader, which does not learn the user's name."""
     unknown_to_acl: bool = False
     """LOCAL, for a subcommand that needs no login: an ACL rule that names the subcommand is rejected.
 
