@@ -65,7 +65,7 @@ class DamagedJournal(Journal):
         if base is None and 1 not in self._tail:
             raise FatalError(
                 f"journal {self.path} has no entry that can be verified, so no write can be recovered from "
-                "this Raft log. Use the data directory of another node, or restore a backup"
+                "this Raft log"
             )
         self._base = base or codec.Base()
         self._gone = self._base.index

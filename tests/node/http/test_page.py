@@ -348,7 +348,7 @@ def test_overview_shows_a_failover_on_one_screen(page: Page, cluster: Cluster) -
     page.log_in(url(follower), TOKEN)
     page.find(f"[data-node={leader.id}][data-role=leader]")
     assert re.search(r"CPU\d+%", page.texts(f"[data-node={leader.id}]")[0])
-    page.find("#memory figcaption", " MB")
+    page.find("#memory figcaption", " KB")
     assert not [text for text in page.texts("figcaption") if "–" in text], (
         "idle charts name their last values"
     )
