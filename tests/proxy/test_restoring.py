@@ -354,6 +354,24 @@ def test_blocked_clients_get_no_error_and_delay_no_request_while_they_wait_for_l
 
 
 @pytest.mark.usefixtures("single_slots")
+@pytest.mark.parametrize("request_", ["BLPOP jobs 0", "XREAD BLOCK 0 STREAMS events 0"])
+def test_a_client_whose_leader_is_lost_just_before_it_blocks_may_wait_as_long_for_its_link(
+    cluster: Cluster, proxy: VirtualProxy, request_: str
+) -> None:
+    workers = [proxy.client() for _ in range(40)]
+    for worker in workers:
+        worker.ask("INCR n")
+    cluster.advance(2_000)
+    proxy.mute("node2")
+    for worker in workers:
+        worker.send(request_)
+    proxy.connect_s = 0.5
+    proxy.fail_over()
+    cluster.advance(25_000)
+    assert not [worker for worker in workers if worker.is_closed or worker.take()]
+
+
+@pytest.mark.usefixtures("single_slots")
 def test_a_blocked_client_waits_little_longer_than_its_own_timeout(
     cluster: Cluster, proxy: VirtualProxy
 ) -> None:

@@ -332,6 +332,11 @@ class Backend(LinkOwner):
             waited_s = max(waited_s, proxy.network.now() - self._waits_since)
         return waited_s >= LATEST_REPLY_FACTOR * proxy.options.failover_timeout_s
 
+    def note_patient_client(self) -> None:
+        """Record that the client has asked to block, so it is not about to give up (`client_timeout`)."""
+        if self.attempts is not None:
+            self.attempts.sent_at = -inf
+
     def _note_waiting(self, waited_s: float = 0.0) -> None:
         """Record that the application has been waiting for `waited_s`, unless an earlier time is known."""
         if self._waits_since is None:
@@ -713,8 +718,7 @@ class Backend(LinkOwner):
             # days would be blamed for each leader that dies meanwhile, and refused after the second one.
             self.is_running = False
             self._excuse_first()
-            if self.attempts is not None:  # the client has asked to wait, so it is not about to give up
-                self.attempts.sent_at = -inf
+            self.note_patient_client()
             return
         if wire == FINAL_NOTICE:
             self._is_final = True
