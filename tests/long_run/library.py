@@ -18,6 +18,8 @@ from tests.long_run.recording import LONG_SCRIPT, Recorder
 from tests.programs import NODE, ROOT
 
 MODULES: Final = ROOT / "tests/clients/node/node_modules"
+_RQ_STOPS: Final = "pubsub thread exiting"
+"""What an RQ worker may log when it stops, because it closes a socket on which its own thread still waits."""
 
 
 class LibraryProcess:
@@ -36,6 +38,7 @@ class LibraryProcess:
         self.name = f"the {role} of {path.stem}"
         self.has_met_long_script = False
         """Whether the program has got BUSY."""
+        self._is_closing = False
         self._recorder = recorder
         self._on_done = on_done
         self._on_error = on_error
@@ -64,6 +67,8 @@ class LibraryProcess:
             if "done" in message:
                 self._on_done(message["done"])
             elif "error" in message:
+                if self._is_closing and _RQ_STOPS in message["error"]:
+                    continue
                 self.has_met_long_script |= bool(LONG_SCRIPT.search(message["error"]))
                 self._recorder.error(self.name, message["error"])
                 self._on_error()
@@ -81,6 +86,7 @@ class LibraryProcess:
 
     def close(self) -> None:
         """Stop the program with SIGTERM, which lets a worker finish its jobs."""
+        self._is_closing = True
         with contextlib.suppress(BrokenPipeError), self._process as process:
             process.terminate()
             self._reader.join(60)
