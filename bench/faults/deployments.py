@@ -140,7 +140,9 @@ class Deployment:
         # A Sentinel that is cut off together with the primary goes on naming that primary. So the clients ask
         # that Sentinel last, which is the best case for Redis.
         sentinels = [(address, SENTINEL_PORT) for address in reversed(addresses)]
-        self.connect = lambda: redis.Sentinel(sentinels, **self._options).master_for(SERVICE)  # type: ignore[no-untyped-call]
+        # Without `sentinel_kwargs`, redis-py would retry a Sentinel whose machine is dead for many seconds.
+        options = {"sentinel_kwargs": self._options, **self._options}
+        self.connect = lambda: redis.Sentinel(sentinels, **options).master_for(SERVICE)  # type: ignore[no-untyped-call]
 
 
 def _replication(address: str) -> dict[str, str]:
