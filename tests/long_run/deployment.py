@@ -56,6 +56,12 @@ PROXY_MB: Final = 2_048
 ENDS_MAX: Final = 3
 """Number of programs that exit by themselves at which the run gives up."""
 FAILOVER_TIMEOUT_S: Final = 60.0
+DEFAULT_OPENSSL: Final = {"OPENSSL_CONF": os.devnull}
+"""Environment in which OpenSSL ignores the system's settings.
+
+Some systems prefer curves that make a handshake several times as costly. A leader with a quarter of a core
+then cannot accept the run's thousands of clients within the failover timeout (docs/reference/performance.md).
+"""
 
 
 class CannotRun(Exception):
@@ -125,7 +131,7 @@ class Deployment:
         self._recorder = recorder
         self._settings = settings
         self.is_sharded = is_sharded
-        self._workspace = Workspace(None, None)
+        self._workspace = Workspace(None, DEFAULT_OPENSSL)
         self.directory = self._workspace.directory
         stack.callback(self._workspace.delete)
         self._disks = stack.enter_context(contextlib.ExitStack())
