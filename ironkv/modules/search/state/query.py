@@ -121,7 +121,3 @@ class Query(Struct, frozen=True):
     nearest: NearestNeighbors | None
     distances: dict[bytes, YieldedDistance]
     """By the name that AS or $YIELD_DISTANCE_AS gives."""
-
-    @property
-    def distance_names(self) -> tuple[bytes, ...]:
-        return tuple(self.distances)
