@@ -34,20 +34,24 @@ def test_the_writes_of_a_key_are_listed_with_flushes_and_evictions(builder: Buil
     builder.write(script("EVICT other a"))
     builder.write(database, "SET a 1", "FLUSHALL", "FLUSHALL")
     path = builder.stop()
-    in_db0 = ["1:2 db0 SADD a 1", "2:2 db0 SUNIONSTORE a copy", "3:2 db0 SADD a 2", "3:3 db0 SADD a 3"]
-    ends = ["5 db0 EVICT a", "6:1 db3 SET a 1", "6:2 db3 FLUSHALL"]
-    assert listed(capsys, path, "--key", "a") == [*in_db0, *ends]
-    assert listed(capsys, path, "--keys", "a*") == [*in_db0, "3:4 db0 SET ab 1", *ends]
-    assert listed(capsys, path, "--key", "a", "--db", "0", "--tail", "2") == [ends[0], ends[2]]
-    assert listed(capsys, path, "--key", "never") == []
+    begin = ["1:1 db0 FLUSHALL", "1:2 db0 SADD a 1", "2:2 db0 SUNIONSTORE a copy"]
+    begin += "3:2 db0 SADD a 2", "3:3 db0 SADD a 3"
+    flushes = ["6:2 db3 FLUSHALL", "6:3 db3 FLUSHALL"]
+    end = ["4 db3 FLUSHDB", "5 db0 EVICT a", "6:1 db3 SET a 1", *flushes]
+    assert listed(capsys, path, "--key", "a") == [*begin, *end]
+    assert listed(capsys, path, "--keys", "a*") == [*begin, "3:4 db0 SET ab 1", *end]
+    assert listed(capsys, path, "--key", "a", "--db", "0", "--tail", "2") == ["5 db0 EVICT a", *flushes]
+    assert listed(capsys, path, "--key", "never", "--db", "0") == [begin[0], *flushes]
     assert main(["dump", str(path), "--log", "--from", "5", "--to", "5", "--format", "resp"]) == 0
     assert "DEL" in capsys.readouterr().out.split()
 
 
-def test_a_flush_is_listed_if_the_key_may_be_older_than_the_log(builder: Builder, capsys: Capture) -> None:
-    fill(builder)
-    builder.write("FLUSHDB")
-    assert listed(capsys, builder.stop(), "--key", "text") == ["36 db0 FLUSHDB"]
+def test_the_log_of_a_database_has_the_commands_from_other_databases_that_change_it(
+    builder: Builder, capsys: Capture
+) -> None:
+    builder.write("SET a 1", "MOVE a 1", "SWAPDB 1 2", "FLUSHDB", "FLUSHALL")
+    expected = ["1:2 db0 MOVE a 1", "1:3 db0 SWAPDB 1 2", "1:5 db0 FLUSHALL"]
+    assert listed(capsys, builder.stop(), "--db", "1")[1:] == expected
 
 
 def test_entries_are_selected_by_time_and_from_the_end(builder: Builder, capsys: Capture) -> None:

@@ -88,6 +88,43 @@ def test_a_pop_that_has_returned_nothing_is_not_repeated(builder: Builder, capsy
     assert {key: len(value) for key, value in values.items()} == {b"jobs": 5, b"ranks": 1, b"new": 1}  # type: ignore[arg-type]
 
 
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_command_that_has_failed_is_not_repeated(
+    builder: Builder, capsys: Capture, in_transaction: bool
+) -> None:
+    builder.write("RPUSH jobs a", "SET name x")
+    builder.write("SET jobs oops")
+    retries = "RPUSH jobs b", "RPUSH jobs b", "APPEND name y"
+    builder.write(*([transaction(*retries)] if in_transaction else retries))
+    values, result = export(capsys, builder.stop(), "2")
+    assert (len(values[b"jobs"]), values[b"name"]) == (1, b"xy")  # type: ignore[arg-type]
+    assert result["results_differ"] == []
+
+
+@pytest.mark.parametrize("creates_group", [False, True])
+def test_a_consumer_that_has_received_nothing_consumes_nothing(
+    builder: Builder, capsys: Capture, creates_group: bool
+) -> None:
+    builder.write("XADD jobs 1-1 f v", "XGROUP CREATE jobs g 0")
+    builder.write("FLUSHALL")
+    if creates_group:
+        builder.write("XGROUP CREATE jobs g $ MKSTREAM")
+    builder.write("XREADGROUP GROUP g worker NOACK STREAMS jobs >")
+    stream: Any = export(capsys, builder.stop(), "2")[0][b"jobs"]
+    assert stream.groups[b"g"].last_id == 0
+
+
+def test_a_later_flush_is_named(builder: Builder, capsys: Capture) -> None:
+    builder.write("SET a 1")
+    builder.write("FLUSHALL")
+    builder.write("SET note flush", "flushdb")
+    words = ["dump", str(builder.stop()), "--without", "2"]
+    assert main(words) == 0
+    assert "--without 3:2 for db0 flushdb" in capsys.readouterr().err
+    assert main([*words, "--without", "3:2"]) == 0
+    assert "later flush" not in capsys.readouterr().err
+
+
 def test_the_mark_of_an_unconfirmed_entry_may_be_copied(builder: Builder, capsys: Capture) -> None:
     builder.write("SET a 1")
     builder.write("FLUSHALL", commit=False)
@@ -101,9 +138,10 @@ def test_a_change_of_users_is_refused(builder: Builder, capsys: Capture) -> None
     assert "ACL SETUSER" in capsys.readouterr().err
 
 
-def test_the_history_of_a_key_is_not_printed_as_commands(builder: Builder, capsys: Capture) -> None:
+@pytest.mark.parametrize("option", ["--key=a", "--db=0"])
+def test_a_part_of_the_log_is_not_printed_as_commands(builder: Builder, capsys: Capture, option: str) -> None:
     builder.write("SET a 1", "FLUSHALL")
-    assert main(["dump", str(builder.stop()), "--log", "--key", "a", "--format", "resp"]) == 64
+    assert main(["dump", str(builder.stop()), "--log", option, "--format", "resp"]) == 64
     assert not capsys.readouterr().out
 
 

@@ -25,7 +25,7 @@ from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import CannotApply, OfflineNode
 from ironkv.cli.offline.data_source import DataSource, open_backup
 from ironkv.cli.offline.key_listing import Key
-from ironkv.cli.offline.log_listing import LISTINGS, KeyHistory, lines_of
+from ironkv.cli.offline.log_listing import LISTINGS, KeyHistory, concerns_database, lines_of
 from ironkv.cli.offline.salvage import SalvagedNode, open_node
 from ironkv.cli.offline.undo import replay_without
 from ironkv.cli.output import as_json, counted, out, quoted, shown, styled, table, utc_time
@@ -146,10 +146,10 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage("--at cannot be combined with --log: use --from and --to to select entries")
     if options.log and options.without:
         raise WrongUsage("--without cannot be combined with --log")
-    if options.log and options.format == "resp" and (options.key, options.keys) != (None, None):
+    if options.log and options.format == "resp" and _is_filtered(options):
         raise WrongUsage(
-            "--log --format resp cannot be combined with --key or --keys, because commands such as FLUSHALL "
-            "would change other keys, too"
+            "--log --format resp cannot be combined with --key, --keys or --db, because commands such as "
+            "FLUSHALL would change other keys, too"
         )
     if not options.log and (options.first, options.last, options.tail) != (0, NO_LIMIT, None):
         raise WrongUsage("--from, --to and --tail need --log")
@@ -164,6 +164,10 @@ def run(options: argparse.Namespace) -> int:
         else:
             raise Refused(f"{path} is a backup, which has keys but no log: --log needs a data directory")
     return 0
+
+
+def _is_filtered(options: argparse.Namespace) -> bool:
+    return (options.key, options.keys, options.db) != (None, None, None)
 
 
 def _as_bytes(argument: str) -> bytes:
@@ -181,18 +185,14 @@ def _log(node: OfflineNode, options: argparse.Namespace) -> None:
     last = node.last_index_until(options.last) if isinstance(options.last, UnixMs) else options.last
     if options.certain:
         last = min(last, node.committed)
-    is_filtered = (options.key, options.keys, options.db) != (None, None, None)
-    if options.tail and not is_filtered:
+    if options.tail and not _is_filtered(options):
         first = max(first, min(last, node.last) + 1 - options.tail)
     read = node.intact_entries if isinstance(node, SalvagedNode) else node.entries
     history = None
     if (name := options.keys if options.key is None else options.key) is not None:
-        begins_empty = max(first, node.first_entry) == 1
-        history = KeyHistory(
-            _as_bytes(name), options.db, is_pattern=options.key is None, begins_empty=begins_empty
-        )
+        history = KeyHistory(_as_bytes(name), is_pattern=options.key is None)
     selected: Iterable[_SelectedEntry] = _select(read(first, last), history, options.db)
-    if options.tail and is_filtered:
+    if options.tail and _is_filtered(options):
         selected = deque(selected, options.tail)
     for entry in selected:
         _print_entry(entry, options.format, is_committed=entry.number <= node.committed)
@@ -208,11 +208,8 @@ def _select(
         count = 0
         for line in lines:
             count += line.write is not None
-            if history is not None:
-                words = history.selected(line)
-            else:
-                words = line.words if database is None or line.database in (database, None) else None
-            if words is not None:
+            words = line.words if history is None else history.selected(line)
+            if words is not None and concerns_database(line, database):
                 selected.append((count if line.write else 0, line.database, words))
         if selected:
             yield _SelectedEntry(entry.index, entry.term, stamp_ms, count, selected)

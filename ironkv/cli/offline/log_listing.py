@@ -26,13 +26,11 @@ from ironkv.state.commands.scripting.effects import (
 )
 from ironkv.state.commands.table import command_named
 from ironkv.state.commands.traits import OwnTrait
-from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.machine import entry_codec
 
 LISTINGS: Final[list[StateListing]] = provided(lambda module: module.listings)
 CROSSES_DATABASES: Final = OwnTrait("crosses_databases")
-"""Trait of a write that may change another database than the selected one. Examples: MOVE, SWAPDB."""
-_ALL_DATABASES: Final = frozenset(range(DATABASES))
+"""Trait of a write that may change another database than the selected one. Examples: MOVE, FLUSHALL."""
 
 
 class LogLine(NamedTuple):
@@ -125,23 +123,30 @@ def written_keys(words: list[bytes]) -> list[bytes]:
     return [key for key, flags in keys_and_uses(command, words) if "RO" not in flags] or keys
 
 
+def is_flush(line: LogLine) -> bool:
+    return line.words[0].upper() in (b"FLUSHALL", b"FLUSHDB")
+
+
+def concerns_database(line: LogLine, database: int | None) -> bool:
+    """Return whether `ironkv dump --log --db` shows this line. `database` is None for all databases."""
+    if database is None or line.database in (database, None):
+        return True
+    command = command_named(line.words[0].upper())
+    return command is not None and CROSSES_DATABASES in command.own_traits
+
+
 class KeyHistory:
     """Selects the log lines that write the keys of `ironkv dump --log --key` or `--keys`.
 
-    The caller must pass all lines in log order. The filter does not rebuild the data, so it also works for
-    entries that are older than every snapshot, but it cannot know whether a command really changed a key. It
-    selects each FLUSHALL and FLUSHDB, unless the earlier lines prove that the flushed databases had none of
-    the keys.
+    The filter does not rebuild the data, so it also works for entries that are older than every snapshot, but
+    it cannot know whether a command really changed a key. It selects every flush, even one that found the
+    database empty: an undo that leaves out only the first of two flushes would rescue nothing.
     """
 
-    def __init__(self, name: bytes, database: int | None, *, is_pattern: bool, begins_empty: bool) -> None:
-        """`database` is None for all databases. Set `begins_empty` if the lines begin with entry 1."""
+    def __init__(self, name: bytes, *, is_pattern: bool) -> None:
         self._matches = matcher(name) if is_pattern else name.__eq__
         self._literal = re.split(rb"[*?[\\]", name)[0] if is_pattern else name
         """Bytes with which each of the keys begins."""
-        self._wanted = _ALL_DATABASES if database is None else frozenset({database})
-        self._filled = set() if begins_empty else {*_ALL_DATABASES}
-        """Databases that may hold one of the keys."""
 
     def may_concern(self, entry: Entry) -> bool:
         """Return False if the entry's bytes already show that it need not be decoded."""
@@ -153,21 +158,12 @@ class KeyHistory:
 
     def selected(self, line: LogLine) -> list[bytes] | None:
         """Return the words to show for a line, or None if the line does not concern the keys."""
-        database, words, write = line
-        if database is None or write is None:
+        if line.write is None:
             return None
-        name = words[0].upper()
-        if name.startswith(b"FLUSH"):
-            emptied = self._filled & (_ALL_DATABASES if name == b"FLUSHALL" else {database})
-            self._filled -= emptied
-            return words if emptied & self._wanted else None
-        keys = [*filter(self._matches, written_keys(words))]
-        if not keys and not (name == b"SWAPDB" and self._filled):
+        name = line.words[0].upper()
+        if is_flush(line) or name == b"SWAPDB":
+            return line.words
+        keys = [*filter(self._matches, written_keys(line.words))]
+        if not keys:
             return None
-        command = command_named(name)
-        crosses = command is not None and CROSSES_DATABASES in command.own_traits
-        changed = _ALL_DATABASES if crosses else {database}
-        self._filled |= changed
-        if not changed & self._wanted:
-            return None
-        return [name, *keys] if name in EVICTIONS else words
+        return [name, *keys] if name in EVICTIONS else line.words

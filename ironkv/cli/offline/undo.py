@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.data_source import DataSource
 from ironkv.cli.offline.key_listing import KeyName, print_names
-from ironkv.cli.offline.log_listing import LogLine, commands_in, lines_of, written_keys
+from ironkv.cli.offline.log_listing import LogLine, commands_in, is_flush, lines_of, written_keys
 from ironkv.cli.output import Report, counted, note, shown, warn
 from ironkv.errors import LOCAL_FAILURES, FatalError
 from ironkv.raft.messages import BATCH
@@ -41,6 +41,8 @@ _NOTHING: Final[Sequence[Any]] = (EXEC, 0, [])
 """An empty transaction, which replaces an omitted write, so that both replays have as many replies."""
 _EMPTY_REPLIES: Final = frozenset(map(hash, (encode(None), encode(NULL_ARRAY), encode([]))))
 """Hashes of the replies of a pop that has found no element."""
+_FAILED: Final = hash(b"-")
+"""Hash that stands for every error reply."""
 
 
 class Omission(NamedTuple):
@@ -86,12 +88,22 @@ class Undone(NamedTuple):
     """Keys that the cluster has, but `machine` does not, such as the new name after a mistaken RENAME."""
     lost_slots: int = 0
     """Number of slots that have moved to other shards since the mistake. `machine` lacks their old keys."""
+    later_flushes: Sequence[Omission] = ()
+    """Flushes after the first mistake that were not left out."""
 
     def explain(self) -> None:
         """Print on stderr what was left out, and which keys the operator should check."""
         for entry, position, line in self.omissions:
             words = " ".join(shown(word, 60) for word in line.words[:8])
             note(f"left out command {position} of entry {entry}: db{line.database} {words}")
+        if self.later_flushes:
+            entry, position, line = self.later_flushes[0]
+            warn(
+                f"the replay repeats {counted(len(self.later_flushes), 'later flush', 'later flushes')}, "
+                "which may delete the rescued keys again. Leave out each flush that was a mistake, for "
+                f"example with a further --without {entry}:{position} for db{line.database} "
+                f"{shown(line.words[0])}"
+            )
         if self.lost_slots:
             warn(
                 f"the undo is incomplete: it lacks the keys of {counted(self.lost_slots, 'slot')} that have "
@@ -134,7 +146,24 @@ def replay_without(
         for key in keys
         if machine.keyspace.database(database).look_at(key) is None
     ]
-    return Undone(machine, omissions, [*differing], surplus, history.lost_slots)
+    flushes = [*_later_flushes(source, omissions, last)]
+    return Undone(machine, omissions, [*differing], surplus, history.lost_slots, flushes)
+
+
+def _later_flushes(source: DataSource, omissions: Sequence[Omission], last: int) -> Iterator[Omission]:
+    """Yield the flushes that the replay repeats after the first mistake.
+
+    The comparison of the two replays cannot notice them, because a flush names no keys and always replies OK.
+    """
+    places = {(each.entry, each.position) for each in omissions}
+    for entry in source.entries(omissions[0].entry, last):
+        if b"FLUSH" not in entry.data.upper():  # decoding is much slower than this test
+            continue
+        lines = [line for line in lines_of(entry)[1] if line.write]
+        for position, line in enumerate(lines, 1):
+            place = entry.index, position
+            if is_flush(line) and place > min(places) and place not in places:
+                yield Omission(*place, line)
 
 
 def _find(source: DataSource, index: int, position: int, last: int) -> Omission:
@@ -198,8 +227,10 @@ def _replay(
     `old_replies` has the hashes of the first replay's replies, and the mistaken commands in `omissions` are
     left out.
 
-    The second replay also leaves out pops that originally found nothing. For example, an LPOP after the
-    mistaken FLUSHALL got nil. Without the flush, it would remove an element that no client has received.
+    The second replay also leaves out the commands that originally failed, and pops that found nothing. For
+    example, after the mistaken FLUSHALL, an XREADGROUP got NOGROUP and an LPOP got nil. Without the flush,
+    both would take a job that no client has received. And a client that has retried a failed write would see
+    it applied once for each attempt.
     """
     machine.handlers = {**machine.handlers, EFFECTS: _apply_effects}
     doing = "replaying the journal" + ("" if old_replies is None else " without the command")
@@ -216,7 +247,8 @@ def _replay(
             mistakes = [numbered[position - 1] for position in positions]
         if old_replies is not None:
             for _, write in writes:
-                if next(old_replies) in _EMPTY_REPLIES and _is_skipped_if_empty(write):
+                old_reply = next(old_replies)
+                if old_reply == _FAILED or (old_reply in _EMPTY_REPLIES and _is_skipped_if_empty(write)):
                     write[:] = _NOTHING
             for write in mistakes:
                 write[:] = _NOTHING
@@ -224,21 +256,23 @@ def _replay(
         found = [*_presence(machine.keyspace, writes, mistakes)]
         replies = _pair(items, iter(machine.run(entry.index, stamp_ms, items)), 0)
         for (database, _, reply), (keys, presence_hash) in zip(replies, found, strict=True):
-            yield _Result(database, keys, hash(encode(reply)), presence_hash)
+            encoded = encode(reply)
+            reply_hash = _FAILED if encoded.startswith(b"-") else hash(encoded)
+            yield _Result(database, keys, reply_hash, presence_hash)
         report(doing, (entry.index + 1 - first) / (last + 1 - first))
 
 
 def _is_skipped_if_empty(write: list[Any]) -> bool:
     """Return whether this write, like LPOP, must be left out of the replay if it originally found nothing.
 
-    Without the mistake, such a write would remove an element that no client has received. GETSET is never
-    left out, because it writes a value even if it replies nil. Neither is GETDEL, because its client wanted
-    that particular key to be deleted.
+    Without the mistake, such a write would remove an element that no client has received, and XREADGROUP
+    would mark one as delivered. GETSET is never left out, because it writes a value even if it replies nil.
+    Neither is GETDEL, because its client wanted that particular key to be deleted.
     """
     command = command_named(write[0])
     if command is None or REPEATED_BY_UNDO in command.own_traits:
         return False
-    return command.deletes or command.fills is not None
+    return command.deletes or command.fills is not None or "blocking" in command.flags
 
 
 def _presence(

@@ -270,7 +270,7 @@ def check_flush(args: Args) -> None:
     "FLUSHALL",
     -1,
     Route.WRITE,
-    "write @keyspace @dangerous +deletes +heavy +audited +on_every_shard +plain",
+    "write @keyspace @dangerous +deletes +heavy +audited +on_every_shard +plain +crosses_databases",
     check=check_flush,
 )
 def flushall(db: Database, args: Args, now_ms: int) -> Reply:
