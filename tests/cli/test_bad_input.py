@@ -293,3 +293,11 @@ def test_closed_standard_streams(port: int) -> None:
 def test_a_repeated_selection_is_refused(words: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(words.split()) == exit_status.USAGE
     assert "may be given only once" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("option", "hint"), [("--key user:7", "--keys"), ("--cluster staging", "--into")])
+def test_an_import_ignores_no_option_that_seems_to_limit_it(
+    option: str, hint: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(f"import backup --replace {option}".split()) == exit_status.USAGE
+    assert hint in capsys.readouterr().err

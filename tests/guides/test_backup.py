@@ -255,6 +255,8 @@ def test_an_expired_key_does_not_count_as_written(server: Server, tmp_path: Path
     assert main(["import", str(tmp_path / "old.rdb"), "--json", "-p", str(server.port)]) == 0
     result = json.loads(capsys.readouterr().out)
     assert (result["written"], result["expired"]) == (0, 1)
+    assert main(["import", str(tmp_path / "old.rdb"), "--replace", "-p", str(server.port)]) == 0
+    assert "keys of the same names were deleted" in capsys.readouterr().out
 
 
 def test_an_import_of_some_keys_names_those_that_it_leaves_out(
@@ -266,6 +268,14 @@ def test_an_import_of_some_keys_names_those_that_it_leaves_out(
     assert main([*words, "--db", "3", "--json"]) == 0
     result = json.loads(capsys.readouterr().out)
     assert (result["written"], result["libraries"], result["indexes"]) == (1, 0, 0)
+
+
+@pytest.mark.parametrize("option", ["--keys=user", "--db=9"])
+def test_a_selection_without_keys_gives_a_warning(
+    server: Server, backup: str, capsys: Capture, option: str
+) -> None:
+    assert main(["import", backup, option, "-p", str(server.port)]) == 0
+    assert "warning: no key of the file matches" in capsys.readouterr().err
 
 
 @pytest.mark.slow

@@ -56,6 +56,8 @@ from ironkv.state.types.write_limits import WriteLimits
 
 SHOWN_MAX: Final = 100
 """Maximum skipped keys that are listed. All are counted."""
+CLUSTER: Final = "ironkv"
+"""Default name of the cluster that --into creates."""
 
 Contents: TypeAlias = file.RdbReader | AppendOnlyReading | BackupReading
 
@@ -86,9 +88,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--cluster",
         type=arguments.name,
-        default="ironkv",
         metavar="NAME",
-        help="with --into: name of the new cluster (default: %(default)s)",
+        help=f"with --into: name of the new cluster (default: {CLUSTER})",
     )
     parser.add_argument("--replace", action="store_true", help="overwrite existing keys and search indexes")
     parser.add_argument(
@@ -195,8 +196,10 @@ def _selected(
     """Yield the keys that the options select, and show the progress. `keys` returns how many are in."""
     size = 0 if options.file is None else options.file.stat().st_size
     matches = None if options.keys is None else matcher(options.keys.encode("utf-8", "surrogateescape"))
+    has_match = False
     for number, item in enumerate(items):
         if options.db in (None, item.db) and (matches is None or matches(item.key)):
+            has_match = True
             yield item
         if number % BATCH_KEYS == 0:
             share: float | None
@@ -205,6 +208,8 @@ def _selected(
             else:
                 share = number / max(contents.keys, 1)
             report(f"importing: {keys():,} keys", share)
+    if _is_partial(options) and not has_match:
+        output.warn("no key of the file matches the --keys or --db that you gave, so no key was imported")
 
 
 def _check_whole(contents: Contents) -> None:
@@ -397,7 +402,8 @@ def _into_directories(options: argparse.Namespace) -> int:
     machine.keyspace.tables.replace(INDEXES, catalog)
     machine.skip(1)
     with output.progress(options.quiet) as report:
-        manifest = build(machine, 1, nodes, options.cluster, report, founders(nodes), options.file)
+        name = options.cluster or CLUSTER
+        manifest = build(machine, 1, nodes, name, report, founders(nodes), options.file)
     seconds = round(time.monotonic() - began, 3)
     passed_over = _passed_over(contents, catalog)
     if options.json:
@@ -480,7 +486,8 @@ def _report(
     if done.there_already:
         print(f"{done.there_already:,} {what} already existed with the same values")
     if done.expired:
-        print(f"{done.expired:,} keys had expired")
+        deleted = ", so the cluster's keys of the same names were deleted" if options.replace else ""
+        print(f"{done.expired:,} keys had expired{deleted}")
     if contents.empty_keys:
         print(f"{contents.empty_keys:,} keys without elements were skipped, as in Redis")
     if skipped.count:
@@ -504,6 +511,11 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage(
             "-u must not name a database: each key is imported into the database that it has in the file"
         )
+    # If these two options were ignored, the import would overwrite more than the user has asked for.
+    if "key" in options and not connection_options.with_environment(options).cert:
+        raise WrongUsage("--key is the private key for --cert: to import only some keys, use --keys")
+    if options.cluster and not options.into:
+        raise WrongUsage("--cluster needs --into: to choose a running cluster, use -h and -p")
     if options.flush and _is_partial(options):
         raise WrongUsage("--flush deletes all keys, so it cannot be combined with --keys or --db")
     if options.flush and options.into:
