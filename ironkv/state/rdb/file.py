@@ -79,22 +79,10 @@ class UnsupportedKey(NamedTuple):
     """Name of the type, such as `an array`."""
 
 
-class RdbReader:
-    """An RDB file that is being read. It can be iterated once. Raises Corrupt with offset and reason."""
+class RdbExtras:
+    """What a file has besides its keys. The readers of other formats that can be imported share this base."""
 
-    def __init__(
-        self, stream: BinaryIO, on_unsupported: Callable[[UnsupportedKey], object] | None = None
-    ) -> None:
-        """Prepare to read an RDB file from `stream`.
-
-        A key whose type IronKV does not support is skipped and passed to `on_unsupported`. Without that
-        callback, such a key raises Unsupported.
-        """
-        self._source = ByteSource(more=stream.read)
-        self._on_unsupported = on_unsupported
-        self._on_oversized: Callable[[int, bytes, int], object] | None = None
-        self.version = 0
-        """RDB version. This and the following attributes are valid from the first key on."""
+    def __init__(self) -> None:
         self.aux: dict[bytes, bytes] = {}
         """Information about the server that wrote the file: `redis-ver`, `ctime`, `used-mem` and others."""
         self.libraries: list[bytes] = []
@@ -105,6 +93,28 @@ class RdbReader:
         """The search indexes, whose definitions were skipped. Redis writes them before all keys."""
         self.empty_keys = 0
         """Number of keys without elements. They were skipped, as in Redis."""
+        self.dropped: set[str] = set()
+        """Descriptions of the details that IronKV cannot hold, so far."""
+
+
+class RdbReader(RdbExtras):
+    """An RDB file that is being read. It can be iterated once. Raises Corrupt with offset and reason."""
+
+    def __init__(
+        self, stream: BinaryIO, on_unsupported: Callable[[UnsupportedKey], object] | None = None
+    ) -> None:
+        """Prepare to read an RDB file from `stream`.
+
+        A key whose type IronKV does not support is skipped and passed to `on_unsupported`. Without that
+        callback, such a key raises Unsupported.
+        """
+        super().__init__()
+        self._source = ByteSource(more=stream.read)
+        self.dropped = self._source.dropped
+        self._on_unsupported = on_unsupported
+        self._on_oversized: Callable[[int, bytes, int], object] | None = None
+        self.version = 0
+        """RDB version. It is valid from the first key on, and so is `aux`."""
         self._values = ValueReader(0)
         self._db = 0
         self._deadline_ms: int | None = None
@@ -121,11 +131,6 @@ class RdbReader:
     def offset(self) -> int:
         """Number of bytes read."""
         return self._source.offset
-
-    @property
-    def dropped(self) -> set[str]:
-        """Descriptions of the details that IronKV cannot hold, so far."""
-        return self._source.dropped
 
     def __iter__(self) -> Iterator[RdbKey]:
         source = self._source

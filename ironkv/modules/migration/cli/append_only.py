@@ -25,7 +25,6 @@ from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.rdb import append_only, file
 from ironkv.state.rdb.formats.corrupt import Corrupt, Truncated
 from ironkv.state.rdb.formats.reader import ByteSource
-from ironkv.state.rdb.saved_indexes import SavedIndexes
 from ironkv.state.tables import feature_level
 
 _HEAD_BYTES: Final = 4096
@@ -49,21 +48,16 @@ def is_append_only(path: Path) -> bool:
     return found
 
 
-class AppendOnlyReading:
-    """Contents of an append-only directory or file. It has the attributes of `state.rdb.file.RdbReader`."""
+class AppendOnlyReading(file.RdbExtras):
+    """Contents of an append-only directory or file."""
 
     def __init__(
         self, path: Path, on_unsupported: Callable[[file.UnsupportedKey], object] | None, report: Report
     ) -> None:
         """Read everything into memory. Raises Corrupt, OSError."""
+        super().__init__()
         self.offset = 0
         """Number of bytes read."""
-        self.aux: dict[bytes, bytes] = {}
-        self.modules: list[str] = []
-        self.indexes = SavedIndexes()
-        """The search indexes of the RDB file at the beginning, whose definitions were skipped."""
-        self.dropped: set[str] = set()
-        self.empty_keys = 0
         self.incomplete_bytes = 0
         """Bytes of an incomplete command or transaction at the end, which is ignored, as in Redis."""
         self._on_unsupported = on_unsupported

@@ -31,8 +31,7 @@ from ironkv.modules.search.state.indexes import INDEXES
 from ironkv.modules.shards.state.sharding import SHARDING
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.size_count import ACCESS_BYTES, EMPTY_BYTES
-from ironkv.state.rdb.file import RdbKey
-from ironkv.state.rdb.saved_indexes import SavedIndexes
+from ironkv.state.rdb.file import RdbExtras, RdbKey
 from ironkv.state.slots import slot_of
 from ironkv.storage.disk_space import FRAGMENTATION, JOURNAL_SHARE
 from ironkv.system.cgroups import safe_maxmemory
@@ -48,19 +47,15 @@ LARGE_BYTES: Final = 256 << 10
 ARGUMENT_LIMITS: Final = ("proto-max-bulk-len", "client-query-buffer-limit")
 
 
-class BackupReading:
-    """Contents of a backup. It has the attributes of `state.rdb.file.RdbReader`."""
+class BackupReading(RdbExtras):
+    """Contents of a backup."""
 
     def __init__(self, source: BackupSource, report: Report) -> None:
         """Verify the whole file, and read all but the keys. Raises FatalError, Refused, OSError."""
+        super().__init__()
         self.source = source
         self.offset = 0
         """Number of bytes from which the keys were read so far."""
-        self.aux: dict[bytes, bytes] = {}
-        self.modules: list[str] = []
-        self.indexes = SavedIndexes()
-        self.dropped: set[str] = set()
-        self.empty_keys = 0
         self.keys = 0
         self.memory_bytes = 0
         """Bytes that the keys count against `maxmemory`."""
