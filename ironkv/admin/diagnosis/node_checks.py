@@ -55,8 +55,8 @@ def judge_flushes(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     names = ", ".join(node.id for node in keepers if node.number("ironkv_undo_flush_index") == index)
     text = (
         f"a FLUSHALL or FLUSHDB in log entry {index} has deleted {keys:,} {'key' if keys == 1 else 'keys'}. "
-        f"If that was a mistake, you can undo it from {names} until {SINCE}, or for a shorter time if "
-        "clients write much. See docs/guides/repair.md#undo-a-flushall"
+        f"The old data stays on {names} until {SINCE}, or for a shorter time if clients write much. If the "
+        "flush was a mistake that you have not undone yet, see docs/guides/repair.md#undo-a-flushall"
     )
     yield Finding(Level.ADVICE, "flush", text, last.number("ironkv_undo_flush_until"))
 
