@@ -172,7 +172,8 @@ def _next_step(old: Path, new: Path) -> str:
 
 def _check_target(old: Path, new: Path) -> None:
     """Raise WrongUsage or FileExistsError if the node cannot move to `new`."""
-    if new.resolve().is_relative_to(old.resolve()):
+    # `Path.resolve` would raise RuntimeError for a loop of symbolic links.
+    if Path(os.path.realpath(new)).is_relative_to(os.path.realpath(old)):
         raise WrongUsage(f"--into must name a directory outside of {old}")
     if not _is_unfinished_copy(old, new):
         must_be_empty({"": new})
