@@ -176,7 +176,8 @@ def test_an_undo_names_the_slots_that_have_moved_away(tmp_path: Path) -> None:
 def load_of_a_shop(chance: Random, count: int) -> list[list[Argument]]:
     """Return writes of several types. None depends on a reply, so any server can repeat them.
 
-    Each LPOP finds an element, because the undo does not repeat a pop that has returned nothing.
+    Each LPOP finds an element and each RENAME finds its key, because the undo repeats neither a pop that has
+    returned nothing nor a command that has failed.
     """
     commands: list[list[Argument]] = []
     for number in range(count):
@@ -187,7 +188,7 @@ def load_of_a_shop(chance: Random, count: int) -> list[list[Argument]]:
             [["HINCRBY", f"hash:{name}", number % 5, 1]],
             [["SETNX", f"string:{name}", number]],
             [["DEL", f"{chance.choice(['list', 'hash', 'string'])}:{name}"]],
-            [["RENAME", f"string:{name}", f"string:{chance.randrange(40)}"]],
+            [["SETNX", f"string:{name}", 0], ["RENAME", f"string:{name}", f"string:{chance.randrange(40)}"]],
             [["MULTI"], ["INCR", f"count:{name}"], ["ZADD", "ranks", number, name], ["EXEC"]],
             [["EVAL", "return redis.call('APPEND', KEYS[1], 'x')", 1, f"text:{name}"]],
         ]
