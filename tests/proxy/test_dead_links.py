@@ -112,3 +112,14 @@ def test_nothing_more_runs_for_a_client_whose_link_the_leader_resets(
     assert (app.take(), app.is_closed) == ([], True)
     assert operator.ask("GET n") == [b"1"]
     assert b"evicted_clients:%d\r\n" % is_evicted in operator.ask("INFO stats")[0]
+
+
+def test_a_kill_that_also_hits_the_leader_tracker_closes_the_client(
+    cluster: Cluster, proxy: VirtualProxy, app: Application
+) -> None:
+    """The proxy loses all its connections, as in a crash. Only the leader knows that this was a kill."""
+    assert app.ask("INCR n") == [1]
+    assert cluster.leader().client().ask("CLIENT KILL TYPE normal") == [2]
+    cluster.advance(2_000)
+    assert app.is_closed
+    assert proxy.client().ask("INCR n") == [2]
