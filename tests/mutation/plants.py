@@ -4465,10 +4465,10 @@ PLANTS: Final = (
         ("tests/features/cluster/test_joining.py",),
     ),
     Plant(
-        "join: a provisional login changes the members",
+        "join: a revoked user changes the members through a follower that lags",
         "features/cluster/raft.py",
-        "return provisional_login(client, self.server.freshness_checks) is not None",
-        "return False",
+        "if not self._must_catch_up(client):",
+        "if True:",
         ("tests/features/cluster/test_joining.py",),
     ),
     Plant(

@@ -6,8 +6,22 @@ import pytest
 
 from ironkv.errors import FatalError
 from ironkv.node.join import check_duplicate_id
+from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.reply_future import ReplyFuture
-from tests.node.virtual import Maker
+from tests.node.virtual import Maker, VirtualNode
+
+
+def forward(follower: VirtualNode, request: str) -> list[Reply]:
+    """Let a follower forward a membership request without catching up first, as it does for the console.
+
+    Return a list that gets the reply.
+    """
+    future = follower.group.membership.request(request.encode().split())
+    assert isinstance(future, ReplyFuture)
+    replies: list[Reply] = []
+    future.then(replies.append)
+    follower.cluster.settle()
+    return replies
 
 
 def test_removed_node_rejects_local_reads(make_cluster: Maker) -> None:
@@ -71,19 +85,18 @@ def test_lagging_node_does_not_confirm_a_removal(make_cluster: Maker) -> None:
     cluster = make_cluster().boot()
     leader = cluster.elect()
     behind, other = cluster.followers()
-    operator = behind.confirmed_client()
     cluster.cut.add((leader.id, behind.id))
     order = leader.client().send("RAFT ADD node9 10.0.0.1 7009 8009")
     cluster.advance(100)
     assert order.take() == [b"OK"]
     cluster.isolate(leader.id)
-    order = operator.send("RAFT REMOVE node9")
+    replies = forward(behind, "REMOVE node9")
     cluster.advance(10)
     behind.peer_events.on_disconnect(leader.id)
-    assert order.take() == []
+    assert replies == []
     cluster.advance(10_000)
-    (reply,) = order.take()
-    assert reply.startswith("-UNKNOWN")
+    (reply,) = replies
+    assert str(reply).startswith("UNKNOWN")
     assert "node9" in other.core.configuration.everybody
 
 
@@ -94,16 +107,15 @@ def test_membership_request_succeeds_although_its_reply_was_lost(make_cluster: M
     order = leader.client().send("RAFT ADD node9 10.0.0.1 7009 8009")
     cluster.advance(200)
     assert order.take() == [b"OK"]
-    order = asked.confirmed_client()
     cluster.cut.add((leader.id, asked.id))
-    order.send("RAFT REMOVE node9")
+    replies = forward(asked, "REMOVE node9")
     cluster.advance(100)
     assert "node9" not in other.core.configuration.everybody
     asked.peer_events.on_disconnect(leader.id)
     cluster.isolate(leader.id)
     cluster.wires[leader.id, asked.id].clear()
     cluster.advance(3_000)
-    assert order.take() == [b"OK"]
+    assert replies == [OK]
 
 
 def test_reply_counts_although_the_link_to_the_leader_broke_first(
@@ -113,32 +125,26 @@ def test_reply_counts_although_the_link_to_the_leader_broke_first(
     cluster = make_cluster().boot()
     leader = cluster.elect()
     asked, _ = cluster.followers()
-    order = asked.confirmed_client()
     cluster.cut.add((leader.id, asked.id))
-    order.send("RAFT ADD node9 10.0.0.1 7009 8009")
+    replies = forward(asked, "ADD node9 10.0.0.1 7009 8009")
     cluster.advance(100)
     asked.peer_events.on_disconnect(leader.id)
     cluster.deliver(leader.id, asked.id)
     cluster.settle()
-    assert order.take() == [b"OK"]
+    assert replies == [OK]
 
 
 def test_reply_to_a_request_from_before_a_restart_is_ignored(make_cluster: Maker) -> None:
     cluster = make_cluster().boot()
     leader = cluster.elect()
     asked, other = cluster.followers()
-    operator = asked.confirmed_client()
     cluster.cut.add((other.id, leader.id))
-    operator.send("RAFT ADD node9 10.0.0.1 7009 8009")
+    forward(asked, "ADD node9 10.0.0.1 7009 8009")
     cluster.deliver(asked.id, leader.id)
     cluster.cut.add((asked.id, leader.id))
     cluster.crash(asked.id)
     cluster.boot(asked.id).advance(60)
-    # The node cannot confirm a client's login now, so this request is made as by the console.
-    order = cluster.nodes[asked.id].group.membership.request([b"REMOVE", other.id.encode()])
-    assert isinstance(order, ReplyFuture)
-    replies: list[object] = []
-    order.then(replies.append)
+    replies = forward(cluster.nodes[asked.id], f"REMOVE {other.id}")
     cluster.cut.remove((other.id, leader.id))
     cluster.advance(60)
     assert "node9" in leader.state_machine.membership[1].everybody

@@ -23,26 +23,25 @@ class RaftCommands(Feature):
         super().__init__(server)
         self.wrap(self._run_when_confirmed, lambda command: command.is_membership_request)
 
-    def _awaits_login(self, client: Client) -> bool:
-        """Return whether this follower must confirm a client's login before it forwards the client's request.
+    def _must_catch_up(self, client: Client) -> bool:
+        """Return whether this follower must catch up before it forwards the client's request to the leader.
 
-        A follower that lags may have accepted a revoked password, or none at all (`acl.stale_logins`). The
-        leader cannot detect that, because a forwarded membership request names no user.
+        A follower that lags may not know yet that the client's user was deleted, or has lost a password or a
+        permission. The leader cannot detect that, because a forwarded membership request names no user.
         """
-        if self.group.leading or client.is_confirmed or self.group.leader_to_ask() is None:
-            return False
-        return provisional_login(client, self.server.freshness_checks) is not None
+        return not (self.group.leading or client.is_confirmed) and self.group.leader_to_ask() is not None
 
     def _run_when_confirmed(self, executor: Executor, client: Client, command: Command, args: Args) -> bool:
         """Run a request, or first let this node catch up and check the client again. This is a `Wrapper`."""
-        if not self._awaits_login(client):
+        if not self._must_catch_up(client):
             return executor(client, command, args)
         if not client.pending:
             self.server.reads.wait_for_round(client)
         return False
 
     def _change_members(self, client: Client, args: Args) -> Reply | ReplyFuture:
-        if self._awaits_login(client):  # only within a transaction, whose commands cannot wait
+        # Only RAFT TRANSFER in a transaction gets here without the round, because it cannot wait for one.
+        if self._must_catch_up(client) and provisional_login(client, self.server.freshness_checks):
             raise CommandError("TRYAGAIN this node has not confirmed the login with the leader yet")
         return change_members(self.group, args[1:])
 

@@ -252,3 +252,22 @@ def test_lagging_follower_forwards_no_change_for_a_revoked_password(
     operator = cluster.nodes["node3"].client().send("AUTH pw", "RAFT REMOVE node2")
     cluster.advance(1000)
     assert operator.take() == [b"OK", b"OK"]
+
+
+@pytest.mark.parametrize("revocation", ["ACL DELUSER ops", "ACL SETUSER ops -@admin"])
+def test_lagging_follower_forwards_no_change_for_a_connected_user_without_the_right(
+    make_cluster: Maker, revocation: str
+) -> None:
+    cluster = make_cluster().boot()
+    admin = cluster.elect("node1").client()
+    admin.send("ACL SETUSER ops on >pw +@all")
+    cluster.advance(500)
+    ops = cluster.nodes["node3"].client().send("AUTH ops pw")
+    cluster.advance(500)
+    cluster.cut.add(("node1", "node3"))
+    admin.send(revocation)
+    cluster.settle()
+    ops.send("RAFT REMOVE node2")
+    cluster.settle().heal()
+    cluster.advance(1000)
+    assert members(cluster) == set(cluster.names)
