@@ -239,6 +239,15 @@ def test_idle_connections_do_not_keep_the_pages_that_writes_have_freed(
         assert (writer.info("memory")["used_memory_rss"] - before) / count < 80_000
 
 
+def connect_as_over_ethernet(port: int, context: ssl.SSLContext) -> ssl.SSLSocket:
+    """Connect with small segments. With those of loopback, the kernel would take megabytes immediately."""
+    with socket.socket() as sock:
+        sock.settimeout(TIMEOUT_S)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1460)
+        sock.connect(("127.0.0.1", port))
+        return context.wrap_socket(sock, server_hostname="127.0.0.1")
+
+
 @pytest.mark.system
 @pytest.mark.parametrize("size", [900_000, 1_500_000])
 def test_a_connection_keeps_no_buffer_as_large_as_its_largest_reply(
@@ -251,11 +260,16 @@ def test_a_connection_keeps_no_buffer_as_large_as_its_largest_reply(
     ):
         admin.set("page", bytes(size))
         before = admin.info("memory")["used_memory_rss"]
+        context = client(authority)
         count = 60
         for _ in range(count):
-            pooled = redis.Redis("127.0.0.1", port, ssl=True, ssl_ca_certs=authority.file)
-            assert stack.enter_context(pooled).get("page") == bytes(size)
-        assert (admin.info("memory")["used_memory_rss"] - before) / count < 500_000
+            sock = stack.enter_context(connect_as_over_ethernet(port, context))
+            replies = stack.enter_context(sock.makefile("rb"))
+            sock.sendall(b"GET page\r\n")
+            assert replies.readline() == b"$%d\r\n" % size
+            admin.ping()  # as behind a network, the node writes faster than the client reads
+            assert replies.read(size + 2) == bytes(size) + b"\r\n"
+        assert (admin.info("memory")["used_memory_rss"] - before) / count < 400_000
 
 
 @pytest.mark.smoke
