@@ -11,6 +11,7 @@ from ironkv.replication.divergence.comparison import MISSED_MAX
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.slots import slot_of
 from ironkv.storage.snapshots.encoder import CaptureEncoder
+from ironkv.storage.snapshots.transfer import SnapshotReceiver
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
 pytestmark = pytest.mark.extended
@@ -277,6 +278,37 @@ def test_a_restart_does_not_bring_the_wrong_state_back(make_cluster: Maker, late
     assert not wrong or restarted.group.is_suspect
     until(cluster, lambda: not restarted.group.is_suspect)
     assert_equal(cluster)
+
+
+def crash_before_the_load(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let node2 fetch the leader's snapshot, and crash as if that did not fit next to its wrong data."""
+    follower = cluster.nodes["node2"]
+    plant(follower)
+    with monkeypatch.context() as patch:
+        patch.setattr(SnapshotReceiver, "_load", lambda self, manifest: None)
+        begin_check(cluster)
+        until(cluster, lambda: bool(follower.persistence.snapshots.received))
+    cluster.crash("node2")
+
+
+def test_a_node_that_crashes_while_it_loads_the_right_data_does_not_fetch_it_again(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = founded(make_cluster)
+    crash_before_the_load(cluster, monkeypatch)
+    restarted = cluster.boot("node2").nodes["node2"]
+    assert not restarted.persistence.refetching.active
+    assert_equal(cluster)
+
+
+@pytest.mark.parametrize("marker", [b"corrupt", b"1000\n"], ids=["unknown entry", "later entry"])
+def test_a_received_snapshot_repairs_only_a_difference_that_is_known_to_precede_it(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, marker: bytes
+) -> None:
+    cluster = founded(make_cluster)
+    crash_before_the_load(cluster, monkeypatch)
+    (cluster.path / "node2" / "refetch").write_bytes(marker)
+    assert cluster.boot("node2").nodes["node2"].persistence.refetching.active
 
 
 def test_a_difference_is_found_while_snapshots_are_taken(make_cluster: Maker) -> None:

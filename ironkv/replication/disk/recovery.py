@@ -281,6 +281,7 @@ class Recovery:
         if manifest.membership[0]:
             self._machine.membership = manifest.membership
         self._persistence.continue_from(manifest)
+        self._persistence.refetching.end_if_fetched(manifest)
 
     def _repair_hint(self, damaged: Manifest) -> str:
         """Return advice for the operator about a corrupt snapshot."""

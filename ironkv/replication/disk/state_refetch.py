@@ -6,7 +6,7 @@ the difference was found, and applies its own later log entries to that snapshot
 up, it replaces the wrong data. Until then, clients get LOADING.
 
 A marker file in the data directory makes the refetch survive a restart. It is removed once the leader's
-snapshot is on this node's disk.
+snapshot is on this node's disk, and has been loaded.
 """
 
 from __future__ import annotations
@@ -106,6 +106,16 @@ class StateRefetch:
         self._copy = None
         self.active = False
         self._machine.set_suspect(0)
+
+    def end_if_fetched(self, loaded: Manifest) -> None:
+        """End the refetch at startup, if the node had already stored the leader's snapshot before it crashed.
+
+        The usual cause of that crash is that the snapshot did not fit into memory next to the wrong data.
+        Fetching another snapshot would crash the node in the same way, after every restart.
+        """
+        is_known = self._difference > 1  # a corrupt marker file does not tell when the data differed
+        if is_known and loaded.index >= self._difference and loaded.index in self._snapshots.received:
+            self.end()
 
     def _forget_difference(self) -> None:
         self._difference = 0
