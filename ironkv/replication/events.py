@@ -63,11 +63,6 @@ class GroupEvents:
         """A large entry is about to be copied: (bytes of the copies). A callback may raise OutOfSpace."""
         self.batch_applied: Event[[Batch, int, bool]] = Event()
         """A batch of this node was applied: (the batch, nanoseconds, whether a command has failed)."""
-        self.applied_without_batch: Event[[]] = Event()
-        """An entry with writes was applied, and `batch_applied` has not fired for it.
-
-        The entry is another leader's, or this leader has given up waiting for it (`stuck_writes`).
-        """
         self.refused: Event[[list[Batch]]] = Event()
         """These batches were certainly not applied, so their requests may be sent to the next leader.
 

@@ -106,8 +106,8 @@ class Group:
         """Whether the node still recovers its state from disk. Only `serve` clears this."""
         self.waits_for_operator = ""
         """Why `loading` continues although the state is recovered, and what the operator must do; or ""."""
-        self.write_refusal = ""
-        """Error for all new writes while the logged ones are given up (`stuck_writes`); or ""."""
+        self.write_refusal: OutOfSpace | None = None
+        """Error for new writes while the disks keep this leader from committing (`stuck_writes`)."""
         self.replayed = 1 << 63
         """Last journal index at the node's start. Entries up to it may have been applied before."""
         self._replayed_term = 0
@@ -385,8 +385,8 @@ class Group:
             return NotAvailable(f"CLUSTERDOWN no leader is known: {advice}")
         if refusal := self.full_disks.refusal():
             return refusal
-        if self.write_refusal:
-            return OutOfSpace(self.write_refusal)
+        if self.write_refusal is not None:
+            return self.write_refusal
         if not self.loading and (leader := self.leader()) is not None:
             return NotAvailable(f"CLUSTERDOWN the leader is {leader}, but {self._why_not_served(leader)}")
         reaches_most = 2 * (len(self.reachable()) + 1) > len(self.links.peers) + 1

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from ironkv.errors import FatalError, NotAvailable, OutOfSpace
+from ironkv.errors import FatalError, NotAvailable
 from ironkv.raft.configuration import Address
 from ironkv.raft.messages import Entry, Persist, Role
 from ironkv.state.commands.admin.process_memory import process_memory
@@ -69,6 +69,7 @@ class Wiring:
         return self._group.abort_hold is None
 
     def applied(self, index: int, size: int, took_ms: float) -> None:
+        self._group.write_refusal = None  # now, because the clients of this entry are about to write again
         self._group.persistence.compaction.advanced(index, size, took_ms)
         for callback in self._events.applied.callbacks:
             callback(size)
@@ -112,8 +113,6 @@ class Wiring:
         return self._group.write_pacing.must_wait(self._group.proposals, now_ms)
 
     def check_room(self, size: int) -> None:
-        if self._group.write_refusal:
-            raise OutOfSpace(self._group.write_refusal)
         self._group.persistence.disk.check_entry(size)
 
     def persist(self, persist: Persist) -> None:

@@ -102,7 +102,7 @@ class Reads:
         try:
             reply = self.execute(client, command, database, args, keyspace.now_ms, budget)
         except ExpiryNotLogged:
-            if self._group.full_disks.cannot_commit:
+            if self._group.full_disks.cannot_commit or self._group.write_refusal is not None:
                 client.answer(self._group.redirects.no_quorum())
                 return True
             # A deferred read cannot block, and a read on a draft is not tracked.

@@ -167,6 +167,8 @@ class Writes:
             client.wait_for(self.submit_everywhere(client, [command.wire_name, *args[1:]]))
         elif len(args) >= command.noop_args_min and self.answer_noops(client, command, requests):
             pass
+        elif self._group.write_refusal is not None:
+            self._refuse(client, command, args, self._group.write_refusal)
         elif type(verdict) is Cost:
             self.submit(client, command, requests, verdict)
         else:

@@ -979,10 +979,10 @@ PLANTS: Final = (
         ROLLBACKS,
     ),
     Plant(
-        "a write is logged behind writes that were given up",
-        "replication/wiring.py",
-        "if self._group.write_refusal:",
-        "if False:",
+        "a write that is retried behind a hanging disk happens twice",
+        "server/writes.py",
+        "elif self._group.write_refusal is not None:",
+        "elif False:",
         ("tests/replication/test_bounded_waits.py",),
     ),
     Plant(
@@ -2432,13 +2432,6 @@ PLANTS: Final = (
         "if waited_s >= dead_s and link.unacknowledged_s >= dead_s:",
         "if False:",
         ("tests/proxy/test_dead_links.py",),
-    ),
-    Plant(
-        "a slot move misses a write whose batch was given up",
-        "modules/shards/node/export.py",
-        "group.events.applied_without_batch.subscribe(self._abandon)",
-        "pass",
-        ("tests/modules/shards/node/test_moves.py",),
     ),
     Plant(
         "the shortcut for GETs ignores the gates",

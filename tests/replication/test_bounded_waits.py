@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from ironkv.errors import OutOfSpace
 from ironkv.replication.group import STUCK_MS
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 from tests.replication.test_delivery import LARGE, answer_probes, drop_large_frames
@@ -84,77 +85,109 @@ def test_a_pause_of_the_node_does_not_count(cluster: Cluster, leader: VirtualNod
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_writes_on_full_disks_fail_and_reads_continue(
+def test_new_writes_on_full_disks_fail_and_reads_continue(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
     cluster = make_cluster(size).boot()
     leader = cluster.elect()
     first = leader.client()
     second = leader.client()
-    first.ask("MSET a 1 b 2 c 3")
+    first.ask("MSET a 1 b 2")
     cluster.advance(1_500)
     fill_disks(cluster, monkeypatch, restart=False)
-    first.ask("DEL a")
-    second.ask("DEL b")
+    first.ask("GETDEL a")
     cluster.advance(STUCK_MS + 500)
-    (unknown,) = map(str, first.take())
-    assert unknown.startswith("-UNKNOWN")
-    assert "disk" in unknown
-    assert str(second.take()[0]).startswith("-MISCONF")
     leader.finish()  # in a cluster, the leader could now log another write
     if size > 1:
-        assert str(second.ask("DEL c")[0]).startswith("-MISCONF")
         assert second.ask("GET a") == [b"1"]
+        (error,) = map(str, second.ask("DEL b"))
+        assert error.startswith("-MISCONF too many disks are full")
     free_disks(cluster, monkeypatch)
-    assert first.ask("MGET a b c", "DEL c") == [[None, b"2", b"3"], 1]
+    assert first.take() == [b"1"]
+    assert second.ask("MGET a b", "DEL b") == [[None, b"2"], 1]
 
 
-def test_a_single_server_whose_disk_hangs(make_cluster: Maker) -> None:
-    cluster = make_cluster(1).boot()
-    client = cluster.elect().client()
+@pytest.fixture
+def single(make_cluster: Maker) -> VirtualNode:
+    return make_cluster(1).boot().elect()
+
+
+@pytest.mark.parametrize(
+    "requests",
+    [
+        ["INCR n"],
+        ["INCR n"] * 20,
+        ["MULTI", "INCR n", "EXEC"],
+        ["EVAL return(redis.call('INCR','n')) 0"],
+        ["GET expired"],
+        ["IRONKV SESSION-OPEN"],
+    ],
+    ids=["write", "pipeline", "transaction", "script", "read of an expired key", "session"],
+)
+def test_a_single_server_whose_disk_hangs_refuses_new_writes(
+    single: VirtualNode, requests: list[str]
+) -> None:
+    cluster = single.cluster
+    first = single.client()
+    first.ask("SET expired x PX 5000")
     cluster.automatic_disk = False
-    assert error_in_time(client, "SET k v").startswith("-UNKNOWN the disk has not completed a write")
-    assert client.ask("GET k") == [None]
+    first.ask("INCR n")
+    cluster.advance(STUCK_MS + 500)
+    assert "MISCONF the disk has not completed a write" in str(single.client().ask(*requests)[-1])
+    assert single.client().ask("GET n") == [None]
+    assert first.ask("INCR n") == [], "the error must not overtake the first reply"
     cluster.automatic_disk = True
-    cluster.advance(100)
-    assert client.ask("GET k", "SET k w") == [b"v", b"OK"]
+    single.finish()
+    cluster.turn()
+    assert [str(reply).split()[0] for reply in first.take()] == ["1", "-MISCONF"]
+    assert first.ask("INCR n") == [2]
 
 
-def test_pops_scripts_and_transactions_behind_a_hanging_disk(make_cluster: Maker) -> None:
-    cluster = make_cluster(1).boot()
-    node = cluster.elect()
-    worker, producer, scripter, watcher = (node.client() for _ in range(4))
+@pytest.mark.parametrize(
+    ("request_", "reply"),
+    [
+        ("BLPOP jobs 0", [b"jobs", b"a"]),
+        ("LPOP jobs", b"a"),
+        ("EVAL return(redis.call('LPOP','jobs')) 0", b"a"),
+    ],
+)
+def test_a_pop_outlasts_a_hanging_disk(single: VirtualNode, request_: str, reply: object) -> None:
+    worker = single.client()
+    worker.ask("RPUSH jobs a")
+    single.cluster.automatic_disk = False
+    worker.ask(request_)
+    single.cluster.advance(3 * STUCK_MS)
+    single.cluster.automatic_disk = True
+    single.cluster.advance(100)
+    assert worker.take() == [reply]
+
+
+def test_waiting_workers_get_their_jobs_after_a_hanging_disk(single: VirtualNode) -> None:
+    cluster = single.cluster
+    worker, late_worker, producer = (single.client() for _ in range(3))
     worker.ask("BLPOP jobs 0")
-    watcher.ask("WATCH jobs", "MULTI", "SET seen 1")
     cluster.automatic_disk = False
     producer.ask("RPUSH jobs a b", "LLEN jobs")
-    scripter.ask("EVAL return(redis.call('INCR','runs')) 0")
-    watcher.ask("EXEC")
     cluster.advance(STUCK_MS + 500)
-    codes = [
-        [str(reply).split()[0] for reply in each.take()] for each in (worker, producer, scripter, watcher)
-    ]
-    assert codes == [["-UNKNOWN"], ["-UNKNOWN", "-MISCONF"], ["-MISCONF"], ["-MISCONF"]]
+    assert late_worker.ask("RPOP jobs", "BLPOP jobs 0") == [None]
     cluster.automatic_disk = True
     cluster.advance(100)
-    assert worker.ask("BLPOP jobs 0", "MGET runs seen") == [[b"jobs", b"b"], [None, None]]
+    assert producer.take() == [2, 1]
+    assert (worker.take(), late_worker.take()) == ([[b"jobs", b"a"]], [[b"jobs", b"b"]])
 
 
-def test_waiters_whose_attempts_had_no_effect_outlast_a_hanging_disk(make_cluster: Maker) -> None:
-    cluster = make_cluster(1).boot()
-    node = cluster.elect()
-    worker, reader, writer, producer = (node.client() for _ in range(4))
+def test_a_waiter_goes_on_waiting_if_its_attempt_does_not_fit_on_the_disk(
+    single: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(size: int) -> None:
+        raise OutOfSpace("MISCONF the entry does not fit")
+
+    worker = single.client()
+    producer = single.client()
     worker.ask("BLPOP jobs 0")
-    reader.ask("XREAD BLOCK 0 STREAMS events $")
-    cluster.automatic_disk = False
-    writer.ask("XADD events 1-1 a b")
-    producer.ask("RPUSH jobs refused")
-    cluster.advance(STUCK_MS + 500)
-    assert [str(each.take()[0]).split()[0] for each in (writer, producer)] == ["-UNKNOWN", "-MISCONF"]
-    assert (worker.take(), reader.take()) == ([], [])
-    cluster.automatic_disk = True
-    cluster.advance(100)
+    with monkeypatch.context() as patch:
+        patch.setattr(single.persistence.disk, "check_entry", refuse)
+        assert producer.ask("RPUSH jobs refused") == ["-MISCONF the entry does not fit"]
     assert producer.ask("RPUSH jobs a") == [1]
     assert worker.take() == [[b"jobs", b"a"]]
-    assert reader.take() == [[[b"events", [[b"1-1", [b"a", b"b"]]]]]]
     assert b"cmdstat_blpop:calls=1," in worker.ask("INFO commandstats")[0]

@@ -266,6 +266,8 @@ class Transactions(Feature):
             if all(runs_at_follower(client, *each) for each in writes):
                 return self._read(client, queue)
             return self._redirect(client, queue)
+        if self.group.write_refusal is not None:
+            return self._abort(client, self.group.write_refusal)
         if queue.changes_users and self.server.writes.user_changes.holds(client):
             return False
         if queue.bytes > LONG_TRANSACTION and (refusal := self._admission.refusal_for_length(queue.commands)):

@@ -10,7 +10,7 @@ Reading order
     in_flight     applies a committed entry, and delivers the replies
     barriers      delays a reply until other nodes have applied the write, too
     write_pacing  makes writes wait for a snapshot to free disk space, instead of failing
-    stuck_writes  fails the writes of a leader that cannot commit and cannot be replaced
+    stuck_writes  refuses new writes on a leader that cannot commit and cannot be replaced
     item_keys     lists the keys that a batch may change
 
 Of the other subpackages, this one may import `peers` and `disk`.

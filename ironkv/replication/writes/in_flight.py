@@ -25,7 +25,7 @@ from itertools import islice, takewhile
 from typing import Final
 
 from ironkv.errors import LOADING, UNKNOWN, NotAvailable, OutcomeUnknown, OutOfSpace, ReplyError
-from ironkv.raft.messages import BATCH, Entry
+from ironkv.raft.messages import Entry
 from ironkv.replication.events import GroupEvents
 from ironkv.replication.stats import ReplicationStats
 from ironkv.replication.writes.batch import TAKEN, Batch, ReplyReceiver
@@ -132,7 +132,7 @@ class InFlight:
         elif batches and batches[0].index == entry.index and batches[0].term == entry.term:
             self._run(batches[0])
         else:
-            self._apply_without_batch(entry)
+            self._machine.apply(entry)
             return
         self._deliver_replies()
 
@@ -142,17 +142,12 @@ class InFlight:
         if mine:
             self._run(mine[0])
         else:
-            self._apply_without_batch(entry)
+            self._machine.apply(entry)
         for batch in open_ended:
             if (batch.index == entry.index and batch.term != entry.term) or (
                 batch.index > entry.index and batch.term < entry.term
             ):
                 self._fail(batch, not_done())
-
-    def _apply_without_batch(self, entry: Entry) -> None:
-        self._machine.apply(entry)
-        if self._events.applied_without_batch.callbacks and entry.kind is BATCH:
-            self._events.applied_without_batch()
 
     def _run(self, batch: Batch) -> None:
         stats = self._stats
@@ -223,13 +218,6 @@ class InFlight:
         for batch in self.batches:
             batch.deadline = min(batch.deadline, deadline_of(batch.began_ms))
         self._orphaned = bool(self.batches)
-
-    def give_up(self, error: OutcomeUnknown) -> None:
-        """Fail all batches whose outcome is still open, although this node still leads."""
-        for batch in self.batches:
-            if batch.replies is None:
-                self._fail(batch, error)
-        self._deliver_replies()
 
     def expire(self, now: float) -> None:
         """Fail with OutcomeUnknown the batches that have timed out, or that a snapshot has skipped over."""

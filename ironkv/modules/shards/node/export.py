@@ -249,10 +249,9 @@ class Export(Observer):
         self._transfer = _SlotTransfer(
             move, attempt, parts.Backlog(db, move.slots), keys, self._frozen_at_ms()
         )
-        # The backlog learns of writes only from this leader's batches. If any other write is applied, the
-        # copy would lack it, so the attempt must begin again.
+        # This leader has applied the entries of all earlier leaders (`OwnLog.leads`), and keeps each of its
+        # own batches until the entry is applied. So this event reports every further write.
         group.events.batch_applied.subscribe(self._on_applied)
-        group.events.applied_without_batch.subscribe(self._abandon)
         log.info("slot move %d: copying %d keys to %s", move.id, keys, move.target)
         return self._transfer
 
@@ -265,7 +264,6 @@ class Export(Observer):
 
     def _abandon(self) -> None:
         self._group.events.batch_applied.unsubscribe(self._on_applied)
-        self._group.events.applied_without_batch.unsubscribe(self._abandon)
         self._transfer = None
 
     def _on_exception(self, transfer: _SlotTransfer, error: Exception) -> None:

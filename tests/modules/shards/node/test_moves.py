@@ -322,10 +322,10 @@ def test_state_of_a_move_survives_snapshots_and_restarts(shards: Shards, first: 
     assert second.ask("GET a") == [b"1"]
 
 
-def test_write_that_a_hanging_disk_has_left_unknown_moves_with_its_slot(
+def test_write_that_has_waited_for_a_hanging_disk_moves_with_its_slot(
     shards: Shards, first: Shard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The leader gives up the write's batch, but stays the leader, and later applies the entry."""
+    """If the leader gave up the write's batch, the move would not learn that the entry is applied later."""
     source = shards.add(1)
     shards.move(str(A), source)
     assert source.ask("SET {a}k old") == [b"OK"]
@@ -336,9 +336,9 @@ def test_write_that_a_hanging_disk_has_left_unknown_moves_with_its_slot(
         source.automatic_disk = False
         writer = source.client().send("SET {a}k new")
         shards.advance(STUCK_MS + 500)
-        assert writer.take()[0].startswith("-UNKNOWN")
         source.automatic_disk = True
         shards.advance(200)
+        assert writer.take() == [b"OK"]
         assert source.ask("GET {a}k") == [b"new"]
     resume(shards)
     assert first.ask("GET {a}k") == [b"new"]
