@@ -12,6 +12,7 @@ import pytest
 
 from ironkv.proxy.client.backend import Backend
 from ironkv.proxy.client.responder import Responder
+from ironkv.replication.writes.proposals import Proposals
 from tests.node.virtual import Client, Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
 
@@ -172,6 +173,44 @@ def test_a_write_that_a_former_leader_has_held_fails_before_its_client_gives_up(
     assert not outage.is_closed
     outage.cluster.advance(1_000)
     assert (outage.client.take(), outage.is_closed) == ([], True)
+
+
+@pytest.mark.parametrize("way", ["proxy", "follower"])
+def test_a_write_that_meets_two_outages_fails_before_its_client_gives_up(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    """The write waits 6 s for a leader, which holds it for some seconds and is then lost, too."""
+    outage = Outage(make_cluster, way, timeout_ms=10_000)
+    cluster = outage.cluster
+    outage.begin()
+    cluster.advance(200)
+    sent_at_ms = cluster.now
+    outage.client.send("INCR n")
+    cluster.advance(6_000)
+    monkeypatch.setattr(Proposals, "propose", lambda *_: None)
+    cluster.boot("node1").boot("node3").elect()
+    cluster.advance(2_500)
+    outage.begin()
+    cluster.advance(sent_at_ms + 13_500 - cluster.now)
+    assert outage.client.take() == []
+    cluster.advance(1_000)
+    assert [reply.split()[0] for reply in outage.client.take()] == ["-UNKNOWN"]
+
+
+def test_an_earlier_wait_does_not_shorten_that_of_the_next_write(make_cluster: Maker) -> None:
+    """A listener's link is restored although the client has no request."""
+    outage = Outage(make_cluster, "proxy", timeout_ms=10_000)
+    assert outage.proxy is not None
+    cluster = outage.cluster
+    assert outage.client.ask("CLIENT TRACKING ON") == [b"OK"]
+    lost_at_ms = cluster.now
+    outage.proxy.fail_over()
+    cluster.advance(lost_at_ms + 13_500 - cluster.now)
+    outage.proxy.mute(cluster.leader().id)
+    outage.client.send("INCR n")
+    outage.proxy.kill(cluster.leader().id)
+    cluster.advance(3_000)
+    assert outage.client.take() == []
 
 
 @pytest.mark.parametrize("way", ["proxy", "follower"])

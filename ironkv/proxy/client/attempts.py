@@ -23,13 +23,11 @@ from ironkv.state.commands.table import READ, Args
 class RequestAttempts:
     """Unanswered attempts of the first requests in a client's queue."""
 
-    __slots__ = ("_tried_in", "sent_at", "undelivered_s")
+    __slots__ = ("_tried_in", "undelivered_s")
 
-    def __init__(self, sent_at: float) -> None:
+    def __init__(self) -> None:
         self._tried_in: list[Terms] = []
         """For each of these requests, in the order of the queue: the terms whose leaders have had it."""
-        self.sent_at = sent_at
-        """Time of `ProxyCore.now` at which the first attempt began; -inf once the command has blocked."""
         self.undelivered_s = 0.0
         """Seconds that the requests have spent on a dead connection. They count towards the timeout."""
 

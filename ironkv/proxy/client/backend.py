@@ -27,7 +27,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
-from math import inf
 from typing import Final, Protocol
 
 from ironkv.errors import SLOT_IS_MOVING, NotAvailable
@@ -136,6 +135,10 @@ class BackendOwner(PipelineSender, Protocol):
     @property
     def is_closing(self) -> bool:
         """Whether the owner needs no further link."""
+
+    @property
+    def expects_prompt_reply(self) -> bool:
+        """Whether the client waits for the reply to a request, and has not asked to block, as BLPOP does."""
 
     def restoring_requests(self, backend: Backend) -> list[Args]:
         """Return the requests that give a new link the connection state."""
@@ -317,7 +320,7 @@ class Backend(LinkOwner):
         """
         proxy = self._proxy
         if self.attempts is not None:
-            if proxy.now >= latest_reply(self.attempts.sent_at, proxy.now, proxy.options.failover_timeout_s):
+            if self._is_client_about_to_give_up:
                 return True
             waited_s += self.attempts.undelivered_s
         if not self.shard.is_overdue(waited_s):
@@ -332,10 +335,14 @@ class Backend(LinkOwner):
             waited_s = max(waited_s, proxy.network.now() - self._waits_since)
         return waited_s >= LATEST_REPLY_FACTOR * proxy.options.failover_timeout_s
 
-    def note_patient_client(self) -> None:
-        """Record that the client has asked to block, so it is not about to give up (`client_timeout`)."""
-        if self.attempts is not None:
-            self.attempts.sent_at = -inf
+    @property
+    def _is_client_about_to_give_up(self) -> bool:
+        """Whether the client's library will soon time out, and send its request again (`client_timeout`)."""
+        if self._waits_since is None:
+            return False
+        now = self._proxy.network.now()
+        latest = latest_reply(self._waits_since, now, self._proxy.options.failover_timeout_s)
+        return now >= latest and self._owner.expects_prompt_reply
 
     def _note_waiting(self, waited_s: float = 0.0) -> None:
         """Record that the application has been waiting for `waited_s`, unless an earlier time is known."""
@@ -488,7 +495,8 @@ class Backend(LinkOwner):
             return
         if wire[0] != ERROR:
             self.stage = READY
-            self._waits_since = None
+            if not self._owner.expects_prompt_reply:  # otherwise the client's timeout keeps running
+                self._waits_since = None
             self._forget_refusals()
         self._owner.on_restored(self, wire)
 
@@ -540,8 +548,8 @@ class Backend(LinkOwner):
             self._excuse_first()
             then(wire)
 
-        self.ask(request, answered)
         self._count_attempt(1)
+        self.ask(request, answered)
 
     def try_again(self, refusal: bytes) -> None:
         """Close the link after a temporary refusal. The next link is made after a pause."""
@@ -652,7 +660,7 @@ class Backend(LinkOwner):
     def _count_attempt(self, count: int) -> None:
         """Record that the present leader has had the client's first `count` requests without answering."""
         if self.attempts is None:
-            self.attempts = RequestAttempts(self._sent_at)
+            self.attempts = RequestAttempts()
         self.attempts.add(count, self._term)
 
     def withheld(self, *, is_abandoned_read: bool) -> tuple[int, NotAvailable]:
@@ -674,6 +682,7 @@ class Backend(LinkOwner):
     def forget_attempts(self) -> None:
         """Forget the attempts of requests that go to another shard, whose terms are not comparable."""
         self.attempts = None
+        self._waits_since = None
 
     def _excuse_first(self) -> None:
         if self.attempts is not None:
@@ -718,7 +727,6 @@ class Backend(LinkOwner):
             # days would be blamed for each leader that dies meanwhile, and refused after the second one.
             self.is_running = False
             self._excuse_first()
-            self.note_patient_client()
             return
         if wire == FINAL_NOTICE:
             self._is_final = True

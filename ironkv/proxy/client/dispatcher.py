@@ -170,7 +170,6 @@ class Dispatcher(ClientPart):
         urgency = Urgency.REQUEST
         if self._is_blocked_for_long():
             urgency = Urgency.BLOCKED
-            backend.note_patient_client()  # the leader may have been lost before the command could block
             if backend.is_advancing_in_queue:  # thousands of workers may need more than the failover timeout
                 self._queue.stuck_at = None
         if self._is_out_of_time():

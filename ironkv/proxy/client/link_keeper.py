@@ -21,7 +21,8 @@ from ironkv.proxy.client.link_setup import NODE_IS_FULL
 from ironkv.proxy.client.responder import Responder
 from ironkv.proxy.cluster.link_queue import Urgency
 from ironkv.proxy.replies import ERROR, PUSH
-from ironkv.proxy.requests import reads_from_end
+from ironkv.proxy.requests import command_of, reads_from_end
+from ironkv.request_rules.refusals import may_wait
 from ironkv.request_rules.retry_limit import NOT_REPEATED
 from ironkv.state.commands.table import Args
 
@@ -54,6 +55,14 @@ class LinkKeeper(ClientPart):
     @property
     def is_closing(self) -> bool:
         return self._socket.closing
+
+    @property
+    def expects_prompt_reply(self) -> bool:
+        if not self._requests:
+            return False
+        args = self._requests[0]
+        command = command_of(args)
+        return command is None or self._state.transaction is not None or not may_wait(command, args)
 
     def close(self, last: bytes = b"") -> None:
         self._socket.close(last)
