@@ -190,17 +190,17 @@ class ProxiedClients(Feature):
         """Return the applied entries after (`term`, `index`); None if unavailable or too large."""
         log = self.group.driver.core.log
         applied = self.group.machine.applied
-        if not (0 < index <= applied and log.knows(index) and log.term(index) == term):
-            return None
         entries = list[Entry]()
         left = SEARCHED_BYTES
-        while index + len(entries) < applied and left > 0:
-            try:
-                more = log.slice(index + len(entries) + 1, applied, left)
-            except DamagedEntry:
+        try:
+            if not (0 < index <= applied and log.knows(index) and log.term(index) == term):
                 return None
-            entries += more
-            left -= size_of(more)
+            while index + len(entries) < applied and left > 0:
+                more = log.slice(index + len(entries) + 1, applied, left)
+                entries += more
+                left -= size_of(more)
+        except DamagedEntry:
+            return None
         return entries if left > 0 else None
 
 

@@ -15,7 +15,7 @@ requests until the timer that sends Raft's heartbeats has run.
 An exception in a gate or an executor fails only that one request (`RequestLoop._recover`). The exception must
 not escape, because the loop is often called by the code that drives Raft, which treats any exception as
 fatal. The node would exit, and the client would send the same request to the next leader, which would exit
-too.
+too. Only a `FatalError`, which says that the node's own state or disk is broken, makes the node exit.
 
 A *handler* is the function that implements one command. The executor calls it.
 """
@@ -27,7 +27,7 @@ from functools import partial
 from types import FrameType
 from typing import TypeAlias
 
-from ironkv.errors import CommandError, ReplyError, internal_error, reply_for
+from ironkv.errors import CommandError, FatalError, ReplyError, internal_error, reply_for
 from ironkv.interruption import is_interruptible, runs_reads
 from ironkv.request_rules.planned_close import PIECE_BYTES
 from ironkv.resp.replies import COLLECTIONS, PreEncoded, Reply
@@ -303,6 +303,8 @@ class RequestLoop:
         except ReplyError as error:
             command.usage.failed += 1
             reply = error.as_reply()
+        except FatalError as fault:
+            self._scheduler.fail(fault)  # if it were raised within EXEC, the log entry would get the blame
         except Exception as error:
             reply = internal_error(command.lower_name, error)
         took_ns = clock.stopwatch_ns() - began

@@ -4573,8 +4573,15 @@ PLANTS: Final = (
     Plant(
         "invariants: a snapshot may store a wrong index",
         "replication/disk/persistence.py",
-        "self._env.scheduler.guard(self._env.driver.assert_applied_index)",
+        "self._env.driver.assert_applied_index()",
         "pass",
+        INVARIANTS,
+    ),
+    Plant(
+        "invariants: a command survives a fatal error",
+        "server/loop.py",
+        "self._scheduler.fail(fault)",
+        "reply = reply_for(fault)",
         INVARIANTS,
     ),
     Plant(

@@ -259,12 +259,39 @@ def test_a_violation_stops_only_its_node(
 def test_a_snapshot_never_stores_a_wrong_index(cluster: Cluster, leader: VirtualNode) -> None:
     leader.client().ask("INCR n")
     leader.group.machine.applied -= 1
-    leader.client().ask("SAVE")  # a real process exits within the command
-    (fault,) = leader.faults
-    assert isinstance(fault, InvariantViolation)
-    assert "the last applied entry is" in str(fault)
+    with pytest.raises(InvariantViolation, match="the last applied entry is"):
+        leader.client().ask("SAVE")
+    assert leader.faults
     cluster.crash(leader.id)
     assert cluster.boot(leader.id).nodes[leader.id].persistence.snapshots.newest is None
+
+
+def test_a_local_command_that_tears_a_batch_stops_the_node(leader: VirtualNode) -> None:
+    """The batch has a receiver without a count, so later replies would reach the wrong clients."""
+
+    class Full(list[int]):
+        def append(self, count: int) -> None:
+            raise MemoryError
+
+    client = leader.client()
+    leader.proposals.open_batch.counts = Full()
+    with pytest.raises(FatalError, match="replies could reach the wrong clients"):
+        client.ask("IRONKV SESSION-OPEN")
+    assert leader.faults
+
+
+def test_a_watch_since_a_damaged_entry_fails_and_stops_no_node(leader: VirtualNode) -> None:
+    """The node can repair the entry with its next snapshot, but only if it keeps running."""
+
+    def damaged(log: object, index: int) -> int:
+        raise DamagedEntry(index, "the entry is damaged")
+
+    client = leader.client()
+    client.ask("WATCH k")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(type(leader.core.log), "term", damaged)
+        assert client.ask("IRONKV WATCHED-SINCE 1 1 0") == [b"OK"]
+    assert client.ask("MULTI", "SET k v", "EXEC")[-1] is None
 
 
 def test_a_snapshot_never_replaces_newer_data(cluster: Cluster, leader: VirtualNode) -> None:

@@ -255,8 +255,9 @@ def test_failure_of_apply_stops_the_node_also_below_a_command(
 ) -> None:
     leader = cluster.leader()
     monkeypatch.setattr(leader.driver, "_process_ready", failing(FatalError("half applied")))
-    leader.client().send("FAILOVER")
-    assert [str(fault) for fault in leader.faults] == ["half applied"]
+    with pytest.raises(FatalError):
+        leader.client().send("FAILOVER")
+    assert str(leader.faults[0]) == "half applied"
 
 
 def test_only_replication_runs_work_that_ends_the_process() -> None:

@@ -296,8 +296,7 @@ class Persistence:
         self._snapshotting.pinned |= self.undo_point.pinned  # the flush may be newer than `run_periodic`
         if not self._snapshotting.begin(self._env.driver.applied_term):
             return False
-        # Nothing is written yet. The caller may be a command, whose exceptions only become an error reply.
-        self._env.scheduler.guard(self._env.driver.assert_applied_index)
+        self._env.driver.assert_applied_index()  # nothing is written yet
         self.compaction.begun(self._env.monotonic_ms())
         self._begun_changes = self._machine.keyspace.counters.changes
         log.info("taking a snapshot at entry %d", self._machine.applied)
