@@ -1612,7 +1612,7 @@ PLANTS: Final = (
     Plant(
         "a blocked client gets an error while its link advances in the queue",
         "proxy/client/dispatcher.py",
-        "if backend.is_advancing_in_queue:",
+        "if backend.is_getting_link:",
         "if False:",
         ("tests/proxy/test_restoring.py",),
     ),

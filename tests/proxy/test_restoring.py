@@ -19,6 +19,7 @@ from ironkv.proxy.cluster import link_queue
 from ironkv.server.client import Client
 from ironkv.state.commands.table import TABLE, Args
 from tests.node.virtual import Cluster, VirtualNode
+from tests.proxy.test_orderly_stop import LONG_SCRIPT
 from tests.proxy.virtual import Application, VirtualProxy
 
 pytestmark = pytest.mark.extended
@@ -389,6 +390,21 @@ def test_blocked_clients_are_closed_if_the_link_queue_stands_still(
     proxy.connect_s = 60.0
     cluster.advance(15_000)
     assert workers[-1].is_closed
+
+
+@pytest.mark.usefixtures("single_slots")
+def test_blocked_clients_outlast_a_long_script_that_begins_before_their_pops_are_resumed(
+    cluster: Cluster, proxy: VirtualProxy
+) -> None:
+    """The leader can tell what became of a pop only after the script, because that holds back the log."""
+    workers = workers_in_a_failover(proxy, "BLPOP jobs 0", count=5)
+    cluster.leader().slow_down_scripts(30_000)
+    script = cluster.leader().client().send(LONG_SCRIPT)
+    cluster.advance(35_000)
+    assert script.take() == [1]
+    assert cluster.leader().client().ask("RPUSH jobs" + " job" * 5) == [5]
+    cluster.advance(1_000)
+    assert [worker.take() for worker in workers] == [[[b"jobs", b"job"]]] * 5
 
 
 @pytest.mark.usefixtures("single_slots")

@@ -297,11 +297,15 @@ class Backend(LinkOwner):
         return self.shard.tracker.closes_if_unknown and not self.has_suspect_request
 
     @property
-    def is_advancing_in_queue(self) -> bool:
-        """Whether nothing is wrong, and the link only waits behind others that are getting connected."""
-        if self.link is None or not self.link.is_queued or self.refusal or self._failure:
+    def is_getting_link(self) -> bool:
+        """Whether a new link is on its way, and nothing has gone wrong with it.
+
+        The link may wait behind others that are getting connected. Or it has its connection, and waits for
+        the leader, which cannot resume a request group before a long script has ended.
+        """
+        if self.link is None or self.refusal or self._failure:
             return False
-        return self._proxy.now - self.link.progress_at < STALLED_S
+        return not self.link.is_unconnected or self._proxy.now - self.link.progress_at < STALLED_S
 
     def reply_to(self, receiver: GroupReceiver) -> None:
         """Pass the replies of further groups to `receiver`."""

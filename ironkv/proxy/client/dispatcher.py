@@ -170,7 +170,7 @@ class Dispatcher(ClientPart):
         urgency = Urgency.REQUEST
         if self._is_blocked_for_long():
             urgency = Urgency.BLOCKED
-            if backend.is_advancing_in_queue:  # thousands of workers may need more than the failover timeout
+            if backend.is_getting_link:  # thousands of workers may need more than the failover timeout
                 self._queue.stuck_at = None
         if self._is_out_of_time():
             self._fail_first_requests()
