@@ -231,6 +231,15 @@ class Client(ReplyReader):
         except BrokenPipeError:  # a program takes that for a closed standard output, which is no failure
             raise ConnectionResetError("the server closed the connection") from None
 
+    def closed_by_server(self) -> bool:
+        """Wait until the server closes the connection. Return False on received data or a timeout."""
+        try:
+            return self.socket.recv(1) == b""
+        except ConnectionResetError:
+            return True
+        except TimeoutError:
+            return False
+
     def _fill(self, missing: int = 1) -> None:
         """Receive at least `missing` bytes into the buffer. Raises OSError.
 
