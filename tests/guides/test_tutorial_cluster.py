@@ -63,7 +63,8 @@ def test_the_commands_of_the_guides_run_unchanged(redis_port: int, run: Run) -> 
     )
     run(f"{login}redis-cli -e FLUSHALL\nredis-cli -e RPUSH orders 2\nredis-cli -e WAIT 2 0")
     run(login + stop)
-    place = run(find).split()[0]
+    *_, mistake = run(find).splitlines()  # the migration has flushed, too
+    place = mistake.split()[0]
     run(filled(export, {"4711": place}))
     run(login + filled(start_and_import, {"--replace": "--replace --yes"}))
     assert run(f"{login}redis-cli LRANGE orders 0 -1").split() == ["1", "2"]
