@@ -31,6 +31,8 @@ from ironkv.state.machine import entry_codec
 LISTINGS: Final[list[StateListing]] = provided(lambda module: module.listings)
 CROSSES_DATABASES: Final = OwnTrait("crosses_databases")
 """Trait of a write that may change another database than the selected one. Examples: MOVE, FLUSHALL."""
+FLUSHES: Final = OwnTrait("flushes")
+"""Trait of a write that deletes all keys of a database without naming them. Example: FLUSHDB."""
 
 
 class LogLine(NamedTuple):
@@ -124,15 +126,17 @@ def written_keys(words: list[bytes]) -> list[bytes]:
 
 
 def is_flush(line: LogLine) -> bool:
-    return line.words[0].upper() in (b"FLUSHALL", b"FLUSHDB")
+    return _has_trait(line, FLUSHES)
 
 
 def concerns_database(line: LogLine, database: int | None) -> bool:
     """Return whether `ironkv dump --log --db` shows this line. `database` is None for all databases."""
-    if database is None or line.database in (database, None):
-        return True
+    return database is None or line.database in (database, None) or _has_trait(line, CROSSES_DATABASES)
+
+
+def _has_trait(line: LogLine, trait: OwnTrait) -> bool:
     command = command_named(line.words[0].upper())
-    return command is not None and CROSSES_DATABASES in command.own_traits
+    return command is not None and trait in command.own_traits
 
 
 class KeyHistory:

@@ -270,7 +270,7 @@ def check_flush(args: Args) -> None:
     "FLUSHALL",
     -1,
     Route.WRITE,
-    "write @keyspace @dangerous +deletes +heavy +audited +on_every_shard +plain +crosses_databases",
+    "write @keyspace @dangerous +deletes +heavy +audited +on_every_shard +plain +flushes +crosses_databases",
     check=check_flush,
 )
 def flushall(db: Database, args: Args, now_ms: int) -> Reply:
@@ -285,7 +285,7 @@ def flushall(db: Database, args: Args, now_ms: int) -> Reply:
     "FLUSHDB",
     -1,
     Route.WRITE,
-    "write @keyspace @dangerous +deletes +heavy +audited +on_every_shard +plain",
+    "write @keyspace @dangerous +deletes +heavy +audited +on_every_shard +plain +flushes",
     check=check_flush,
 )
 def flushdb(db: Database, args: Args, now_ms: int) -> Reply:
