@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from typing import Any
 from unittest.mock import Mock
 
@@ -12,6 +13,7 @@ from ironkv.features.proxied_clients import FIRST_ID
 from ironkv.modules.shards.machine.effects import SharedUpdate
 from ironkv.modules.shards.node.messages import Envelope, MapNews, PartOffer
 from ironkv.proxy.client.routing.router import route
+from ironkv.proxy.cluster.link_queue import QueuedLink
 from ironkv.request_rules.retry_limit import NOT_REPEATED
 from ironkv.server.client import Client
 from ironkv.state.commands.table import Args, Command
@@ -629,6 +631,23 @@ def test_a_stuck_hand_over_fails_only_the_requests_for_its_slots(
     refusal = replies[0]
     assert refusal.startswith("-CLUSTERDOWN")
     assert replies == [refusal, 1, refusal, *[1] * len(other_shard), 2, refusal]
+
+
+def test_the_links_of_a_stuck_hand_over_are_freed_without_the_cycle_collector(stage: Stage) -> None:
+    """A waiting client replaces its link four times a second, and the proxy seldom runs the collector."""
+    stage.freeze(A, stage.first)
+    gc.disable()
+    try:
+        assert stage.ask("INCR a", ms=5_000) == []
+        closed = [end for _, end in stage.proxy.ends if not end.is_open]
+        identities = {id(end.protocol) for end in closed if type(end.protocol) is QueuedLink}
+        for end in closed:
+            del end.protocol  # as a real transport does
+        remaining = [each for each in gc.get_objects() if type(each) is QueuedLink and id(each) in identities]
+    finally:
+        gc.enable()
+    assert len(identities) > 10
+    assert remaining == []
 
 
 @pytest.mark.parametrize("is_begun_earlier", [False, True])

@@ -27,6 +27,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
+from functools import partial
 from typing import Final, Protocol
 
 from ironkv.errors import SLOT_IS_MOVING, NotAvailable
@@ -512,33 +513,32 @@ class Backend(LinkOwner):
         Temporary errors are not passed to `then`. The request is retried instead, or the link is replaced. If
         the link closes, `then` is never called, and the next link is set up from the beginning.
         """
-        link = self.link
-        assert link is not None
-
-        def send() -> None:
-            if self.link is link:
-                self._sent_at = self._proxy.now
-                link.ask(request, check)
-
-        def check(wire: bytes) -> None:
-            link.release_slot()
-            self._is_final = False  # a notice in front of this reply must not count for the client's next one
-            if wire.startswith(NOT_NOW):
-                # Keep the link. A new one would have to repeat the earlier steps as well, and a tight rate
-                # limit might never allow all of them in a row.
-                self._note_refusal(wire)
-                self._proxy.network.call_later(self._pause_s, send)
-            elif is_passing(wire):
-                self.try_again(wire)
-            else:
-                if self.stage is ASKING:
-                    self.stage = READY
-                    self._forget_refusals()
-                then(wire)
-
+        assert self.link is not None
         if self.stage is READY:
             self.stage = ASKING
-        send()
+        self._send_own(self.link, request, then)
+
+    def _send_own(self, link: QueuedLink, request: Args, then: OnReply) -> None:
+        # Two closures that call each other would form a cycle, which keeps each closed link in memory.
+        if self.link is link:
+            self._sent_at = self._proxy.now
+            link.ask(request, partial(self._on_own_reply, link, request, then))
+
+    def _on_own_reply(self, link: QueuedLink, request: Args, then: OnReply, wire: bytes) -> None:
+        link.release_slot()
+        self._is_final = False  # a notice in front of this reply must not count for the client's next one
+        if wire.startswith(NOT_NOW):
+            # Keep the link. A new one would have to repeat the earlier steps as well, and a tight rate limit
+            # might never allow all of them in a row.
+            self._note_refusal(wire)
+            self._proxy.network.call_later(self._pause_s, partial(self._send_own, link, request, then))
+        elif is_passing(wire):
+            self.try_again(wire)
+        else:
+            if self.stage is ASKING:
+                self.stage = READY
+                self._forget_refusals()
+            then(wire)
 
     def ask_for_first(self, request: Args, then: OnReply) -> None:
         """Like `ask`, for a helper request that the proxy sends on behalf of the client's next request.
