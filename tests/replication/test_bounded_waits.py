@@ -7,6 +7,7 @@ import pytest
 from ironkv.errors import OutOfSpace
 from ironkv.replication.group import STUCK_MS
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
+from tests.proxy.virtual import VirtualProxy
 from tests.replication.test_delivery import LARGE, answer_probes, drop_large_frames
 from tests.replication.test_full_disks import fill_disks, free_disks
 
@@ -174,6 +175,37 @@ def test_waiting_workers_get_their_jobs_after_a_hanging_disk(single: VirtualNode
     cluster.advance(100)
     assert producer.take() == [2, 1]
     assert (worker.take(), late_worker.take()) == ([[b"jobs", b"a"]], [[b"jobs", b"b"]])
+
+
+@pytest.mark.parametrize("way", ["leader", "follower", "proxy"])
+def test_workers_that_time_out_and_retry_take_no_jobs_while_most_disks_are_full(
+    cluster: Cluster, leader: VirtualNode, way: str
+) -> None:
+    """The leader's own disk has space, so it could log a pop for each retry."""
+    followers = cluster.followers()
+    node = leader if way == "leader" else followers[0]
+    connect = VirtualProxy(cluster).client if way == "proxy" else node.client
+    connect().ask("RPUSH jobs a b c")
+    with pytest.MonkeyPatch.context() as patch:
+        for follower in followers:
+            patch.setattr(follower, "finish", lambda: False)
+            patch.setattr(follower.persistence.writer, "full", True)
+        leader.client().ask("SET k v")
+        cluster.advance(STUCK_MS + 1_000)
+        for _ in range(2):
+            worker = connect()
+            worker.ask("BLPOP jobs 2")
+            cluster.advance(3_000)
+            if isinstance(worker, Client):
+                worker.half_close()
+            else:
+                worker.end.close()
+        patient_worker = connect()
+        patient_worker.ask("BLPOP jobs 2")
+        cluster.advance(3_000)
+    cluster.advance(1_000)
+    assert patient_worker.take() == [[b"jobs", b"a"]]
+    assert leader.client().ask("LRANGE jobs 0 -1") == [[b"b", b"c"]]
 
 
 def test_a_waiter_goes_on_waiting_if_its_attempt_does_not_fit_on_the_disk(

@@ -9,6 +9,9 @@ as soon as the disks work again, so if an LPOP got an error in the meantime, its
 
 After `Group.stuck_ms`, new writes get MISCONF with the cause, until an entry is applied again. So a client
 that times out and retries learns the cause, and its write does not happen twice.
+
+A blocking pop gets no error, but the leader logs no further entry in that time. The pop can therefore still
+be cancelled when its worker times out and disconnects. Otherwise each retry would take a job with it.
 """
 
 from __future__ import annotations
