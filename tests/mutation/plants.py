@@ -986,6 +986,13 @@ PLANTS: Final = (
         ("tests/replication/test_bounded_waits.py",),
     ),
     Plant(
+        "each retry of a worker takes a job while most disks are full",
+        "replication/wiring.py",
+        "if self._group.write_refusal is not None:",
+        "if False:",
+        ("tests/replication/test_bounded_waits.py",),
+    ),
+    Plant(
         "a node with dead links offers to lead",
         "replication/leadership/automatic_transfer.py",
         "if not self._reaches_majority():",

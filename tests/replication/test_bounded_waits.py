@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ironkv.errors import OutOfSpace
+from ironkv.replication.disk import full_disks
 from ironkv.replication.group import STUCK_MS
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 from tests.proxy.virtual import VirtualProxy
@@ -206,6 +207,24 @@ def test_workers_that_time_out_and_retry_take_no_jobs_while_most_disks_are_full(
     cluster.advance(1_000)
     assert patient_worker.take() == [[b"jobs", b"a"]]
     assert leader.client().ask("LRANGE jobs 0 -1") == [[b"b", b"c"]]
+
+
+def test_a_late_report_of_a_full_disk_does_not_postpone_the_refusal(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader.client().ask("RPUSH jobs a")
+    for follower in cluster.followers():
+        monkeypatch.setattr(follower, "finish", lambda: False)
+        monkeypatch.setattr(follower.persistence.writer, "full", True)
+    leader.client().ask("SET k v")
+    cluster.advance(STUCK_MS / 2)
+    with pytest.MonkeyPatch.context() as patch:
+        for follower in cluster.followers():
+            patch.setattr(follower.persistence.writer, "full", False)
+        cluster.advance(1000 * full_disks.VALID_S + 200)
+    cluster.advance(STUCK_MS / 2)
+    [refusal] = leader.client().ask("LPOP jobs")
+    assert refusal.startswith("-MISCONF too many disks are full")
 
 
 def test_a_waiter_goes_on_waiting_if_its_attempt_does_not_fit_on_the_disk(

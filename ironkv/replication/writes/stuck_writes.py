@@ -34,14 +34,16 @@ class StuckWrites:
     def _check(self) -> None:
         group = self._group
         core = group.driver.core
-        cause = self._cause() if group.leading and core.commit < core.last_index else None
-        if cause is None or core.commit != self._commit:
+        if not group.leading or core.commit == core.last_index or core.commit != self._commit:
             self._commit = core.commit
             self._since_s = group.cron.now_s
             group.write_refusal = None
             return
-        core.excuse_followers()
         self._since_s += group.cron.delay_s  # a long command is not the fault of a disk
+        cause = self._cause()
+        if cause is None:  # a follower's report may only be late, so the time keeps counting
+            return
+        core.excuse_followers()
         limit_ms = group.stuck_ms + group.proposals.in_flight.bytes / WRITTEN_PER_MS
         if 1000 * (group.cron.now_s - self._since_s) > limit_ms:
             group.write_refusal = OutOfSpace(f"MISCONF {cause}. No write can be stored")
