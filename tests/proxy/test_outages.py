@@ -16,6 +16,8 @@ from ironkv.replication.writes.proposals import Proposals
 from tests.node.virtual import Client, Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
 
+pytestmark = pytest.mark.extended
+
 TIMEOUT_MS = 2_000
 WAYS = ("proxy", "follower", "leader")
 

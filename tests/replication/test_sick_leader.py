@@ -8,6 +8,8 @@ from ironkv.replication.leadership import automatic_transfer
 from ironkv.storage import disk_space
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
+pytestmark = pytest.mark.extended
+
 STABLE_MS = 4_000.0
 SOON_MS = STABLE_MS + 3_000
 """Time within which a stalled leader has noticed its state, and has handed over."""

@@ -8,6 +8,8 @@ from ironkv.admin.client.connection import encode
 from ironkv.system.clock import SLOW_RATE
 from tests.node.virtual import STARTED_MS, WALL_MS, Cluster, Maker, VirtualNode
 
+pytestmark = pytest.mark.extended
+
 HOUR = 3600 * 1000.0
 YEAR = 365 * 24 * HOUR
 

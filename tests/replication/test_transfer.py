@@ -23,6 +23,8 @@ from ironkv.storage.snapshots.store import Damaged, Manifest, Record, SnapshotSt
 from ironkv.storage.snapshots.transfer import FETCH, OFFER, RECORDS, SnapshotReceiver, SnapshotSender
 from tests.storage.snapshots.test_snapshots import Disk
 
+pytestmark = pytest.mark.extended
+
 
 class World:
     """Environment of one node: its disk works at once, and `sent` holds its messages."""

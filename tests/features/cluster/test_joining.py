@@ -18,6 +18,8 @@ from ironkv.state.commands.cluster.raft import UNKNOWN_REQUEST
 from tests.features.audit.test_audit import records
 from tests.node.virtual import Client, Cluster, Maker
 
+pytestmark = pytest.mark.extended
+
 SECRET = b"the secret of the nodes"
 PREVIOUS = b"the secret before the rotation"
 NODE4 = "c node4 10.0.0.4 6379 6380 LEARNER"

@@ -15,6 +15,8 @@ from ironkv.storage.snapshots import encoder
 from tests.features.memory.test_eviction import OOM
 from tests.node.virtual import Client, Maker, VirtualNode
 
+pytestmark = pytest.mark.extended
+
 MB = 1 << 20
 KEYS = 150
 INDEX = "FT.CREATE i PREFIX 1 k SCHEMA text TEXT tag TAG number NUMERIC"
