@@ -84,7 +84,8 @@ def _check_totals(key: bytes, value: Value) -> None:
         totals.append((value.string_bytes, sum(map(len, value._names))))
     elif isinstance(value, Stream):
         totals.append((value.entries.stored_bytes, sum(each.stored_bytes for each in value.entries.blocks)))
-        totals += [(group._name_bytes, sum(map(len, group.consumers))) for group in value.groups.values()]
+        of_groups = sum(len(name) + group.size_bytes() for name, group in value.groups.items())
+        totals.append((value.groups_size.bytes, of_groups))
     for counted, real in totals:
         assert counted == real, f"K6: {key!r} has counted {counted} bytes, and has {real}"
 

@@ -19,6 +19,7 @@ from ironkv.state.commands import fills
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.types.definitions import stream_type
 from ironkv.state.types.overlay import OverlayList
+from ironkv.state.types.stream_groups import GROUP_BYTES
 from tests.node.virtual import Maker, VirtualNode
 from tests.server.slow_writes import make_costly
 
@@ -116,6 +117,14 @@ def test_measuring_the_memory_does_not_visit_the_fields_of_a_stream(node: Virtua
     stream = node.keyspace.database(0).look_at(b"s")
     with mock.patch.object(stream.entries.blocks[0], "fields", None):
         assert stream.size_bytes() > 50_000
+
+
+def test_measuring_the_memory_does_not_visit_the_groups_of_a_stream(node: VirtualNode) -> None:
+    """A node measures a stream after its writes, and a stream may have thousands of groups."""
+    node.client().ask(*(f"XGROUP CREATE s g{n} 0 MKSTREAM" for n in range(100)))
+    stream = node.keyspace.database(0).look_at(b"s")
+    with mock.patch.object(stream, "groups", None):
+        assert stream.size_bytes() > 100 * GROUP_BYTES
 
 
 def test_replay_keeps_no_requests_for_the_slow_log(make_cluster: Maker) -> None:

@@ -97,7 +97,7 @@ class ValueReader:
     def read_template(self, source: ByteSource) -> None:
         """Read a template, which later hashes refer to."""
         number = source.length()
-        self._templates[number] = [source.string() for _ in range(source.length())]
+        self._templates[number] = source.strings(source.length())
 
     def _read_templated_hash(self, kind: int, source: ByteSource) -> Value:
         """Read a hash that Redis 8.10 has stored with a template. `kind` selects one of four formats.
@@ -108,10 +108,10 @@ class ValueReader:
         """
         if kind == _TEMPLATE_ARRAY:
             fields = _read_fields(source)
-            values = [source.string() for _ in fields]
+            values = source.strings(len(fields))
         elif kind == _TEMPLATE_ARRAY_REF:
             fields = self._template(source.length())
-            values = [source.string() for _ in fields]
+            values = source.strings(len(fields))
         elif kind == _TEMPLATE_LISTPACK:
             fields = _read_fields(source)
             values = listpack.read(source.string())[1:]
@@ -134,7 +134,7 @@ def _read_fields(source: ByteSource) -> list[bytes]:
     if form == 0:
         return listpack.read(source.string())
     if form == 1:
-        return [source.string() for _ in range(source.length())]
+        return source.strings(source.length())
     raise Corrupt(f"{form} is not a format of field names")
 
 

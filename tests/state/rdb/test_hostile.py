@@ -17,7 +17,7 @@ from ironkv.state.rdb.formats.checksum import crc64
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.lzf import decompress
 from ironkv.state.rdb.formats.reader import ByteSource
-from ironkv.state.rdb.formats.writer import length
+from ironkv.state.rdb.formats.writer import length, string
 from ironkv.state.rdb.values import decode, encode
 from ironkv.state.rdb.versions import is_type
 from tests.state.commands.local import Local
@@ -105,6 +105,19 @@ def test_decompressed_strings_have_the_declared_size(data: bytes, size: int) -> 
 def test_huge_declared_size_is_refused_before_allocation() -> None:
     with pytest.raises(Corrupt, match="cannot be"):
         ByteSource(b"\xc3\x03\x81" + (2**60).to_bytes(8, "big") + b"\xe0\xff\x00").string()
+
+
+def test_strings_are_read_alike_in_bulk_and_one_by_one() -> None:
+    """The data may arrive in pieces of any size, and may end within any string."""
+    words = [b"", b"x" * 63, b"y" * 64, b"-128", b"127", b"-1", b"128", b"70000", b"z" * 63] * 2
+    data = b"".join(map(string, words))
+    for size in range(1, len(data) + 1):
+        read = io.BytesIO(data).read
+        source = ByteSource(more=lambda _, read=read, size=size: read(size))
+        assert source.strings(len(words)) == words
+        assert source.is_at_end()
+        with pytest.raises(Corrupt, match="truncated"):
+            ByteSource(data[: size - 1]).strings(len(words))
 
 
 def test_module_value_is_refused_with_the_module_s_name() -> None:

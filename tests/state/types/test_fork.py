@@ -29,7 +29,7 @@ from ironkv.state.types.overlay import OverlayDict, OverlayList, layered
 from ironkv.state.types.packing import readable
 from ironkv.state.types.sets import HASHTABLE, INTSET, LISTPACK, Set
 from ironkv.state.types.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES, Cut
-from ironkv.state.types.stream_groups import ConsumerGroup
+from ironkv.state.types.stream_groups import ConsumerGroup, GroupsSize
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.zsets import LexBound, SortedSet
 from tests.recount import count_again
@@ -155,10 +155,10 @@ def test_an_overlay_of_a_dict_behaves_like_a_dict_in_the_same_order(
 @settings(max_examples=EXAMPLES, deadline=None)
 @given(st.sets(st.integers(0, 7)), st.lists(st.integers(0, 7), max_size=15))
 def test_pending_entries_of_a_fork_are_those_of_a_set(base: set[int], toggled: list[int]) -> None:
-    group = ConsumerGroup(0, 0)
+    group = ConsumerGroup(0, 0, GroupsSize())
     group.add_consumer(b"c", 0)
     group.hold_all((id_, b"c", 0, 1) for id_ in base)
-    fork = group.fork()
+    fork = group.fork(GroupsSize())
     consumer = fork.consumers[b"c"]
     model = {*base}
     for id_ in toggled:
@@ -183,10 +183,10 @@ def test_draining_the_pending_entries_of_a_fork_is_linear(monkeypatch: pytest.Mo
             yield key
 
     monkeypatch.setattr(SortedList, "irange", counted)
-    group = ConsumerGroup(0, 0)
+    group = ConsumerGroup(0, 0, GroupsSize())
     group.add_consumer(b"c", 0)
     group.hold_all((id_, b"c", 0, 1) for id_ in range(200))
-    fork = group.fork()
+    fork = group.fork(GroupsSize())
     for id_ in range(200):
         assert next(fork.pending.irange(0)) == next(fork.consumers[b"c"].ids.irange(0)) == id_
         fork.release(id_)
@@ -316,7 +316,7 @@ def _group(stream: Stream, number: int) -> ConsumerGroup:
     """Return one of two groups, and create it if it is missing."""
     name = b"g%d" % (number % 2)
     if name not in stream.groups:
-        stream.groups[name] = ConsumerGroup(0, 0)
+        stream.add_group(name, 0, 0)
     group = stream.groups[name]
     for consumer in words(1, 2):
         if consumer not in group.consumers:
@@ -361,8 +361,9 @@ STREAM: list[Step] = [
     lambda value, one, other: _group(value, one).remove_consumer(word(other % 3 + 1)),
     lambda value, one, other: [*_group(value, one).all_held()],
     lambda value, one, other: _consumers(_group(value, one)),
-    lambda value, one, other: value.groups.pop(b"g1", None) is None if one % 3 == 0 else None,
+    lambda value, one, other: value.remove_group(b"g1") if one % 3 == 0 else None,
     lambda value, one, other: [name for name, _ in value.groups_in_order()],
+    lambda value, one, other: value.groups_size.bytes,
 ]
 
 

@@ -133,9 +133,7 @@ def xgroup_create(db: Database, args: Args, now_ms: int) -> Reply:
     stream = _stream_of(db, key)
     if name in stream.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    stream.groups[name] = ConsumerGroup(
-        stream.last_id if last_id is None else last_id, _at_most_all(stream, entries_read)
-    )
+    stream.add_group(name, stream.last_id if last_id is None else last_id, _at_most_all(stream, entries_read))
     db.notify(b"xgroup-create", key)
     return OK
 
@@ -158,7 +156,7 @@ def xgroup_setid(db: Database, args: Args, now_ms: int) -> Reply:
 )
 def xgroup_destroy(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove a group: XGROUP DESTROY key group. Returns 1 if it existed, otherwise 0."""
-    if _stream_of(db, args[2]).groups.pop(args[3], None) is None:
+    if not _stream_of(db, args[2]).remove_group(args[3]):
         return 0
     db.notify(b"xgroup-destroy", args[2])
     return 1

@@ -36,6 +36,10 @@ _DOUBLE: Final = Struct("<d")
 _INTEGER_BYTES: Final = {0: 1, 1: 2, 2: 4}
 """Bytes of a string that is stored as an integer, by the low six bits of its first byte."""
 _COMPRESSED: Final = 3
+_SHORT_MAX: Final = 0x3F
+"""Longest string whose length fits into its first byte."""
+_INT8: Final = 0xC0
+"""First byte of a string that is stored as an integer of one byte."""
 LZF_RATIO: Final = 132
 """Maximum size of a string per compressed byte: three bytes can produce 264."""
 
@@ -193,6 +197,28 @@ class ByteSource:
         if self.unpacked > STRING_MAX:
             raise Corrupt(f"the compressed strings of a key have more than {STRING_MAX} bytes")
         return decompress(self.take(compressed), size)
+
+    def strings(self, count: int) -> list[bytes]:
+        """Read `count` strings, such as the members of a set.
+
+        Most elements are short strings or small integers. Reading those without a method call takes about
+        half the time.
+        """
+        found = []
+        for _ in range(count):
+            data = self._data
+            at = self._at
+            if at + _SHORT_MAX >= len(data):  # the string may not be buffered completely
+                found.append(self.string())
+            elif (first := data[at]) <= _SHORT_MAX:
+                end = self._at = at + 1 + first
+                found.append(data[at + 1 : end])
+            elif first == _INT8:
+                self._at = at + 2
+                found.append(b"%d" % ((data[at + 1] ^ 0x80) - 0x80))
+            else:
+                found.append(self.string())
+        return found
 
     def skip_string(self, wanted: int) -> tuple[bytes, int]:
         """Read a string without decompressing all of it. Return its first `wanted` bytes, and its size."""

@@ -95,7 +95,7 @@ def _encode_table_with_deadlines(value: Hash, deadlines: dict[bytes, int]) -> by
 
 
 def _read_strings(source: ByteSource) -> Hash:
-    words = [source.string() for _ in range(2 * source.count())]
+    words = source.strings(2 * source.count())
     return _hash(words, max(map(len, words)))
 
 

@@ -39,7 +39,7 @@ def _encode_set(value: Set, version: int) -> bytes:
 
 def _read_strings(source: ByteSource) -> Set:
     count = source.count()
-    members = [source.string() for _ in range(count)]
+    members = source.strings(count)
     check_distinct(members)
     if count > encoding_limits.active.set_integers:
         return Set.rebuilt(HASHTABLE, members)

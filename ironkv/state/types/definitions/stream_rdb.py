@@ -122,12 +122,11 @@ def read(source: ByteSource, kind: int) -> Stream:
         raise Corrupt("a stream has an entry after its last id")
     for _ in range(source.length()):
         name = source.string()
-        group = ConsumerGroup(_read_id(source), 0)
-        group.entries_read = stream.count_up_to(group.last_id) if kind == PLAIN else signed(source.length())
+        last_id = _read_id(source)
+        entries_read = stream.count_up_to(last_id) if kind == PLAIN else signed(source.length())
         if name in stream.groups:
             raise Corrupt("a stream has two groups of the same name")
-        stream.groups[name] = group
-        _read_group(source, kind, group)
+        _read_group(source, kind, stream.add_group(name, last_id, entries_read))
     if kind >= WITH_PRODUCERS:
         _skip_producers(source)
     return stream
