@@ -431,27 +431,23 @@ class Driver:
     # -- proposals
     def _propose(self, now: float) -> None:
         """Propose the waiting batches. While the journal is busy, let the open batch grow instead."""
+        if self.proposals.waiting and not (self._writing and self._needs_disk()):
+            if not self.leading:
+                self.proposals.refuse(self._not_leader())
+            elif not (self._waits_for_commit() or self.must_wait()):
+                self._log_batches(now)
+        if self._transfer.drains_until is not None:
+            self._transfer.begin_if_due(self._env.monotonic_ms(), is_drained=not self.proposals.waiting)
+
+    def _log_batches(self, now: float) -> None:
+        """Give the waiting batches their timestamp, and append them to the log."""
         proposals = self.proposals
-        if not proposals.waiting or (self._writing and self._needs_disk()):
-            if self._transfer.drains_until is not None:
-                self._begin_transfer()
-            return
-        if not self.leading:
-            proposals.refuse(self._not_leader())
-            return
-        if self._waits_for_commit() or self.must_wait():
-            return
         proposals.stats.now_ms = now
         stamp_ms = max(self.clock.now_ms(now), self.machine.keyspace.stamp_ms)
         if proposals.outpaces_expiry and self._frees_dead_keys(now):
             proposals.append_expiry_entries()
         self._expected = self._proposed = len(proposals.open_batch.items)
         proposals.propose(stamp_ms, self)
-        if self._transfer.drains_until is not None:
-            self._begin_transfer()
-
-    def _begin_transfer(self) -> None:
-        self._transfer.begin_if_due(self._env.monotonic_ms(), is_drained=not self.proposals.waiting)
 
     def _needs_disk(self) -> bool:
         """Return whether the next batch must wait until this node's running journal write has finished.
@@ -495,7 +491,9 @@ class Driver:
         return last + 1 if self.machine.applied == last else None
 
     def must_wait(self) -> bool:
-        """Return whether the next batch must wait for disk space. No batch waits ahead of a transfer."""
+        """Return whether the next batch must wait for the disks. Pacing delays no batch before a transfer."""
+        if self._env.is_stuck():  # a logged BLPOP could not be cancelled
+            return True
         return self._transfer.drains_until is None and self._env.must_wait_for_disk(self._env.monotonic_ms())
 
     def append(self, data: bytes) -> Entry:

@@ -18,6 +18,9 @@ class DriverEnv(Protocol):
     def wall_ms(self) -> float:
         """Return the time of this machine's wall clock."""
 
+    def is_stuck(self) -> bool:
+        """Return whether the disks have long kept this leader from committing (`writes.stuck_writes`)."""
+
     def must_wait_for_disk(self, now_ms: float) -> bool:
         """Return whether waiting batches must not be proposed yet (`replication.writes.write_pacing`)."""
 

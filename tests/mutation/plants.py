@@ -130,6 +130,13 @@ PLANTS: Final = (
         SIZE_COUNT,
     ),
     Plant(
+        "size: acknowledged entries of a stream still count",
+        "state/types/stream_groups.py",
+        "self._total.bytes -= PENDING_BYTES\n",
+        "pass\n",
+        ("tests/state/types/test_fork.py",),
+    ),
+    Plant(
         "size: search indexes do not count",
         "state/keyspace/keyspace.py",
         "size += derived.size_bytes",
@@ -987,8 +994,8 @@ PLANTS: Final = (
     ),
     Plant(
         "each retry of a worker takes a job while most disks are full",
-        "replication/wiring.py",
-        "if self._group.write_refusal is not None:",
+        "replication/driver.py",
+        "if self._env.is_stuck():",
         "if False:",
         ("tests/replication/test_bounded_waits.py",),
     ),

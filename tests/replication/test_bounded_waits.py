@@ -209,6 +209,27 @@ def test_workers_that_time_out_and_retry_take_no_jobs_while_most_disks_are_full(
     assert leader.client().ask("LRANGE jobs 0 -1") == [[b"b", b"c"]]
 
 
+def test_a_transfer_logs_no_blocked_pop_while_most_disks_are_full(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    """SIGTERM asks for a transfer, too, and then disconnects the workers."""
+    leader.client().ask("RPUSH jobs a b c")
+    with pytest.MonkeyPatch.context() as patch:
+        for follower in cluster.followers():
+            patch.setattr(follower, "finish", lambda: False)
+            patch.setattr(follower.persistence.writer, "full", True)
+        leader.client().ask("SET k v")
+        cluster.advance(STUCK_MS + 1_000)
+        worker = leader.client()
+        worker.ask("BLPOP jobs 2")
+        leader.group.driver.transfer()
+        cluster.advance(5_000)
+        assert not leader.group.driver.transferring
+        worker.half_close()
+    cluster.advance(3_000)
+    assert cluster.elect().client().ask("LRANGE jobs 0 -1") == [[b"a", b"b", b"c"]]
+
+
 def test_a_late_report_of_a_full_disk_does_not_postpone_the_refusal(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
