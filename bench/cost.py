@@ -49,6 +49,7 @@ class Server:
     port: int
     processes: Sequence[int]
     """Ids of its processes. The first one has the port."""
+    follower_ports: Sequence[int] = ()
 
     def cpu_us(self) -> float:
         """Return the CPU time of all threads so far, in µs."""
@@ -156,7 +157,8 @@ def ironkv(parent: Path, code: Path | None = None, *, is_filled: bool = True) ->
     with Cluster(3, parent=parent, environment=environment) as cluster:
         leader = cluster.wait_for_leader()
         nodes = sorted(cluster.nodes, key=lambda node: node.port != leader.port)
-        server = Server(leader.port, [process.pid for node in nodes if (process := node.process())])
+        processes = [process.pid for node in nodes if (process := node.process())]
+        server = Server(leader.port, processes, [node.port for node in nodes[1:]])
         if is_filled:
             preload(server.port)
         yield server

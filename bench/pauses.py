@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 import hiredis
 
-from bench.cost import ironkv
+from bench.cost import Server, ironkv
 from bench.driver import TIMEOUT_S, Driver, Request, chunk_of
 from bench.servers import FSYNC_ALWAYS, redis
 from bench.targets import Target
@@ -136,8 +136,15 @@ def _load(port: int, requests: Iterable[Request], per_chunk: int = 500) -> None:
         driver.run(map(chunk_of, iter(lambda: [*islice(left, per_chunk)], [])))
 
 
-def _wait_for_snapshot(client: Client) -> None:
-    wait_for(lambda: info(client.call("INFO"))["rdb_bgsave_in_progress"] == "0", "a snapshot ends", 120)
+def _takes_snapshot(port: int) -> bool:
+    with Client("127.0.0.1", port, timeout=60) as client:
+        return info(client.call("INFO", "persistence"))["rdb_bgsave_in_progress"] != "0"
+
+
+def _wait_for_snapshots(server: Server) -> None:
+    """Wait until no node takes a snapshot. A follower's snapshot would count as a pause of the next event."""
+    ports = server.port, *server.follower_ports
+    wait_for(lambda: not any(map(_takes_snapshot, ports)), "the snapshots end", 120)
 
 
 def fill(port: int, keys: int) -> None:
@@ -161,19 +168,18 @@ def _prepare_expiry(port: int, count: int) -> None:
     time.sleep(max(0.0, at_s - EVENT_S - time.time()))
 
 
-def run_phases(port: int, keys: int, seconds: int) -> dict[str, Phase]:
+def run_phases(server: Server, keys: int, seconds: int) -> dict[str, Phase]:
     """Run a phase of so many seconds for each event, on a server that `fill` has prepared."""
     phases = {}
-    with Client("127.0.0.1", port, timeout=60) as client:
-        for name, event in EVENTS.items():
-            _wait_for_snapshot(client)
-            if name == EXPIRY:
-                _prepare_expiry(port, keys // 5)
-            gc.disable()  # a collection in this process would count as a pause of the server
-            try:
-                phases[name] = asyncio.run(_run_phase(port, seconds, event))
-            finally:
-                gc.enable()
+    for name, event in EVENTS.items():
+        _wait_for_snapshots(server)
+        if name == EXPIRY:
+            _prepare_expiry(server.port, keys // 5)
+        gc.disable()  # a collection in this process would count as a pause of the server
+        try:
+            phases[name] = asyncio.run(_run_phase(server.port, seconds, event))
+        finally:
+            gc.enable()
     return phases
 
 
@@ -194,18 +200,18 @@ def measure(parent: Path, rounds: int, keys: int, seconds: int, log: Callable[[s
     """In each round, run all phases on a new cluster, and then on one Redis with `appendfsync always`."""
     found: dict[str, list[dict[str, Phase]]] = {OWN: [], "Redis": []}
 
-    def run_round(server: str, port: int) -> None:
-        fill(port, keys)
-        phases = run_phases(port, keys, seconds)
-        found[server].append(phases)
+    def run_round(title: str, server: Server) -> None:
+        fill(server.port, keys)
+        phases = run_phases(server, keys, seconds)
+        found[title].append(phases)
         worst = ", ".join(f"{name} {phase.worst:.0f}" for name, phase in phases.items())
-        log(f"{server}, worst latency in ms: {worst}")
+        log(f"{title}, worst latency in ms: {worst}")
 
     for _ in range(rounds):
         with ironkv(parent, is_filled=False) as own:
-            run_round(OWN, own.port)
+            run_round(OWN, own)
         with redis(parent, *FSYNC_ALWAYS) as other:
-            run_round("Redis", other.port())
+            run_round("Redis", Server(other.port(), [other.process]))
     return Latencies(keys, {server: median_phases(each) for server, each in found.items()})
 
 
