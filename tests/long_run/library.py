@@ -7,7 +7,7 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Final
@@ -33,6 +33,7 @@ class LibraryProcess:
         recorder: Recorder,
         on_done: Callable[[str], None] = lambda payload: None,
         on_error: Callable[[], None] = lambda: None,
+        options: Sequence[str] = (),
     ) -> None:
         path = Path(programs.__file__).with_name(file)
         self.name = f"the {role} of {path.stem}"
@@ -48,7 +49,7 @@ class LibraryProcess:
             command = [sys.executable, "-m", f"{programs.__name__}.{path.stem}"]
         with (recorder.directory / f"{path.stem}.stderr").open("a") as log:
             self._process = subprocess.Popen(
-                [*command, role, url],
+                [*command, role, url, *options],
                 cwd=ROOT,
                 env={**os.environ, "NODE_PATH": str(MODULES)},
                 stdin=subprocess.PIPE,

@@ -6,7 +6,7 @@ import contextlib
 import math
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Any, Final, NamedTuple
 
@@ -128,6 +128,7 @@ class JobQueue:
         self._recorder = recorder
         self._backlog = backlog
         self._workers: list[LibraryProcess] = []
+        self._worker_options: Sequence[str] = ()
 
     def run_steadily(self, over: threading.Event) -> None:
         """Send single jobs to running workers until `over` is set, and wait until they are done."""
@@ -229,10 +230,13 @@ class JobQueue:
 
     def _start_worker(self) -> LibraryProcess:
         callbacks = self.ledger.note_done, self.ledger.note_error_of_worker
-        return LibraryProcess(self._library.file, "worker", self._url, self._recorder, *callbacks)
+        return LibraryProcess(
+            self._library.file, "worker", self._url, self._recorder, *callbacks, self._worker_options
+        )
 
     @contextlib.contextmanager
-    def running_workers(self, count: int) -> Iterator[None]:
+    def running_workers(self, count: int, *options: str) -> Iterator[None]:
+        self._worker_options = options
         self._workers = [self._start_worker() for _ in range(count)]
         try:
             yield

@@ -14,6 +14,7 @@ from tests.long_run.applications import PARTS, DriftingCache, Exporter
 from tests.long_run.clients import working
 from tests.long_run.clocks import Clocks
 from tests.long_run.crowds import BlockedReaders, ShortConnections, Subscribers
+from tests.long_run.programs import IDLE
 from tests.long_run.queues import LIBRARIES, JobQueue
 from tests.long_run.recording import Recorder
 
@@ -72,7 +73,7 @@ class Workload:
         """
         with ExitStack() as stack:
             for queue in self._queues:
-                stack.enter_context(queue.running_workers(1))
+                stack.enter_context(queue.running_workers(1, IDLE))
             self.run_one_job_each()
             with working({part.name: part.run for part in self._parts}, self._recorder):
                 yield

@@ -16,3 +16,5 @@ TIMEOUT_S: Final = 60
 """The timeout that docs/guides/limits.md asks of all clients if a script clears a large backlog."""
 RESULT_S: Final = 60
 """Seconds for which the queues keep the result of a job."""
+IDLE: Final = "--idle"
+"""A further argument for a worker that has no job during faults, and none when it is stopped."""

@@ -7,7 +7,7 @@ import redis
 from rq import Queue, SimpleWorker
 from rq.job import Job
 
-from tests.long_run.programs import RESULT_S, TIMEOUT_S, protocol
+from tests.long_run.programs import IDLE, RESULT_S, TIMEOUT_S, protocol
 
 connection = redis.from_url(sys.argv[2], socket_timeout=TIMEOUT_S)
 queue = Queue(connection=connection)
@@ -28,8 +28,12 @@ def finish_in_bulk() -> None:
     assert removed == len(ids)
 
 
-class Worker(SimpleWorker):
-    """Stops between two jobs. At SIGTERM, RQ would drop a job that it is just fetching, also on Redis."""
+class PollingWorker(SimpleWorker):
+    """Stops between two jobs. At SIGTERM, RQ would drop a job that it is just fetching, also on Redis.
+
+    This worker writes a heartbeat whenever it looks for the signal. So it cannot stand for a worker that
+    only waits: an outage could find it with a write in flight.
+    """
 
     def _shutdown(self) -> None:
         self._stop_requested = True
@@ -46,7 +50,8 @@ class Worker(SimpleWorker):
 def work() -> None:
     # Minutes after BUSY has ended a worker, another one warns of its job. The ledger judges that job.
     logging.getLogger("rq.registry").addFilter(lambda record: "AbandonedJobError" not in record.getMessage())
-    Worker([queue], connection=connection).work(logging_level="WARNING")
+    worker = SimpleWorker if IDLE in sys.argv else PollingWorker
+    worker([queue], connection=connection).work(logging_level="WARNING")
 
 
 protocol.main(work, submit, finish_in_bulk)
