@@ -164,10 +164,14 @@ class Postings:
             self._sequences[number] = self._add_record(terms[0], number, 0)
             self.record_count += 1
         elif terms:
-            stored = {
-                term: self._add_record(term, number, frequency - 1)
-                for term, frequency in Counter(terms).items()
-            }
+            stored = {}
+            for term, frequency in Counter(terms).items():
+                posting = self._by_term.get(term)
+                if frequency == 1 and type(posting) is _SharedTerm:  # true for most words of a text
+                    posting.numbers.add(number)
+                    stored[term] = posting.term
+                else:
+                    stored[term] = self._add_record(term, number, frequency - 1)
             self._sequences[number] = tuple(map(stored.__getitem__, terms))
             self._counted_bytes += _TUPLE_BYTES + 8 * len(terms)
             self.record_count += len(stored)

@@ -170,10 +170,10 @@ def walk(db: Database, start: int, maximum: int, end: int = SLOTS) -> tuple[int,
     remaining = start >> SLOT_BITS
     found: list[bytes] = []
     owned = db.owned
+    by_slot = db.values
     while slot < end:
-        values = db.values[slot]
-        size = len(values)
-        if size and owned[slot]:
+        if (values := by_slot[slot]) and owned[slot]:
+            size = len(values)
             left = min(remaining or size, size)
             if remaining:
                 maximum = max(maximum, min((size - SMALL_SLOT) // SLOT_PAGES, ENLARGED_MAX))
@@ -181,8 +181,8 @@ def walk(db: Database, start: int, maximum: int, end: int = SLOTS) -> tuple[int,
             found += keys_between(values, left - take, left)
             if left > take:
                 return (left - take) << SLOT_BITS | slot, found
+            if len(found) >= maximum:
+                return (slot + 1) % SLOTS, found
         slot = slot + 1
         remaining = 0
-        if len(found) >= maximum:
-            break
     return slot % SLOTS, found

@@ -46,11 +46,16 @@ def read(blob: bytes) -> list[bytes]:
     items: list[bytes] = []
     at = _HEAD.size
     count = _HEAD.unpack_from(blob)[1]
-    while at < last and (len(items) < count or count == _MANY):  # `skip_and_count` relies on the header
+    for _ in range(last if count == _MANY else count):  # `skip_and_count` relies on the header
+        if at >= last:
+            break
         item, end = _element(blob, at)
         items.append(item)
         size = end - at
-        backwards = _SMALL_BACKWARDS[size] if size < 128 else _backwards(size)
+        if size < 128 and end < last and blob[end] == size:  # the usual trailer of one byte
+            at = end + 1
+            continue
+        backwards = _backwards(size)
         at = end + len(backwards)
         if blob[end:at] != backwards:
             raise Corrupt("the length of a listpack element does not match its trailer")
@@ -107,9 +112,6 @@ def _backwards(size: int) -> bytes:
     parts = [size >> 7 * place & 0x7F | 0x80 for place in reversed(range(count))]
     parts[0] &= 0x7F
     return bytes(parts)
-
-
-_SMALL_BACKWARDS: Final = [_backwards(size) for size in range(128)]
 
 
 def write(items: Iterable[bytes]) -> bytes:
