@@ -109,7 +109,7 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
     """
     options = parse_restore(args)
     key = args[1]
-    old = db.find(key)
+    old = db.find(key, True)
     if old is not None and not options.replace:
         raise CommandError("BUSYKEY Target key name already exists.")
     if not payload.is_whole(args[3]):

@@ -15,54 +15,50 @@ from ironkv.state.rdb.formats.corrupt import Corrupt
 
 def decompress(data: bytes, size: int) -> bytes:
     """Return the decompressed string of `size` bytes. Raises Corrupt."""
-    out = bytearray()
-    at = 0
-    end = len(data)
-    while at < end and len(out) < size:
-        control = data[at]
-        if control < 32:
-            out += data[at + 1 : at + 2 + control]
-            at += 2 + control
-            if at > end:
-                raise Corrupt("a compressed string is truncated")
-        else:
-            at = _repeat(data, at, out)
-    if at != end or len(out) != size:
+    out, at = _expand(data, size)
+    if at > len(data):
+        raise Corrupt("a compressed string is truncated")
+    if at != len(data) or len(out) != size:
         raise Corrupt(f"a compressed string does not have its declared size of {size} bytes")
     return bytes(out)
 
 
 def beginning(data: bytes, size: int) -> bytes:
     """Return the first `size` bytes of a compressed string. Raises Corrupt."""
-    out = bytearray()
-    at = 0
-    while at < len(data) and len(out) < size:
-        if data[at] < 32:
-            out += data[at + 1 : at + 2 + data[at]]
-            at += 2 + data[at]
-        else:
-            at = _repeat(data, at, out)
+    out, _ = _expand(data, size)
     return bytes(out[:size])
 
 
-def _repeat(data: bytes, at: int, out: bytearray) -> int:
-    """Execute the repeat instruction at `at`, and return the index of the next instruction."""
-    length = (data[at] >> 5) + 2
-    try:
+def _expand(data: bytes, size: int) -> tuple[bytearray, int]:
+    """Execute instructions until the output has `size` bytes. Return it, and the next instruction's index.
+
+    The index lies beyond the end of `data` if the last literal is truncated.
+    """
+    out = bytearray()
+    produced = 0
+    at = 0
+    end = len(data)
+    while at < end and produced < size:
+        control = data[at]
+        if control < 32:
+            following = at + 2 + control
+            out += data[at + 1 : following]
+            produced += control + 1
+            at = following
+            continue
+        length = (control >> 5) + 2
+        at += 3 if length == 9 else 2
+        if at > end:
+            raise Corrupt("a compressed string is truncated")
         if length == 9:
-            length += data[at + 1]
-            back = ((data[at] & 31) << 8 | data[at + 2]) + 1
-            at += 3
-        else:
-            back = ((data[at] & 31) << 8 | data[at + 1]) + 1
-            at += 2
-    except IndexError:
-        raise Corrupt("a compressed string is truncated") from None
-    if back > len(out):
-        raise Corrupt("a compressed string refers to data before its start")
-    start = len(out) - back
-    if length <= back:
-        out += out[start : start + length]
-    else:  # it overlaps its own output
-        out += (out[start:] * (length // back + 1))[:length]
-    return at
+            length += data[at - 2]
+        back = (control & 31) * 256 + data[at - 1] + 1
+        if back > produced:
+            raise Corrupt("a compressed string refers to data before its start")
+        start = produced - back
+        if length <= back:
+            out += out[start : start + length]
+        else:  # it overlaps its own output
+            out += (out[start:] * (length // back + 1))[:length]
+        produced += length
+    return out, at
