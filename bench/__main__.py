@@ -158,7 +158,7 @@ def _narrator() -> Callable[[str], None]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="tools/bench",
-        description="Compare a new three-node cluster with a local redis-server, in about 45 minutes."
+        description="Compare a new three-node cluster with a local redis-server, in about an hour."
         " The exit status is 0 if every result reaches its minimum.",
     )
     parser.add_argument(

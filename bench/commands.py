@@ -15,7 +15,7 @@ from random import Random
 from statistics import median
 from typing import Final, NamedTuple
 
-from bench.cost import Server
+from bench.cost import ROUNDS_MAX, Server
 from bench.driver import Driver, Request, chunk_of
 from bench.servers import FSYNC_ALWAYS, redis
 from bench.targets import Target
@@ -29,8 +29,6 @@ STRING_BYTES: Final = 20
 CONNECTIONS: Final = 50
 ROUND_US: Final = 20_000
 """CPU time of the node above which a round has fewer requests than connections."""
-ROUNDS_MAX: Final = 5
-"""Maximum number of rounds of a case, as a multiple of the usual number."""
 RATIO_MAX: Final = 10
 GROWTH_MAX: Final = 3
 CLIFFS: Final = Target(
@@ -189,14 +187,15 @@ def _measure_size(bench: _Bench, results: list[Result], size: str, rounds: int) 
     """Enter the median times for one size into the results.
 
     The rounds of a case lie far apart, so that a node's background work distorts only one of them. A round
-    takes only milliseconds, and varies by a third. So a case gets further rounds while it exceeds the limit.
+    takes only milliseconds, and varies by a third. So a case gets further rounds while it exceeds a limit.
     """
     times: list[list[tuple[float, float]]] = [[] for _ in results]
     for turn in range(ROUNDS_MAX * rounds):
         for result, so_far in zip(results, times, strict=True):
             if turn >= rounds:
                 own_us, its_us = result.us[size]
-                if own_us <= RATIO_MAX * its_us or result.case.exception:
+                grows = len(result.us) == len(SIZES) and result.grows
+                if result.case.exception or (own_us <= RATIO_MAX * its_us and not grows):
                     continue
             so_far.append(bench.measure(result.case))
             own_us, its_us = map(median, zip(*so_far, strict=True))
