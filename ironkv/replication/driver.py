@@ -431,23 +431,19 @@ class Driver:
     # -- proposals
     def _propose(self, now: float) -> None:
         """Propose the waiting batches. While the journal is busy, let the open batch grow instead."""
-        if self.proposals.waiting and not (self._writing and self._needs_disk()):
-            if not self.leading:
-                self.proposals.refuse(self._not_leader())
-            elif not (self._waits_for_commit() or self.must_wait()):
-                self._log_batches(now)
-        if self._transfer.drains_until is not None:
-            self._transfer.begin_if_due(self._env.monotonic_ms(), is_drained=not self.proposals.waiting)
-
-    def _log_batches(self, now: float) -> None:
-        """Give the waiting batches their timestamp, and append them to the log."""
         proposals = self.proposals
-        proposals.stats.now_ms = now
-        stamp_ms = max(self.clock.now_ms(now), self.machine.keyspace.stamp_ms)
-        if proposals.outpaces_expiry and self._frees_dead_keys(now):
-            proposals.append_expiry_entries()
-        self._expected = self._proposed = len(proposals.open_batch.items)
-        proposals.propose(stamp_ms, self)
+        if proposals.waiting and not (self._writing and self._needs_disk()):
+            if not self.leading:
+                proposals.refuse(self._not_leader())
+            elif not (self._waits_for_commit() or self.must_wait()):
+                proposals.stats.now_ms = now
+                stamp_ms = max(self.clock.now_ms(now), self.machine.keyspace.stamp_ms)
+                if proposals.outpaces_expiry and self._frees_dead_keys(now):
+                    proposals.append_expiry_entries()
+                self._expected = self._proposed = len(proposals.open_batch.items)
+                proposals.propose(stamp_ms, self)
+        if self._transfer.drains_until is not None:
+            self._transfer.begin_if_due(self._env.monotonic_ms(), is_drained=not proposals.waiting)
 
     def _needs_disk(self) -> bool:
         """Return whether the next batch must wait until this node's running journal write has finished.
@@ -492,9 +488,8 @@ class Driver:
 
     def must_wait(self) -> bool:
         """Return whether the next batch must wait for the disks. Pacing delays no batch before a transfer."""
-        if self._env.is_stuck():  # a logged BLPOP could not be cancelled
-            return True
-        return self._transfer.drains_until is None and self._env.must_wait_for_disk(self._env.monotonic_ms())
+        is_paced = self._transfer.drains_until is None
+        return self._env.must_wait_for_disk(self._env.monotonic_ms(), is_paced=is_paced)
 
     def append(self, data: bytes) -> Entry:
         """Append an entry to the log. Raises NotAvailable or Overloaded."""

@@ -18,11 +18,12 @@ class DriverEnv(Protocol):
     def wall_ms(self) -> float:
         """Return the time of this machine's wall clock."""
 
-    def is_stuck(self) -> bool:
-        """Return whether the disks have long kept this leader from committing (`writes.stuck_writes`)."""
+    def must_wait_for_disk(self, now_ms: float, *, is_paced: bool) -> bool:
+        """Return whether waiting batches must not be proposed yet.
 
-    def must_wait_for_disk(self, now_ms: float) -> bool:
-        """Return whether waiting batches must not be proposed yet (`replication.writes.write_pacing`)."""
+        They always wait while the leader is stuck (`replication.writes.stuck_writes`). With `is_paced`, they
+        also wait while disk space is short (`replication.writes.write_pacing`).
+        """
 
     def check_room(self, size: int) -> None:
         """Raise OutOfSpace if this node's disk has no space for an entry of `size` bytes."""

@@ -109,11 +109,10 @@ class Wiring:
 
     # -- the journal
 
-    def is_stuck(self) -> bool:
-        return self._group.write_refusal is not None
-
-    def must_wait_for_disk(self, now_ms: float) -> bool:
-        return self._group.write_pacing.must_wait(self._group.proposals, now_ms)
+    def must_wait_for_disk(self, now_ms: float, *, is_paced: bool) -> bool:
+        if self._group.write_refusal is not None:  # a logged BLPOP could not be cancelled (`stuck_writes`)
+            return True
+        return is_paced and self._group.write_pacing.must_wait(self._group.proposals, now_ms)
 
     def check_room(self, size: int) -> None:
         self._group.persistence.disk.check_entry(size)

@@ -994,8 +994,8 @@ PLANTS: Final = (
     ),
     Plant(
         "each retry of a worker takes a job while most disks are full",
-        "replication/driver.py",
-        "if self._env.is_stuck():",
+        "replication/wiring.py",
+        "if self._group.write_refusal is not None:",
         "if False:",
         ("tests/replication/test_bounded_waits.py",),
     ),
@@ -2254,7 +2254,7 @@ PLANTS: Final = (
     Plant(
         "a requested transfer begins before earlier writes are proposed",
         "replication/driver.py",
-        "is_drained=not self.proposals.waiting",
+        "is_drained=not proposals.waiting",
         "is_drained=True",
         ("tests/node/test_handing_over.py",),
     ),

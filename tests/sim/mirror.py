@@ -23,6 +23,7 @@ from ironkv.state.tables.registry import TABLES
 from ironkv.state.tables.table import Table
 from ironkv.state.types.packing import IMMUTABLE
 from ironkv.state.types.stream_blocks import Entries
+from ironkv.state.types.stream_groups import GroupsSize
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.values import Value
 from tests.sim.checks import must
@@ -159,5 +160,5 @@ def _image_of(value: Value) -> list[bytes]:
     """Return a value as a snapshot holds it, but without a stream's consumer groups and empty blocks."""
     if type(value) is Stream:
         blocks = [block for block in value.entries.blocks if block]
-        value = value._with(Entries.of_blocks(blocks), {})
+        value = value._with(Entries.of_blocks(blocks), {}, GroupsSize())
     return list(encode_slot({b"": value}, None))
