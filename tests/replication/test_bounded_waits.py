@@ -7,6 +7,7 @@ import pytest
 from ironkv.errors import OutOfSpace
 from ironkv.replication.disk import full_disks
 from ironkv.replication.group import STUCK_MS
+from tests.node.stopping import VirtualStop
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 from tests.proxy.virtual import VirtualProxy
 from tests.replication.test_delivery import LARGE, answer_probes, drop_large_frames
@@ -212,7 +213,6 @@ def test_workers_that_time_out_and_retry_take_no_jobs_while_most_disks_are_full(
 def test_a_transfer_logs_no_blocked_pop_while_most_disks_are_full(
     cluster: Cluster, leader: VirtualNode
 ) -> None:
-    """SIGTERM asks for a transfer, too, and then disconnects the workers."""
     leader.client().ask("RPUSH jobs a b c")
     with pytest.MonkeyPatch.context() as patch:
         for follower in cluster.followers():
@@ -228,6 +228,37 @@ def test_a_transfer_logs_no_blocked_pop_while_most_disks_are_full(
         worker.half_close()
     cluster.advance(3_000)
     assert cluster.elect().client().ask("LRANGE jobs 0 -1") == [[b"a", b"b", b"c"]]
+
+
+def test_sigterm_loses_no_job_of_a_blocked_worker_while_most_disks_are_full(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    """The leader's own worker is disconnected, and the other workers continue at the next leader."""
+    followers = cluster.followers()
+    own_worker = leader.client()
+    other_workers = [followers[0].client(), VirtualProxy(cluster).client()]
+    leader.client().ask("RPUSH jobs a b c")
+    for worker in other_workers:
+        assert worker.ask("INCR opens-a-session")
+    with pytest.MonkeyPatch.context() as patch:
+        for follower in followers:
+            patch.setattr(follower, "finish", lambda: False)
+            patch.setattr(follower.persistence.writer, "full", True)
+        leader.client().ask("SET k v")
+        cluster.advance(STUCK_MS + 1_000)
+        for worker in (own_worker, *other_workers):
+            assert worker.ask("BLPOP jobs 0") == []
+        stop = VirtualStop(leader)
+        while not stop.is_over:
+            cluster.advance(100)
+        assert own_worker.transport.closed
+        assert own_worker.take() == []
+        cluster.crash(leader.id)
+        for follower in followers:
+            follower.peer_events.on_disconnect(leader.id)
+    cluster.boot(leader.id).advance(3_000)
+    assert sorted(worker.take() for worker in other_workers) == [[[b"jobs", b"a"]], [[b"jobs", b"b"]]]
+    assert cluster.elect().client().ask("LRANGE jobs 0 -1") == [[b"c"]]
 
 
 def test_a_late_report_of_a_full_disk_does_not_postpone_the_refusal(
