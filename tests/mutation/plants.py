@@ -1645,6 +1645,13 @@ PLANTS: Final = (
         ("tests/proxy/test_restoring.py",),
     ),
     Plant(
+        "a subscriber gives up a slow node before it has a replacement",
+        "proxy/client/pubsub/subscription_links.py",
+        "(can_spare and self._is_changing) or",
+        "can_spare or",
+        ("tests/proxy/test_subscriptions.py",),
+    ),
+    Plant(
         "a subscriber stays at risk although its second link is trusted",
         "proxy/client/pubsub/subscription_links.py",
         "# the node works again\n        self._update_risk()\n",

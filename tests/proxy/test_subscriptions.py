@@ -366,6 +366,34 @@ def test_idle_subscriber_leaves_a_frozen_node(proxy: VirtualProxy, app: Applicat
     assert links_at(proxy.cluster) == ["node2", "node3"]
 
 
+@pytest.mark.parametrize("trouble", ["silent", "lagging"])
+def test_link_to_a_slow_node_stays_until_it_is_replaced(
+    proxy: VirtualProxy, app: Application, trouble: str
+) -> None:
+    """After a long script, both followers are slow, because each must run the script, too."""
+    cluster = proxy.cluster
+    publisher = cluster.leader().client()
+    app.ask("SUBSCRIBE a")
+    cluster.advance(1_000)
+    proxy.muted.add("node3")  # no new link gets through
+    if trouble == "silent":
+        cluster.nodes["node1"].pause()
+        cluster.advance(3_000)
+        cluster.nodes["node1"].resume()
+    else:
+        cluster.cut = {("node2", "node1")}
+        publisher.ask("SET k v")
+        cluster.advance(11_000)
+        cluster.heal()
+    assert proxy.proxy.shards.first.watch.subscribers_at_risk == 1
+    publisher.ask("PUBLISH a 1")
+    proxy.muted.clear()
+    proxy.fail_over()
+    proxy.client().ask("PUBLISH a 2")
+    cluster.advance(11_000)
+    assert (texts(app), app.is_closed) == ([b"1", b"2"], False)
+
+
 def test_idle_subscriber_is_closed_if_a_firewall_has_dropped_all_connections(
     proxy: VirtualProxy, app: Application
 ) -> None:

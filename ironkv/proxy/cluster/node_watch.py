@@ -48,7 +48,7 @@ class NodeWatch:
         self._tracker = tracker
         self.watchers: dict[NodeWatcher, None] = {}
         self.single_linked: set[NodeWatcher] = set()
-        """Subscribers that have only one trusted link, and would be closed if they lost that link."""
+        """Subscribers that lack a second healthy link, and might be closed if one node failed."""
         self._unchecked = OrderedDict[NodeWatcher, None]()
         """Watchers that wait for their turn to check their links."""
         self._checks_left = CHECKS_PER_TICK

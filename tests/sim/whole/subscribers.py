@@ -72,7 +72,7 @@ def check_subscribers_at_risk(proxy: ProxyCore) -> None:
     for links in watch.watchers:
         assert isinstance(links, SubscriptionLinks)
         if not links._is_changing:  # the client has no confirmation yet
-            is_at_risk = links.has_subscriptions and len(links._trusted()) == 1
+            is_at_risk = links.has_subscriptions and len(links._healthy()) < 2
             is_counted = links in watch.single_linked
             must(is_counted == is_at_risk, f"a subscriber at risk: {is_at_risk}, but counted: {is_counted}")
 

@@ -64,7 +64,8 @@ class SubscriptionLink(LinkOwner):
     __slots__ = (
         "_after_change", "_answered", "_asked", "_backlog", "_backlog_bytes", "_changes", "_link", "_login",
         "_owner", "_parts_left", "_proxy", "_refused_at", "_silent_since", "_state", "has_events", "heard_at",
-        "is_denied", "is_refused", "is_trusted", "node", "opened_at", "progress", "start", "started_at",
+        "is_denied", "is_refused", "is_suspect", "is_trusted", "node", "opened_at", "progress", "start",
+        "started_at",
     )  # fmt: skip
 
     def __init__(
@@ -95,6 +96,8 @@ class SubscriptionLink(LinkOwner):
         """Time at which `start` became known."""
         self.is_trusted = False
         """Whether the client has all messages up to `start`, so that this link's messages leave no gap."""
+        self.is_suspect = False
+        """Whether the link is trusted, but its node was silent or lagging at the owner's last check."""
         self._backlog: list[LinkMessage] = []
         """Messages that wait until the link is trusted."""
         self._backlog_bytes = 0

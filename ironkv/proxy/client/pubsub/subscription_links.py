@@ -12,6 +12,10 @@ would later be dropped as duplicates. So the new link's messages wait until the 
 8. From then on, the new link is *trusted*, like the surviving one. If the last trusted link fails, or never
 reaches the new link's start, the client may have missed a message, and the proxy disconnects it.
 
+**Slow nodes.** A trusted link is *suspect* while its node is silent or lags behind. The node may only be
+busy, for example with a long script, and then still delivers every message. So a suspect link stays open
+until its replacement is trusted. Otherwise the client would needlessly depend on one node meanwhile.
+
 A long list of subscriptions is sent to a new link in several *parts* (`link_setup.in_parts`), which can take
 seconds. The client's further *changes* (SUBSCRIBE or UNSUBSCRIBE) do not wait for that link. The link applies
 them after the last part, and starts only then.
@@ -54,7 +58,7 @@ CHECK_S: Final = 0.5
 UNUSED_S: Final = 5.0
 """Seconds for which links without subscriptions stay open, because many clients soon subscribe again."""
 SILENT_S: Final = 1.0
-"""Seconds without an answer after which a link is replaced, provided that the client can do without it."""
+"""Seconds without an answer after which a link is replaced."""
 RETRY_FIRST_S: Final = 0.2
 """Seconds before a node is retried after its link has failed. Each further failure doubles the pause."""
 RETRY_MAX_S: Final = 30.0
@@ -273,6 +277,9 @@ class SubscriptionLinks:
     def _trusted(self) -> list[SubscriptionLink]:
         return [link for link in self._links.values() if link.is_trusted]
 
+    def _healthy(self) -> list[SubscriptionLink]:
+        return [link for link in self._trusted() if not link.is_suspect]
+
     def _ask_trusted(self) -> None:
         for link in self._trusted():
             link.ask_progress()
@@ -290,7 +297,7 @@ class SubscriptionLinks:
 
     def _update_risk(self) -> None:
         """Tell the node watch whether the client depends on one node, so that a rolling restart can wait."""
-        if self._merge.since and len(self._trusted()) == 1 and not self._is_locked_out():
+        if self._merge.since and len(self._healthy()) < 2 and not self._is_locked_out():
             self._shard.watch.single_linked.add(self)
         else:
             self._shard.watch.single_linked.discard(self)
@@ -321,7 +328,7 @@ class SubscriptionLinks:
         """Drop bad links and open missing ones. Schedule another check unless the links are settled."""
         is_subscribed = bool(self._merge.since or self._subscribing)
         self._drop_unresponsive()
-        self._drop_lagging()
+        self._mark_suspects()
         self._drop_surplus()
         if self._socket.closing:
             return
@@ -333,7 +340,7 @@ class SubscriptionLinks:
         self._trust_covered()
         if self._is_changing:
             self._continue_change()
-        self._probe_doubtful()
+        self._probe_suspects()
         if not self._is_settled():
             self.check_later(CHECK_S)
 
@@ -363,16 +370,28 @@ class SubscriptionLinks:
         """
         if self._is_changing or not self._merge.since or len(self._trusted()) > 2:
             return False
-        lagging = self._shard.watch.lagging
-        for link in self._links.values():
-            if not link.is_waiting and (not link.is_settled or link.node in lagging):
-                return False
+        if not all(link.is_waiting or link.is_settled for link in self._links.values()):
+            return False
         return not any(map(self._wants_link_to, self._unused_nodes()))  # such a node is in its pause
 
-    def _probe_doubtful(self) -> None:
-        """Ask for the progress on each link that may have broken together with the tracker's connection."""
+    def _mark_suspects(self) -> None:
+        watch = self._shard.watch
         for link in self._trusted():
-            if self._shard.watch.was_lost_since(link.node, link.heard_at):
+            if link.start is None:  # it is still being opened, which would take as long at another node
+                continue
+            is_silent = link.silent_s > SILENT_S or watch.was_lost_since(link.node, link.heard_at)
+            link.is_suspect = is_silent or link.node in watch.lagging
+
+    def _probe_suspects(self) -> None:
+        """Ask for the progress on each link that may have broken together with the tracker's connection.
+
+        A node that the tracker cannot reach may be overloaded, and thousands of requests would add to its
+        load. So that node is asked only if the client has no healthy link.
+        """
+        for link in self._trusted():
+            if not self._shard.watch.was_lost_since(link.node, link.heard_at):
+                continue
+            if link.node in self._shard.tracker.nodes() or not self._healthy():
                 link.ask_progress()
 
     def _drop(self, link: SubscriptionLink, reason: str) -> None:
@@ -411,10 +430,9 @@ class SubscriptionLinks:
     def _drop_unresponsive(self) -> None:
         """Drop the links to silent or removed nodes, and disconnect a client that has waited too long.
 
-        A silent node may only be slow, and may still deliver all messages. So a trusted link is dropped after
-        `SILENT_S` seconds of silence only if another trusted link is healthy and has all subscriptions. The
-        last good link may be silent for the whole failover timeout, because dropping it disconnects the
-        client.
+        A silent node may only be slow, so a trusted link may be silent for the whole failover timeout. But a
+        change waits for all links. During a change, a link is therefore dropped after `SILENT_S` seconds of
+        silence, provided that another trusted link answers and has all subscriptions.
 
         During a client's first SUBSCRIBE, no message can be lost yet. So even the last link is then dropped
         early, but only if its node is unreachable. With a reachable node, a new link would be no faster.
@@ -441,7 +459,7 @@ class SubscriptionLinks:
                 continue  # a new link would have to repeat all parts, and would serve the client no sooner
             elif link in silent:
                 can_spare = has_good_link or (not self._merge.since and link.node not in reachable)
-                if can_spare or not link.is_trusted or link.silent_s > timeout_s:
+                if (can_spare and self._is_changing) or not link.is_trusted or link.silent_s > timeout_s:
                     self._drop(link, "no answer")
             elif not link.is_trusted and link.start is not None and now - link.started_at > timeout_s:
                 self._socket.give_up(f"the subscriber has missed messages that node {link.node} delivered")
@@ -457,22 +475,15 @@ class SubscriptionLinks:
         return link.start is not None or (is_in_time and bool(link.progress))
 
     def _drop_surplus(self) -> None:
-        """Go back to two links after a third was opened at a new leader. Drop the less useful follower."""
+        """Drop the least useful link to a follower, if two healthy links remain without it."""
         trusted = self._trusted()
         leader = self._shard.tracker.leader
         if len(trusted) <= 2 or leader is None:
             return
         followers = [link for link in trusted if link.node != leader.id]
-        least_useful = min(followers, key=lambda link: (link.has_events, link.progress.get(LOG, 0)))
-        self._drop(least_useful, "not needed")
-
-    def _drop_lagging(self) -> None:
-        """Drop the links to nodes that lag behind the log, if a trusted link to another node remains."""
-        lagging = self._shard.watch.lagging
-        if lagging and any(link.node not in lagging for link in self._trusted()):
-            for link in [*self._links.values()]:
-                if link.node in lagging:
-                    self._drop(link, "lagging behind the leader")
+        least_useful = min(followers, key=_usefulness)
+        if sum(link is not least_useful for link in self._healthy()) >= 2:
+            self._drop(least_useful, "too slow" if least_useful.is_suspect else "not needed")
 
     def _unused_nodes(self) -> dict[str, NodeAddress]:
         """Return the addresses of the healthy nodes to which the client has no link, by the node's id."""
@@ -489,7 +500,7 @@ class SubscriptionLinks:
 
     def _wants_link_to(self, node: str) -> bool:
         """Return whether to add a link. A client needs two, and one at the leader, which delivers first."""
-        return len(self._links) < 2 or self._is_leader(node)
+        return sum(not link.is_suspect for link in self._links.values()) < 2 or self._is_leader(node)
 
     def _open_missing(self) -> None:
         """Open the links that the client lacks, except to nodes whose last link has failed a moment ago."""
@@ -508,6 +519,10 @@ class SubscriptionLinks:
         in_effect = in_parts(one_by_one(b"subscribe", self._merge.since))
         uncounted = in_parts(one_by_one(b"subscribe", self._subscribing))  # until the second step
         return [[*part, self._count_request] for part in in_effect] + uncounted
+
+
+def _usefulness(link: SubscriptionLink) -> tuple[bool, bool, int]:
+    return not link.is_suspect, link.has_events, link.progress.get(LOG, 0)
 
 
 def one_by_one(word: bytes, names: Collection[Name]) -> list[Args]:
