@@ -129,8 +129,9 @@ class Joiner(Caller):
             words = [b"CHALLENGE"] if self.cluster.secret else added(self.cluster, newcomer.name)
             self.send([Request([[b"RAFT", *words]], None)])
 
-    def _prove(self, challenge: bytes) -> None:
-        if self.computer is not None:
+    def _prove(self, challenge: bytes, connection: object) -> None:
+        """Answer a challenge, unless the next attempt has already replaced the connection that got it."""
+        if self.computer is not None and self._transport is connection:
             _, name, *address = added(self.cluster, self._newcomer.name)
             listed = dict(self.cluster.checks.configurations[-1][1].addresses).get(self._newcomer.name)
             if listed is not None and self.cluster.chance.random() < 0.9:  # any other address is refused
@@ -152,7 +153,8 @@ class Joiner(Caller):
             self.hang_up()
             self.cluster.world.after(self.cluster.chance.uniform(20, 300), lambda: self._ask(asking))
         elif request.commands[0][1] == b"CHALLENGE":
-            self.cluster.world.after(0.1, lambda: self._prove(reply))
+            connection = self._transport
+            self.cluster.world.after(0.1, lambda: self._prove(reply, connection))
         elif request.commands[0][1] == b"ADD":
             self.cluster.world.after(0.1, self._ask_who)
         else:
