@@ -394,6 +394,41 @@ def test_link_to_a_slow_node_stays_until_it_is_replaced(
     assert (texts(app), app.is_closed) == ([b"1", b"2"], False)
 
 
+def let_node1_lag(proxy: VirtualProxy) -> None:
+    """Cut node1 off from the other nodes, and return as soon as the proxy has noticed that it lags."""
+    cluster = proxy.cluster
+    cluster.isolate("node1")
+    cluster.leader().client().ask("SET k v")
+    while not proxy.proxy.shards.first.watch.lagging:
+        cluster.advance(100)
+    cluster.advance(100)
+
+
+def test_change_does_not_give_up_the_leader_for_a_lagging_node(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("SUBSCRIBE a b")
+    leaders_link = proxy.ends_to("node2")[-1]
+    proxy.muted.add("node3")  # no new link gets through
+    let_node1_lag(proxy)
+    leaders_link.is_cut = True
+    proxy.client().ask("PUBLISH b 1")
+    app.send("UNSUBSCRIBE b")
+    proxy.cluster.advance(2_200)
+    leaders_link.is_cut = False
+    leaders_link.wake()
+    proxy.cluster.advance(13_000)
+    assert (texts(app), app.is_closed) == ([b"1", 1], False)
+
+
+def test_change_does_not_wait_for_a_lagging_node(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("SUBSCRIBE a b")
+    proxy.muted.add("node3")
+    let_node1_lag(proxy)
+    proxy.mute("node1")
+    app.send("UNSUBSCRIBE b")
+    proxy.cluster.advance(900)
+    assert app.take() == [[b"unsubscribe", b"b", 1]]
+
+
 def test_idle_subscriber_is_closed_if_a_firewall_has_dropped_all_connections(
     proxy: VirtualProxy, app: Application
 ) -> None:

@@ -327,8 +327,8 @@ class SubscriptionLinks:
     def check(self) -> None:
         """Drop bad links and open missing ones. Schedule another check unless the links are settled."""
         is_subscribed = bool(self._merge.since or self._subscribing)
-        self._drop_unresponsive()
         self._mark_suspects()
+        self._drop_unresponsive()
         self._drop_surplus()
         if self._socket.closing:
             return
@@ -431,8 +431,8 @@ class SubscriptionLinks:
         """Drop the links to silent or removed nodes, and disconnect a client that has waited too long.
 
         A silent node may only be slow, so a trusted link may be silent for the whole failover timeout. But a
-        change waits for all links. During a change, a link is therefore dropped after `SILENT_S` seconds of
-        silence, provided that another trusted link answers and has all subscriptions.
+        change waits for all links. During a change, a silent or suspect link is therefore dropped, provided
+        that another trusted link is healthy and has all subscriptions.
 
         During a client's first SUBSCRIBE, no message can be lost yet. So even the last link is then dropped
         early, but only if its node is unreachable. With a reachable node, a new link would be no faster.
@@ -447,8 +447,9 @@ class SubscriptionLinks:
         if self._subscribing and is_overdue and not any(map(self._has_accepted, self._links.values())):
             self._socket.give_up("no node has accepted the subscriptions within --failover-timeout")
         links = [*self._links.values()]
-        silent = [link for link in links if link.silent_s > SILENT_S or link.node not in reachable]
-        has_good_link = any(link not in silent and link.start is not None for link in self._trusted())
+        slow = [link for link in links if link.is_suspect or link.silent_s > SILENT_S]
+        slow += (link for link in links if link.node not in reachable)
+        has_good_link = any(link not in slow and link.start is not None for link in self._trusted())
         for link in links:
             is_amid_parts = link.start is None and bool(link.progress) and link.silent_s <= timeout_s
             if tracker.is_removed(link.node):
@@ -457,7 +458,7 @@ class SubscriptionLinks:
                 continue  # a new link would only begin at the end of the queue of handshakes
             elif is_amid_parts and (link.is_restoring or not has_good_link):
                 continue  # a new link would have to repeat all parts, and would serve the client no sooner
-            elif link in silent:
+            elif link in slow:
                 can_spare = has_good_link or (not self._merge.since and link.node not in reachable)
                 if (can_spare and self._is_changing) or not link.is_trusted or link.silent_s > timeout_s:
                     self._drop(link, "no answer")
