@@ -429,6 +429,26 @@ def test_change_does_not_wait_for_a_lagging_node(proxy: VirtualProxy, app: Appli
     assert app.take() == [[b"unsubscribe", b"b", 1]]
 
 
+def test_idle_subscriber_has_no_timer_while_both_followers_lag(
+    proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = proxy.cluster
+    tracker = proxy.proxy.shards.first.tracker
+    applied = tracker.applied_indexes
+    app.ask("SUBSCRIBE a")
+    proxy.connect_s = 3
+    let_node1_lag(proxy)
+    calls = []
+    with monkeypatch.context() as patch:
+        patch.setattr(tracker, "applied_indexes", lambda: applied() | {"node3": 0})
+        cluster.advance(6_000)
+        assert links_at(cluster) == ["node1", "node2", "node3"]
+        patch.setattr(subscription_links.SubscriptionLinks, "check", lambda _: calls.append("check"))
+        cluster.advance(3_000)
+    cluster.advance(1_000)
+    assert (calls, links_at(cluster)) == ([], ["node2", "node3"])
+
+
 def test_idle_subscriber_is_closed_if_a_firewall_has_dropped_all_connections(
     proxy: VirtualProxy, app: Application
 ) -> None:

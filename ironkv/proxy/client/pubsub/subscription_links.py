@@ -368,7 +368,7 @@ class SubscriptionLinks:
         That is the case if no timeout and no retry is pending. Checks start again when the client changes its
         subscriptions, when a link connects or fails, or when `node_watch` reports a change.
         """
-        if self._is_changing or not self._merge.since or len(self._trusted()) > 2:
+        if self._is_changing or not self._merge.since or self._surplus() is not None:
             return False
         if not all(link.is_waiting or link.is_settled for link in self._links.values()):
             return False
@@ -475,16 +475,20 @@ class SubscriptionLinks:
         is_in_time = link.opened_at - self._changed_at <= self._proxy.options.failover_timeout_s
         return link.start is not None or (is_in_time and bool(link.progress))
 
-    def _drop_surplus(self) -> None:
-        """Drop the least useful link to a follower, if two healthy links remain without it."""
+    def _surplus(self) -> SubscriptionLink | None:
+        """Return the least useful link to a follower, if two healthy links remain without it."""
         trusted = self._trusted()
         leader = self._shard.tracker.leader
         if len(trusted) <= 2 or leader is None:
-            return
+            return None
         followers = [link for link in trusted if link.node != leader.id]
         least_useful = min(followers, key=_usefulness)
-        if sum(link is not least_useful for link in self._healthy()) >= 2:
-            self._drop(least_useful, "too slow" if least_useful.is_suspect else "not needed")
+        return least_useful if sum(link is not least_useful for link in self._healthy()) >= 2 else None
+
+    def _drop_surplus(self) -> None:
+        link = self._surplus()
+        if link is not None:
+            self._drop(link, "too slow" if link.is_suspect else "not needed")
 
     def _unused_nodes(self) -> dict[str, NodeAddress]:
         """Return the addresses of the healthy nodes to which the client has no link, by the node's id."""
