@@ -491,6 +491,17 @@ def test_notifications_of_one_node_arrive_until_it_dies(proxy: VirtualProxy, app
     assert app.is_closed
 
 
+def test_replacement_does_not_hide_the_notifications_that_a_frozen_node_owes(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    notify(proxy.cluster, "node1", "node3")
+    app.ask("SUBSCRIBE __keyspace@0__:k")
+    proxy.mute("node1")
+    proxy.client().ask("SET k v")
+    proxy.cluster.advance(5_000)
+    assert (texts(app), app.is_closed) == ([], True)
+
+
 def test_channel_permissions(proxy: VirtualProxy, app: Application) -> None:
     admin = proxy.client()
     admin.ask("ACL SETUSER ann on >p &a +subscribe +unsubscribe", "ACL SETUSER bob on >p &b +subscribe")

@@ -103,7 +103,7 @@ class SubscriptionLinks:
 
         # The links.
         self._links: dict[str, SubscriptionLink] = {}
-        """Open links, by the id of their node."""
+        """Open links, by the id of their node, the oldest first."""
         self._pauses: dict[str, _NodePause] = {}
         self._timer: object = None
         """Token of the next check. A timer cannot be cancelled, so one with another token does nothing."""
@@ -407,9 +407,9 @@ class SubscriptionLinks:
         if not remaining:
             self._socket.give_up(f"node {link.node} is lost ({reason}), so the subscriber may miss messages")
             return
-        had_only_events = (
-            link.is_trusted and link.has_events and not any(each.has_events for each in remaining)
-        )
+        # A replacement lacks the notifications that a suspect link owed before the replacement's start.
+        others = remaining[:1] if link.is_suspect else remaining
+        had_only_events = link.is_trusted and link.has_events and not any(each.has_events for each in others)
         if had_only_events and self._wants_events():
             self._socket.give_up(
                 f"node {link.node} is lost ({reason}), and only that node has notify-keyspace-events set"
