@@ -375,7 +375,8 @@ class Cluster:
         """Return whether the computer's disk may be lost now (raft.voters).
 
         Only one disk may be lost at a time: the next only after the node of the last one has recovered or was
-        removed. The disk of the only voter that has ever started is never lost.
+        removed. A removed node that can still run with its damaged disk counts, too, because it may be added
+        again. The disk of the only voter that has ever started is never lost.
         """
         ruling = self.checks.ruling()
         if any(
@@ -384,10 +385,13 @@ class Cluster:
             for voters in (each.voters, each.outgoing, each.voters - self.unborn())
         ):
             return False
+        others = [each for each in self.computers.values() if each is not computer]
+        if any(each.disk.damaged and not each.beyond_help for each in others):
+            return False
         return not any(
-            each.beyond_help or each.disk.damaged or (each.lost and each.promised().recovering)
-            for each in self.computers.values()
-            if each is not computer and self.is_member(each, ruling)
+            each.beyond_help or (each.lost and each.promised().recovering)
+            for each in others
+            if self.is_member(each, ruling)
         )
 
     def unborn(self) -> set[str]:
