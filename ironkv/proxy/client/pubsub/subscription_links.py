@@ -408,6 +408,7 @@ class SubscriptionLinks:
             self._socket.give_up(f"node {link.node} is lost ({reason}), so the subscriber may miss messages")
             return
         # A replacement lacks the notifications that a suspect link owed before the replacement's start.
+        # So only the oldest remaining link can stand in for a suspect link.
         others = remaining[:1] if link.is_suspect else remaining
         had_only_events = link.is_trusted and link.has_events and not any(each.has_events for each in others)
         if had_only_events and self._wants_events():
