@@ -1,4 +1,9 @@
-"""Search on one node: indexing, building, queries and memory, as CPU time of the node's event loop."""
+"""Search on one node: indexing, building, queries and memory, as CPU time of the node's event loop.
+
+The speed of a shared machine varies by a third from one minute to the next. So the targets are ratios to a
+yardstick that is measured in the same run. For vectors, the yardstick is numpy. For tags and words, it is a
+redis-server without a search module, in which scripts keep the same index in sets.
+"""
 
 from __future__ import annotations
 
@@ -12,16 +17,16 @@ from pathlib import Path
 from statistics import median
 from typing import Final, NamedTuple
 
+from bench.servers import redis
 from bench.targets import Target
 from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Cluster
 
-# These times depend on the machine. Each limit is a tenth above the slowest run on two shared cores.
-FIELDS: Final = Target("indexing a document of 7 tags and numbers", 70, 30, " µs", True)
-WORDS: Final = Target("indexing a document of 100 words", 360, 200, " µs", True)
-TAG_QUERY: Final = Target("a tag query that finds 10 documents", 1_050, 200, " µs", True)
-BUILD: Final = Target("building an index with 7 fields, for 100,000 documents", 10, 4, " s", True)
-PAUSE: Final = Target("longest pause of another client meanwhile", 100, 30, " ms", True)
+# The limits of the three ratios are 20 to 40 % above the medians of version 0.7.0.
+FIELDS: Final = Target("indexing a document of 7 tags and numbers, to sets in redis", 1.8, 1, "", True)
+WORDS: Final = Target("indexing a document of 100 words, to sets in redis", 1.15, 1, "", True)
+TAG_QUERY: Final = Target("a tag query that finds 10 documents, to sets in redis", 3.7, 2, "", True)
+PAUSE: Final = Target("longest pause of another client while an index is built", 100, 30, " ms", True)
 NEAREST: Final = {
     384: Target("the 10 nearest vectors of 384 dimensions, to numpy", 2, 1.3, "", True),
     1536: Target("the 10 nearest vectors of 1,536 dimensions, to numpy", 2, 1.3, "", True),
@@ -48,6 +53,27 @@ SCHEMA: Final = [
 ]
 CHUNK: Final = 500
 VOCABULARY: Final = 20_000
+INDEX_SCRIPT: Final = """
+for number = tonumber(ARGV[1]), tonumber(ARGV[2]) - 1 do
+    local key = 'doc:' .. number
+    local fields = redis.call('HGETALL', key)
+    for at = 1, #fields, 2 do
+        for term in string.gmatch(fields[at + 1], '%S+') do
+            redis.call('SADD', fields[at] .. ':' .. term, key)
+        end
+    end
+end
+"""
+"""Adds each document from number ARGV[1] up to ARGV[2] to one set for each of its terms."""
+QUERY_SCRIPT: Final = """
+local reply = {redis.call('SCARD', KEYS[1])}
+for _, key in ipairs(redis.call('SMEMBERS', KEYS[1])) do
+    table.insert(reply, key)
+    table.insert(reply, redis.call('HGETALL', key))
+end
+return reply
+"""
+"""Returns the documents of a set in the form of FT.SEARCH."""
 
 Words = list[str | bytes | int]
 
@@ -86,8 +112,8 @@ class SearchFigures:
         ]
 
 
-class _Node:
-    """A single node with a client."""
+class _Server:
+    """A single server with a client."""
 
     def __init__(self, client: Client, pid: int) -> None:
         self.client = client
@@ -97,11 +123,6 @@ class _Node:
         """Return the CPU time of the event loop's thread."""
         return int(Path(f"/proc/{self._pid}/schedstat").read_text().split()[0]) / 1e9
 
-    def allocated(self) -> int:
-        self.client.call("MEMORY", "PURGE")
-        time.sleep(1)  # the node measures its memory only now and then
-        return int(info(self.client.call("INFO", "memory"))["allocator_allocated"])
-
     def load(self, count: int, fields_of: Callable[[int], Words]) -> None:
         """Write hashes, and wait for the snapshot that they may have caused."""
         for first in range(0, count, CHUNK):
@@ -109,6 +130,35 @@ class _Node:
             self.client.pipeline([["HSET", f"doc:{number}", *fields_of(number)] for number in numbers])
         while self.client.pipeline([["SAVE"]]) != ["OK"]:
             time.sleep(0.1)
+
+    def query_s(self, requests: list[Words]) -> float:
+        """Return the CPU time of one request. They are sent one at a time."""
+        began_s = self.cpu_s()
+        for request in requests:
+            reply = self.client.call(*request)
+            if not isinstance(reply, list) or reply[0] != 10:
+                raise SystemExit(f"a query has not found 10 documents: {reply!r:.200}")
+        return (self.cpu_s() - began_s) / len(requests)
+
+
+class _Redis(_Server):
+    """The yardstick for tags and words."""
+
+    def index_s(self, start: int, end: int) -> float:
+        """Index the documents with the numbers from `start` up to `end`, and return the CPU seconds."""
+        began_s = self.cpu_s()
+        for first in range(start, end, CHUNK):
+            self.client.call("EVAL", INDEX_SCRIPT, 0, first, min(first + CHUNK, end))
+        return self.cpu_s() - began_s
+
+
+class _Node(_Server):
+    """A node of IronKV."""
+
+    def allocated(self) -> int:
+        self.client.call("MEMORY", "PURGE")
+        time.sleep(1)  # the node measures its memory only now and then
+        return int(info(self.client.call("INFO", "memory"))["allocator_allocated"])
 
     def build(self, schema: list[str]) -> tuple[float, float]:
         """Create the index. Return its CPU seconds, and the seconds of the slowest other command."""
@@ -123,14 +173,22 @@ class _Node:
                 return self.cpu_s() - began_s, longest_s
             time.sleep(0.005)
 
-    def query_s(self, requests: list[Words]) -> float:
-        """Return the CPU time of one request. They are sent one at a time."""
-        began_s = self.cpu_s()
-        for request in requests:
-            reply = self.client.call("FT.SEARCH", "bench", *request)
-            if not isinstance(reply, list) or reply[0] != 10:
-                raise SystemExit(f"a query has not found 10 documents: {reply!r:.200}")
-        return (self.cpu_s() - began_s) / len(requests)
+    def build_beside(self, other: _Redis, count: int, schema: list[str]) -> tuple[float, float, float]:
+        """Return the result of `build`, and the CPU seconds that Redis needs for the same `count` documents.
+
+        Redis indexes one half before the node and one half after it, so that a change in the machine's speed
+        affects both alike.
+        """
+        redis_s = other.index_s(0, count // 2)
+        took_s, longest_s = self.build(schema)
+        redis_s += other.index_s(count // 2, count)
+        return took_s, longest_s, redis_s
+
+
+@contextmanager
+def _started_redis(parent: Path) -> Iterator[_Redis]:
+    with redis(parent) as server, Client("127.0.0.1", server.port(), timeout=300) as client:
+        yield _Redis(client, server.process)
 
 
 @contextmanager
@@ -166,8 +224,8 @@ def measure(
     """Measure the parts `tags`, `text`, `vectors 384` and `vectors 1536`, each on a new node."""
     found = SearchFigures(documents)
     parts: dict[str, Callable[[_Node], None]] = {
-        "tags": lambda node: _tags(node, found),
-        "text": lambda node: _text(node, found),
+        "tags": lambda node: _tags(node, parent, found),
+        "text": lambda node: _text(node, parent, found),
         "vectors 384": lambda node: _vectors(node, 384, found),
         "vectors 1536": lambda node: _vectors(node, 1536, found),
     }
@@ -178,24 +236,28 @@ def measure(
     return found
 
 
-def _tags(node: _Node, found: SearchFigures) -> None:
+def _tags(node: _Node, parent: Path, found: SearchFigures) -> None:
     count = found.documents
-    node.load(count, lambda number: _seven_fields(count, number))
-    before = node.allocated()
-    took_s, longest_s = node.build(SCHEMA)
-    size = (node.allocated() - before) / count
-    queries: list[Words] = [[f"@ten:{{t{number}}}"] for number in range(min(1000, count // 10))]
-    query_s = median(node.query_s(queries) for _ in range(3))
-    found.indexes.append(IndexCosts("7 tags and numbers", count, 1e6 * took_s / count, size, 1000 * query_s))
+    numbers = range(min(1000, count // 10))
+    queries: list[Words] = [["FT.SEARCH", "bench", f"@ten:{{t{number}}}"] for number in numbers]
+    scripts: list[Words] = [["EVAL", QUERY_SCRIPT, 1, f"ten:t{number}"] for number in numbers]
+    with _started_redis(parent) as other:
+        for server in (node, other):
+            server.load(count, lambda number: _seven_fields(count, number))
+        before = node.allocated()
+        took_s, longest_s, redis_s = node.build_beside(other, count, SCHEMA)
+        size = (node.allocated() - before) / count
+        rounds = [(node.query_s(queries), other.query_s(scripts)) for _ in range(3)]
+    query_ms = 1000 * median(ours for ours, _ in rounds)
+    found.indexes.append(IndexCosts("7 tags and numbers", count, 1e6 * took_s / count, size, query_ms))
     found.figures += [
-        (FIELDS, 1e6 * took_s / count),
-        (BUILD, took_s * 100_000 / count),
+        (FIELDS, took_s / redis_s),
         (PAUSE, 1000 * longest_s),
-        (TAG_QUERY, 1e6 * query_s),
+        (TAG_QUERY, median(ours / theirs for ours, theirs in rounds)),
     ]
 
 
-def _text(node: _Node, found: SearchFigures) -> None:
+def _text(node: _Node, parent: Path, found: SearchFigures) -> None:
     """Index a fifth as many texts. The frequencies of their words follow Zipf's law, as in real text."""
     count = found.documents // 5
     chance = random.Random(1)
@@ -203,10 +265,12 @@ def _text(node: _Node, found: SearchFigures) -> None:
         "".join(chance.choices("abcdefghiklmnoprstuvw", k=chance.randint(3, 9))) for _ in range(VOCABULARY)
     ]
     pool = chance.choices(vocabulary, [1 / rank for rank in range(1, VOCABULARY + 1)], k=100 * count)
-    node.load(count, lambda number: ["body", " ".join(pool[100 * number : 100 * number + 100])])
-    before = node.allocated()
-    took_s, _ = node.build(["body", "TEXT"])
-    found.figures.append((WORDS, 1e6 * took_s / count))
+    with _started_redis(parent) as other:
+        for server in (node, other):
+            server.load(count, lambda number: ["body", " ".join(pool[100 * number : 100 * number + 100])])
+        before = node.allocated()
+        took_s, _, redis_s = node.build_beside(other, count, ["body", "TEXT"])
+    found.figures.append((WORDS, took_s / redis_s))
     size = (node.allocated() - before) / count
     found.indexes.append(IndexCosts("100 words", count, 1e6 * took_s / count, size))
 
@@ -231,7 +295,8 @@ def _vectors(node: _Node, dimensions: int, found: SearchFigures) -> None:
 
     options: Words = ["RETURN", 1, "distance", "SORTBY", "distance", "DIALECT", 2, "PARAMS", 2, "q"]
     queries: list[Words] = [
-        ["*=>[KNN 10 @v $q AS distance]", *options, each.tobytes()] for each in vectors[:10]
+        ["FT.SEARCH", "bench", "*=>[KNN 10 @v $q AS distance]", *options, each.tobytes()]
+        for each in vectors[:10]
     ]
     rounds = [(node.query_s(queries), numpy_s()) for _ in range(3)]
     found.figures.append((NEAREST[dimensions], median(ours / theirs for ours, theirs in rounds)))
