@@ -9,6 +9,10 @@ Short-lived cycles cannot be avoided: a caught exception refers to its stack fra
 request. Python starts a collection after a fixed number of new objects, regardless of their size, so a few
 failed requests of 100 MB could stay in memory for a long time. This file therefore also starts a collection
 each time that the memory use has grown by `GROWTH_BYTES`.
+
+That collection covers both young generations. Otherwise new values would pile up in the middle generation,
+and a later collection would have to visit them all at once. For example, a sorted set and a hash of 200,000
+elements would then block the node for a tenth of a second, long after they were written.
 """
 
 from __future__ import annotations
@@ -20,9 +24,7 @@ from ironkv.state.commands.admin.process_memory import SELDOM, process_memory
 
 INTERVAL_S: Final = 0.25
 GROWTH_BYTES: Final = 8 << 20
-"""Growth of memory use in bytes after which the youngest generation is collected."""
-YOUNG_COLLECTIONS: Final = 10
-"""Number of young collections after which the middle generation is collected, too. The oldest never is."""
+"""Growth of memory use in bytes after which the young generations are collected."""
 
 
 class CycleCollector:
@@ -37,6 +39,5 @@ class CycleCollector:
         used_bytes = process_memory.bytes(SELDOM)
         self._least_bytes = min(self._least_bytes, used_bytes)
         if used_bytes - self._least_bytes >= GROWTH_BYTES and gc.isenabled():
-            _, young_collections, _ = gc.get_count()
-            gc.collect(1 if young_collections >= YOUNG_COLLECTIONS else 0)
+            gc.collect(1)
             self._least_bytes = used_bytes

@@ -54,6 +54,19 @@ def test_young_cycles_are_collected_once_the_memory_has_grown(monkeypatch: pytes
     assert loop() is None
 
 
+@pytest.mark.usefixtures("rare_collections")
+def test_a_collection_leaves_nothing_for_a_later_one_to_visit(monkeypatch: pytest.MonkeyPatch) -> None:
+    used_bytes = 100 << 20
+    monkeypatch.setattr(cycles.process_memory, "bytes", lambda share: used_bytes)
+    gc.collect(1)
+    collector = cycles.CycleCollector()
+    value = [b"element"]
+    used_bytes += cycles.GROWTH_BYTES
+    collector.check()
+    young = gc.get_objects(0) + gc.get_objects(1)
+    assert id(value) not in map(id, young)
+
+
 @pytest.mark.sweep
 @pytest.mark.parametrize("name", ["node1", "node2"], ids=["leader", "follower"])
 @pytest.mark.parametrize(
