@@ -71,7 +71,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "storage": {
         "errors", "histogram", "message_pack", "raft.configuration", "raft.messages",
-        "state.tables.feature_level", "system.clock",
+        "state.tables.feature_level", "system.clock", "system.heap",
     },
     "storage.snapshots": {
         *STATE, "errors", "message_pack", "raft.configuration", "raft.messages", "storage", "system.clock",

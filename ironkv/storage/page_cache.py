@@ -5,12 +5,13 @@ The kernel may cache a file for months, and verifying the cached copy would say 
 
 from __future__ import annotations
 
-import ctypes
 import mmap
 import os
 import sys
 from contextlib import suppress
 from pathlib import Path
+
+from ironkv.system import heap
 
 
 def drop_cached_pages(directory: Path) -> None:
@@ -29,10 +30,8 @@ def drop_cached_pages(directory: Path) -> None:
 
 def _release_mapped_pages(path: Path) -> None:
     """Release the pages of LMDB's read-only map of a file, because the kernel drops no mapped page."""
-    madvise = ctypes.CDLL(None).madvise
-    madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
     ending = b" " + os.fsencode(path.resolve())
     for line in Path("/proc/self/maps").read_bytes().splitlines():
         if line.endswith(ending):
             begin, end = (int(address, 16) for address in line.split()[0].split(b"-"))
-            madvise(begin, end - begin, mmap.MADV_DONTNEED)
+            heap.advise(begin, end - begin, mmap.MADV_DONTNEED)

@@ -10,6 +10,7 @@ import mmap
 from typing import Final
 
 _LIBC: Final = ctypes.CDLL(None)
+"""The C library. It is loaded only once, because each `CDLL` object is a reference cycle."""
 _TRIM: Final = getattr(_LIBC, "malloc_trim", None)
 
 
@@ -28,4 +29,9 @@ def discard(buffer: memoryview) -> None:
     skipped = -start % mmap.PAGESIZE
     length = (buffer.nbytes - skipped) // mmap.PAGESIZE * mmap.PAGESIZE
     if length > 0:
-        _LIBC.madvise(ctypes.c_void_p(start + skipped), ctypes.c_size_t(length), mmap.MADV_DONTNEED)
+        advise(start + skipped, length, mmap.MADV_DONTNEED)
+
+
+def advise(address: int, length: int, advice: int) -> None:
+    """Call `madvise` for `length` bytes from `address`, without holding the GIL. Errors are ignored."""
+    _LIBC.madvise(ctypes.c_void_p(address), ctypes.c_size_t(length), advice)

@@ -12,7 +12,6 @@ https://docs.kernel.org/admin-guide/mm/transhuge.html
 
 from __future__ import annotations
 
-import ctypes
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,6 +20,7 @@ from typing import Final
 from ironkv.features.admin.host_info import THP
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.storage.io_thread import IoThread
+from ironkv.system import heap
 
 HUGE: Final = 2 << 20
 """Size of a huge page in bytes."""
@@ -91,13 +91,11 @@ def move_to_huge_pages() -> None:
         smaps = Path("/proc/self/smaps").read_text()
     except OSError:
         return
-    madvise = ctypes.CDLL(None).madvise
-    madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
     returns = process_memory.returns
     for begin, end in own_regions(smaps):
         if process_memory.returns != returns:
             return  # pages were returned to the system since `smaps` was read; do not take them back
-        madvise(begin, end - begin, MADV_COLLAPSE)
+        heap.advise(begin, end - begin, MADV_COLLAPSE)
         process_memory.forget()  # the unused parts of these pages are now resident, so measure again
 
 

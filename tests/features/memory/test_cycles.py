@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import weakref
 from collections.abc import Iterator
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from ironkv.features.admin.rdb_transfer import RdbTransfer
 from ironkv.features.memory import cycles
+from ironkv.features.memory.huge_pages import move_to_huge_pages
+from ironkv.storage.page_cache import drop_cached_pages
 from tests.node.virtual import Maker
 from tests.sim.whole.cycles import Cycles
 
@@ -65,6 +69,16 @@ def test_a_collection_leaves_nothing_for_a_later_one_to_visit(monkeypatch: pytes
     collector.check()
     young = gc.get_objects(0) + gc.get_objects(1)
     assert id(value) not in map(id, young)
+
+
+@pytest.mark.usefixtures("rare_collections")
+def test_the_slow_system_calls_of_other_threads_leave_no_cycle(tmp_path: Path) -> None:
+    """A collection during such a call would make the cycle old, and so it would never be freed."""
+    (tmp_path / "data.mdb").touch()
+    gc.collect(0)
+    move_to_huge_pages()
+    drop_cached_pages(tmp_path)
+    assert ctypes.CDLL not in map(type, gc.get_objects(0))
 
 
 @pytest.mark.sweep
