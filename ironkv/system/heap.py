@@ -1,4 +1,4 @@
-"""Heap: returns the free pages of the C library's heap to the system.
+"""Heap: returns free pages to the system, and gives the kernel other advice about memory (`madvise`).
 
 https://man7.org/linux/man-pages/man3/malloc_trim.3.html
 """
