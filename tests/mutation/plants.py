@@ -1624,6 +1624,13 @@ PLANTS: Final = (
         ("tests/proxy/test_restoring.py",),
     ),
     Plant(
+        "a client that blocks before it has its link delays a request",
+        "proxy/client/dispatcher.py",
+        "if block_timeout_s(args) and not reads_from_end(args):",
+        "if False:",
+        ("tests/proxy/test_restoring.py",),
+    ),
+    Plant(
         "a blocked client gets an error while its link advances in the queue",
         "proxy/client/dispatcher.py",
         "if backend.is_getting_link:",

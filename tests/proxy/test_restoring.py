@@ -372,6 +372,54 @@ def test_a_client_whose_leader_is_lost_just_before_it_blocks_may_wait_as_long_fo
     assert not [worker for worker in workers if worker.is_closed or worker.take()]
 
 
+def workers_after_a_failover(proxy: VirtualProxy, request: str, count: int = 60) -> list[Application]:
+    """Return clients that send a blocking request before they have their links to a new leader."""
+    workers = [proxy.client() for _ in range(count)]
+    proxy.connect_s = 0.5
+    proxy.fail_over()
+    return [worker.send(request) for worker in workers]
+
+
+@pytest.mark.usefixtures("single_slots")
+@pytest.mark.parametrize("request_", ["BLPOP jobs 0", "BLPOP jobs 400", "XREAD BLOCK 0 STREAMS events 0"])
+def test_clients_that_block_just_after_a_failover_get_no_error_and_delay_no_request(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, request_: str
+) -> None:
+    workers = workers_after_a_failover(proxy, request_)
+    assert soon(app, cluster, "XADD events 1 a b", "RPUSH jobs" + " job" * 60) == [b"1-0", 60]
+    cluster.advance(30_000)
+    replies = [reply for worker in workers for reply in worker.take()]
+    assert [type(reply) for reply in replies] == [list] * len(workers)
+
+
+@pytest.mark.usefixtures("single_slots")
+def test_the_wait_for_a_link_counts_towards_the_timeout_of_a_blocking_command(
+    cluster: Cluster, proxy: VirtualProxy
+) -> None:
+    workers = workers_after_a_failover(proxy, "BLPOP jobs 20", count=16)
+    cluster.advance(19_500)
+    assert not any(worker.take() for worker in workers)
+    cluster.advance(1_000)
+    assert [worker.take() for worker in workers] == [[None]] * len(workers)
+
+
+@pytest.mark.usefixtures("single_slots")
+@pytest.mark.parametrize(
+    ("before", "request_"), [("PING", "XREAD BLOCK 0 STREAMS events $"), ("MULTI", "BLPOP events 0")]
+)
+def test_a_blocking_command_that_cannot_wait_gets_its_link_before_blocked_clients(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, before: str, request_: str
+) -> None:
+    """A late XREAD with `$` would skip entries, and a command in a transaction is only queued."""
+    reader = proxy.client()
+    reader.ask(before)
+    workers_after_a_failover(proxy, "BLPOP jobs 0")
+    reader.send(request_)
+    cluster.advance(2_000)
+    assert soon(app, cluster, "XADD events 1 a b") == [b"1-0"]
+    assert len(reader.take()) == 1
+
+
 @pytest.mark.usefixtures("single_slots")
 def test_a_blocked_client_waits_little_longer_than_its_own_timeout(
     cluster: Cluster, proxy: VirtualProxy

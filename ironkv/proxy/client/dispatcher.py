@@ -22,7 +22,7 @@ from ironkv.proxy.client.routing.wave import Wave
 from ironkv.proxy.cluster.link_queue import Urgency
 from ironkv.proxy.cluster.routing_table import has_slot, is_part_of
 from ironkv.proxy.replies import TIMED_OUT, as_loading
-from ironkv.proxy.requests import block_timeout_s, command_of, plan_group
+from ironkv.proxy.requests import block_timeout_s, command_of, plan_group, reads_from_end
 from ironkv.request_rules.refusals import CHECKS_HEALTH, is_abandoned, is_for_operators
 from ironkv.state.commands.table import Args
 
@@ -167,6 +167,7 @@ class Dispatcher(ClientPart):
         have failed, so that the caller can continue with the next ones. Return False if the client must wait.
         """
         backend = self._backends.current
+        self._start_blocking_timeout()
         urgency = Urgency.REQUEST
         if self._is_blocked_for_long():
             urgency = Urgency.BLOCKED
@@ -184,6 +185,19 @@ class Dispatcher(ClientPart):
         elif backend.link is None:
             self._proxy.reconnect_later(self._client.served)
         return False
+
+    def _start_blocking_timeout(self) -> None:
+        """Let a command such as BLPOP count as blocked from now on, even if no leader has received it yet.
+
+        Otherwise thousands of workers that block just after a failover would delay all other requests, and
+        would fail with them. An XREAD with `$` is left out, because it misses the entries that are added
+        before it has its link.
+        """
+        if self._queue.is_blocked or not self._requests or self._state.transaction is not None:
+            return
+        args = self._requests[0]
+        if block_timeout_s(args) and not reads_from_end(args):
+            self._queue.blocked_at = self._proxy.network.now()
 
     def _is_blocked_for_long(self) -> bool:
         """Return whether the client waits in a command such as `BLPOP jobs 0`, so its link is not urgent.

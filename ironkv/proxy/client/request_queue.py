@@ -54,7 +54,7 @@ class RequestQueue:
         self.own_reply: bytes | None = None
         """The proxy's error for this request, if it has sent `INVALID` to the leader in its place."""
         self.blocked_at: float | None = None
-        """Time of `ProxyNetwork.now` at which the request was first sent, if it is a blocking command."""
+        """Time of `ProxyNetwork.now` at which a blocking command was first sent, or began to need a link."""
         self.held_at: float | None = None
         """Time since which the request has waited for the subscriptions of other clients."""
         self.stuck_at: float | None = None
