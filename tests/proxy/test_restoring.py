@@ -392,6 +392,20 @@ def test_clients_that_block_just_after_a_failover_get_no_error_and_delay_no_requ
     assert [type(reply) for reply in replies] == [list] * len(workers)
 
 
+def test_a_client_that_blocks_does_not_wait_behind_idle_clients(
+    cluster: Cluster, proxy: VirtualProxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(link_queue, "IDLE_MAX", 1)
+    *_, worker = [proxy.client() for _ in range(10)]
+    proxy.connect_s = 0.5
+    proxy.fail_over()
+    cluster.advance(500)  # the links of all clients are now queued as idle ones
+    cluster.leader().client().ask("RPUSH jobs job")
+    worker.send("BLPOP jobs 0")
+    cluster.advance(1_000)
+    assert worker.take() == [[b"jobs", b"job"]]
+
+
 @pytest.mark.usefixtures("single_slots")
 def test_the_wait_for_a_link_counts_towards_the_timeout_of_a_blocking_command(
     cluster: Cluster, proxy: VirtualProxy

@@ -383,7 +383,7 @@ class Backend(LinkOwner):
     def connect(self, urgency: Urgency = Urgency.REQUEST) -> None:
         """Open a link to the leader if that is possible now. Otherwise the caller must try again later.
 
-        If a link is already waiting in the link queue, a call with the default `urgency` moves it ahead.
+        If a link is already waiting in the link queue, a call with a more pressing `urgency` moves it ahead.
 
         This method also makes CLIENT KILL and the node's idle `timeout` work through the proxy. A node that
         closes a link on purpose looks like a node that has crashed, and if the proxy always reconnected, no
@@ -401,8 +401,8 @@ class Backend(LinkOwner):
         self.shard.users[self] = None
         if urgency is Urgency.REQUEST:
             self._note_waiting()
-            if self.link is not None:
-                self.link.hurry()
+        if self.link is not None:
+            self.link.hurry(urgency)
         tracker = self.shard.tracker
         leader = tracker.leader
         if self.link is not None or leader is None or tracker.confirmed_poll < self._needed_poll:

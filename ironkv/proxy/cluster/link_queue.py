@@ -156,14 +156,14 @@ class QueuedLink(NodeLink):
             return self._queue.connected_at
         return self._connected_at
 
-    def hurry(self) -> None:
-        """Move the link of an idle or blocked client ahead, because a request now needs it soon."""
-        if self.urgency <= Urgency.REQUEST:
+    def hurry(self, urgency: Urgency) -> None:
+        """Move the link ahead if `urgency` is more pressing than its own. A link never moves back."""
+        if self.urgency <= urgency:
             return
         was_queued = self.is_queued
         if was_queued:
             self._queue.remove(self)
-        self.urgency = Urgency.REQUEST
+        self.urgency = urgency
         if was_queued:
             self._queue.add(self)
 

@@ -230,7 +230,7 @@ class SubscriptionLink(LinkOwner):
 
     def hurry(self) -> None:
         """Connect ahead of the idle links, because a request is now waiting for this link."""
-        self._link.hurry()
+        self._link.hurry(Urgency.REQUEST)
 
     def close(self) -> None:
         self._changes.clear()
