@@ -220,17 +220,18 @@ class Dispatcher(ClientPart):
         A request's timeout starts when that request first has to wait. It does not start when the link is
         lost, because the first request on a pooled connection that was idle for an hour would then fail
         immediately. A new client has a separate timeout, from the moment it connects until a leader accepts
-        it, since its first request may come much later.
+        it, since its first request may come much later. That timeout does not apply to a client that brings
+        its requests along from a migration, because these may be blocked.
         """
         proxy = self._proxy
         if self._queue.stuck_at is None and (
             self._requests or (self._socket.has_input and not self._client.id)
         ):
             self._queue.stuck_at = proxy.now
-        if not self._client.id:
-            waited_s = proxy.now - self._opened_at
-        elif self._requests and self._queue.stuck_at is not None:  # without any, `advance` would loop
+        if self._requests and self._queue.stuck_at is not None:  # without any, `advance` would loop
             waited_s = proxy.now - self._queue.stuck_at
+        elif not self._client.id:
+            waited_s = proxy.now - self._opened_at
         else:
             return False
         return self._backends.current.is_overdue(waited_s)

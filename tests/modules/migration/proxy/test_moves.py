@@ -8,6 +8,7 @@ import pytest
 
 from ironkv.modules.migration.proxy import seen_scripts
 from ironkv.modules.migration.proxy.sliced_wait import SlicedWait
+from ironkv.proxy.cluster import link_queue
 from ironkv.proxy.cluster.link import encode
 from ironkv.state.commands.table import find
 from tests.modules.migration.proxy.test_relay import AT_SOURCE, switch
@@ -93,6 +94,21 @@ def test_a_blocked_command_moves_with_what_follows(
     assert not limited.take()
     cluster.advance(250)
     assert limited.take() == [None]
+
+
+def test_blocked_clients_may_wait_for_their_links_longer_than_the_failover_timeout(
+    cluster: Cluster, source: ModelSource, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(link_queue, "BLOCKED_MAX", 1)
+    proxy = VirtualRelay(cluster, source, failover_timeout_s=2.0)
+    follow(cluster)
+    workers = [proxy.client().send("BLPOP jobs 0") for _ in range(8)]
+    cluster.advance(500)
+    proxy.connect_s = 0.5
+    switch(cluster)
+    cluster.leader().client().ask("RPUSH jobs" + " job" * 8)
+    cluster.advance(6_000)
+    assert [worker.take() for worker in workers] == [[[b"jobs", b"job"]]] * 8
 
 
 def test_a_blocked_command_that_has_taken_an_element_does_not_move(
