@@ -36,6 +36,12 @@ from ironkv.system.progress import CHECKING
 from ironkv.version import full_version
 
 REPORT_EVERY_S = 2.0
+GC_THRESHOLDS = (50_000, 50, 2**31 - 1)
+"""Arguments of `gc.set_threshold`.
+
+Python runs a full collection after the last number of young ones, which include those of
+`features.memory.cycles`. So that number is the largest that Python accepts.
+"""
 
 
 def main() -> None:
@@ -206,7 +212,7 @@ def _serve(settings: Settings) -> int:
     # The journal's thread needs the interpreter for microseconds at a time. By default it would wait up to 5
     # ms for it, several times per write.
     sys.setswitchinterval(0.0002)
-    gc.set_threshold(50_000, 50, 1_000_000)
+    gc.set_threshold(*GC_THRESHOLDS)
     try:
         _check_files(Path(settings.node.data_dir))
         # Imported late, so that `--help` and an error in the settings need not wait for these.

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from ironkv.__main__ import GC_THRESHOLDS
 from ironkv.features.admin.rdb_transfer import RdbTransfer
 from ironkv.features.memory import cycles
 from ironkv.features.memory.huge_pages import move_to_huge_pages
@@ -38,7 +39,7 @@ def freeze_again() -> Iterator[None]:
 def rare_collections() -> Iterator[None]:
     """Let Python collect as seldom as in a node."""
     before = gc.get_threshold()
-    gc.set_threshold(50_000, 50, 1_000_000)
+    gc.set_threshold(*GC_THRESHOLDS)
     gc.collect(0)
     yield
     gc.set_threshold(*before)
@@ -69,6 +70,11 @@ def test_a_collection_leaves_nothing_for_a_later_one_to_visit(monkeypatch: pytes
     collector.check()
     young = gc.get_objects(0) + gc.get_objects(1)
     assert id(value) not in map(id, young)
+
+
+def test_ten_years_of_young_collections_cause_no_full_one() -> None:
+    _, _, young_collections = GC_THRESHOLDS
+    assert young_collections * cycles.INTERVAL_S > 10 * 365 * 24 * 3600
 
 
 @pytest.mark.usefixtures("rare_collections")
