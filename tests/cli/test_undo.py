@@ -66,6 +66,15 @@ def test_only_the_commands_with_other_results_are_listed(builder: Builder, capsy
     assert [each["key"] for each in result["results_differ"]] == ["a", "b", "c", "d"]
 
 
+def test_each_write_of_a_script_is_compared_by_its_own_reply(builder: Builder, capsys: Capture) -> None:
+    builder.write("SET count 10")
+    builder.write("SET count 0")
+    builder.write(script("INCR count", "SET same 1"))  # `count` exists in both replays
+    values, result = export(capsys, builder.stop(), "2")
+    assert values == {b"count": b"11", b"same": b"1"}
+    assert [each["key"] for each in result["results_differ"]] == ["count"]
+
+
 @pytest.mark.parametrize("mistake", ["FLUSHALL", "DEL order jobs"])
 @pytest.mark.parametrize("in_same_entry", [False, True])
 def test_a_rescued_key_is_listed_even_if_the_reply_is_the_same(
