@@ -138,12 +138,12 @@ def test_reply_to_a_request_from_before_a_restart_is_ignored(make_cluster: Maker
     cluster = make_cluster().boot()
     leader = cluster.elect()
     asked, other = cluster.followers()
-    cluster.cut.add((other.id, leader.id))
+    cluster.cut |= {(other.id, leader.id), (asked.id, leader.id)}
     forward(asked, "ADD node9 10.0.0.1 7009 8009")
     cluster.deliver(asked.id, leader.id)
-    cluster.cut.add((asked.id, leader.id))
     cluster.crash(asked.id)
     cluster.boot(asked.id).advance(60)
+    assert leader.group.membership.is_busy, "the leader has not yet replied to the old request"
     replies = forward(cluster.nodes[asked.id], f"REMOVE {other.id}")
     cluster.cut.remove((other.id, leader.id))
     cluster.advance(60)
