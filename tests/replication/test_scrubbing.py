@@ -203,6 +203,17 @@ def test_damaged_entry_is_trimmed(make_cluster: Maker, back: int, offset: int) -
     assert_repaired(node)
 
 
+def test_damaged_term_is_taken_from_the_entries_around_it(make_cluster: Maker) -> None:
+    node = saved(make_cluster(1))
+    fill(node.cluster, "more")
+    journal = node.journal
+    term = journal.term(journal.last_index)
+    index = journal.last_index - 5
+    damage_entry(node, index, TERM_AT)
+    assert journal.term(index) == term
+    assert journal.damaged_index == index
+
+
 def test_archive_does_not_keep_a_damaged_entry(make_cluster: Maker) -> None:
     """The uploader reports a gap when the journal begins after its position."""
     node = saved(make_cluster(1))
