@@ -3,6 +3,9 @@
 A *crowd* is a number of things that clients leave on a server, such as idle connections, subscriptions or
 consumer groups. Each request runs beside 10 and beside 5,000 of them. No request concerns more than one
 member of the crowd, so its cost should stay the same.
+
+On a shared machine, the CPU time of one and the same request can triple within a second. So each of the two
+crowds has its own server, and both servers are measured in turns, only milliseconds apart.
 """
 
 from __future__ import annotations
@@ -216,29 +219,30 @@ def _requests(text: str, number: int = 0) -> list[str]:
 
 
 class _Bench:
-    """One server with a growing crowd."""
+    """One server with a crowd of `count` members."""
 
-    def __init__(self, server: Server, crowd: Crowd, closing: ExitStack) -> None:
+    def __init__(self, server: Server, crowd: Crowd, count: int, closing: ExitStack) -> None:
         self._server = server
         self._crowd = crowd
         self._closing = closing
         self._client = self._connect()
         self._client.ask(_requests(crowd.setup))
         self._shared = self._connect()
-        self._count = 0
-        """Number of members."""
+        self._count = count
         self._waiting = closing.enter_context(selectors.DefaultSelector())
         """Connections of the members that wait, each with (the connection, the member's number)."""
         self._turn = 0
+        self._add_members()
 
     def _connect(self) -> _Connection:
         connection = _Connection(self._server.port)
         self._closing.callback(connection.close)
         return connection
 
-    def grow_to(self, count: int) -> None:
+    def _add_members(self) -> None:
         crowd = self._crowd
-        for first in range(self._count, count, ADDED_AT_ONCE):
+        count = self._count
+        for first in range(0, count, ADDED_AT_ONCE):
             owed = []
             for number in range(first, min(first + ADDED_AT_ONCE, count)):
                 connection = self._connect() if crowd.has_connections else self._shared
@@ -252,27 +256,20 @@ class _Bench:
                     owed += [connection] * len(requests)
             for connection in owed:
                 connection.read()
-        self._count = count
         if crowd.blocks:
             testing.wait_for(
                 lambda: f"blocked_clients:{count}" in str(self._client.ask(["INFO clients"])),
                 "all members wait",
             )
 
-    def measure(self, probe: Probe, rounds: int) -> float:
-        """Return the lowest CPU time of a probe in several rounds, in µs."""
-        repeats = REPEATS
-        if probe.requests == IDLE:
-            repeats = 1
-            rounds = 2
-        times = []
-        for _ in range(rounds):
-            before = self._server.cpu_us()
-            for _ in range(repeats):
-                self._run(probe)
-            self._client.ask(["PING"])  # the kernel counts the time of a thread only when that thread waits
-            times.append((self._server.cpu_us() - before) / repeats)
-        return max(min(times), 1.0)
+    def measure(self, probe: Probe) -> float:
+        """Return the CPU time of a probe in one round, in µs."""
+        repeats = 1 if probe.requests == IDLE else REPEATS
+        before = self._server.cpu_us()
+        for _ in range(repeats):
+            self._run(probe)
+        self._client.ask(["PING"])  # the kernel counts the time of a thread only when that thread waits
+        return max((self._server.cpu_us() - before) / repeats, 1.0)
 
     def _run(self, probe: Probe) -> None:
         if probe.requests == IDLE:
@@ -292,21 +289,37 @@ class _Bench:
                 member.send(_requests(self._crowd.member, number))
 
 
-def _times(server: Server, crowd: Crowd, rounds: int) -> list[Times]:
+def _start_node(parent: Path, closing: ExitStack) -> Server:
+    node = closing.enter_context(testing.Server(parent=parent))
+    return Server(node.port, [node.start().pid])
+
+
+def _start_redis(parent: Path, closing: ExitStack) -> Server:
+    other = closing.enter_context(redis(parent))
+    return Server(other.port(), [other.process])
+
+
+def _in_turns(few: _Bench, many: _Bench, probe: Probe, rounds: int) -> Times:
+    """Return the lowest times of a probe beside both crowds in several rounds."""
+    if probe.requests == IDLE:
+        rounds = 2
+    found = [Times(few.measure(probe), many.measure(probe)) for _ in range(rounds)]
+    return Times(min(each.small for each in found), min(each.huge for each in found))
+
+
+def _times(
+    start: Callable[[Path, ExitStack], Server], parent: Path, crowd: Crowd, rounds: int
+) -> list[Times]:
     """Return the times of the common probes, and then those of the crowd's own."""
-    probes = (*COMMON, *crowd.probes)
+    found = []
     with ExitStack() as closing:
-        bench = _Bench(server, crowd, closing)
-        bench.grow_to(COUNTS[0])
-        beside_few = [bench.measure(probe, rounds) for probe in probes]
-        bench.grow_to(COUNTS[1])
-        found = []
-        for probe, few in zip(probes, beside_few, strict=True):
-            many = bench.measure(probe, rounds)
-            if many > GROWTH_MAX * few:  # a snapshot or another process may have disturbed it
+        few, many = (_Bench(start(parent, closing), crowd, count, closing) for count in COUNTS)
+        for probe in (*COMMON, *crowd.probes):
+            times = _in_turns(few, many, probe, rounds)
+            if times.growth > GROWTH_MAX:  # a snapshot of the larger crowd may have disturbed it
                 time.sleep(PAUSE_S)
-                many = min(many, bench.measure(probe, rounds))
-            found.append(Times(few, many))
+                times = _in_turns(few, many, probe, rounds)
+            found.append(times)
     return found
 
 
@@ -323,10 +336,8 @@ def measure(
         if not is_wanted(crowd.name):
             continue
         log(f"{COUNTS[0]:,} and {COUNTS[-1]:,} {crowd.name}")
-        with testing.Server(parent=parent) as node:
-            own = _times(Server(node.port, [node.start().pid]), crowd, rounds)
-        with redis(parent) as other:
-            its = _times(Server(other.port(), [other.process]), crowd, rounds)
+        own = _times(_start_node, parent, crowd, rounds)
+        its = _times(_start_redis, parent, crowd, rounds)
         results += [
             Result(crowd.name, *each) for each in zip((*COMMON, *crowd.probes), own, its, strict=True)
         ]
