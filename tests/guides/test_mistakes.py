@@ -73,7 +73,7 @@ def wait_for_snapshot(node: Node, index: int) -> None:
     ],
 )
 def test_undo_a_flush(cluster: Cluster, state: str) -> None:
-    section = Section("repair.md", "Undo a FLUSHALL", cluster.directory)
+    section = Section("undo.md", "Undo from a node's directory", cluster.directory)
     cluster.write("MSET", "rewritten", "old", "deleted", "old")
     cluster.write("RPUSH", "orders", *range(1, 101))
     # These settings stand for an hour without writes, and for a load that makes snapshots due in seconds.
@@ -207,7 +207,7 @@ def contents(node: Node) -> dict[bytes, object]:
 def test_an_undo_after_a_load_equals_a_server_that_never_got_the_mistake(
     cluster: Cluster, tmp_path: Path, mistake: str
 ) -> None:
-    section = Section("repair.md", "Undo a FLUSHALL", cluster.directory)
+    section = Section("undo.md", "Undo from a node's directory", cluster.directory)
     chance = Random(1)
     before = load_of_a_shop(chance, 1_000)
     after = load_of_a_shop(chance, 300)

@@ -40,7 +40,7 @@ from tests.guides.sections import blocks_of, command_of, filled
 from tests.programs import OPENSSL
 
 MIGRATION = "migration.md", "From a running Redis to IronKV"
-UNDO = "repair.md", "Undo a FLUSHALL"
+UNDO = "undo.md", "Undo from a node's directory"
 BACKUP_JOB = "/etc/cron.daily/ironkv-backup"
 CUSTOMERS = 2_000
 """Number of keys that the old Redis has in addition to the orders."""

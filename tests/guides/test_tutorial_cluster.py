@@ -57,7 +57,7 @@ def test_the_commands_of_the_guides_run_unchanged(redis_port: int, run: Run) -> 
     assert run(login + filled(change, {"4gb": "300mb"})).split() == ["OK"] * 3
     run(login + command_of("backup.md", "Take a backup", "ironkv backup monday"))
 
-    blocks = blocks_of("repair.md", "Undo a FLUSHALL")
+    blocks = blocks_of("undo.md", "Undo from a node's directory")
     stop, find, export, start_and_import = (
         re.sub(r"systemctl .* in the tutorial: ", "", each) for each in blocks
     )

@@ -56,7 +56,7 @@ def judge_flushes(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     text = (
         f"a FLUSHALL or FLUSHDB in log entry {index} has deleted {keys:,} {'key' if keys == 1 else 'keys'}. "
         f"The old data stays on {names} until {SINCE}, or for a shorter time if clients write much. If the "
-        "flush was a mistake that you have not undone yet, see docs/guides/repair.md#undo-a-flushall"
+        "flush was a mistake that you have not undone yet, see docs/guides/undo.md"
     )
     yield Finding(Level.ADVICE, "flush", text, last.number("ironkv_undo_flush_until"))
 

@@ -24,7 +24,7 @@ def test_flushes_that_remove_keys_are_logged_at_a_limited_rate(
     index = node.state_machine.applied
     (line,) = caplog.messages
     assert line.startswith(f"entry {index} has flushed db3. ")
-    assert "repair.md#undo-a-flushall" in line
+    assert "undo.md" in line
 
     client.ask(*["SET a 1", "FLUSHALL"] * 30)
     assert len(caplog.messages) == flush_log.LINES_MAX
