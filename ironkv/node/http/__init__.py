@@ -5,5 +5,6 @@ delay the node's clients. To get data from the node, the HTTP thread schedules a
 loop, which returns plain dicts and lists.
 
 Read `server` first. Then read `node_api`, the interface to the node, and `node_adapter`, which implements it.
-`metrics`, `health`, `findings` and `console` produce the responses.
+`metrics`, `health`, `findings` and `console` produce the responses. `late_server` keeps the import of the
+server from delaying the start of a node.
 """

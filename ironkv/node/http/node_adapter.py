@@ -17,6 +17,7 @@ from ironkv.features.audit.audit import result_of
 from ironkv.features.cluster import raft
 from ironkv.node.http import health
 from ironkv.node.http.key_survey import KeySurvey
+from ironkv.node.http.late_server import LateServer
 from ironkv.node.http.node_stats import collect_stats
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.slots import slot_of
@@ -24,7 +25,6 @@ from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.features.health.exchange import GatheredFacts
-    from ironkv.node.http.server import HttpServer
     from ironkv.node.node import Node
 
 log = logging.getLogger(__name__)
@@ -34,19 +34,15 @@ T = TypeVar("T")
 SLOW_MAX: Final = 20
 
 
-def open_http(node: Node, context: ssl.SSLContext | None) -> HttpServer | None:
-    """Start the node's HTTP server, with TLS if `context` is given. Return None if the server is disabled.
+def open_http(node: Node, context: ssl.SSLContext | None) -> LateServer | None:
+    """Open the node's HTTP port, with TLS if `context` is given. Return None if the server is disabled.
 
     Raises OSError if the port is not available.
     """
     settings = node.settings.http
     if not settings.enabled:
         return None
-    from ironkv.node.http.server import HttpServer  # this import takes 0.2 s: skip it if HTTP is disabled
-
-    authority = node.settings.tls.ca_cert_file
-    server = HttpServer(settings, NodeAdapter(node), context, authority)
-    server.start()
+    server = LateServer(node.settings, NodeAdapter(node), context, node.group.scheduler)
     node.features.hot_keys.start()
     log.info("console and metrics on port %d of %s", settings.port, settings.bind)
     return server

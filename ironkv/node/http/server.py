@@ -94,11 +94,9 @@ class HttpServer:
         self._collecting = asyncio.Lock()
         self._collected_at = 0.0
 
-    def start(self) -> None:
-        """Start listening. Raises OSError if the port is not available."""
-        settings = self._settings
-        family = socket.AF_INET6 if ":" in settings.bind else socket.AF_INET
-        self._socket = socket.create_server((settings.bind, settings.port), family=family, backlog=128)
+    def start(self, listening: socket.socket) -> None:
+        """Start serving on a socket that is already listening. The server closes the socket when it stops."""
+        self._socket = listening
         self._thread.start()
 
     def stop(self) -> None:

@@ -241,6 +241,19 @@ def test_node_stops_if_its_http_port_is_in_use(tmp_path: Path) -> None:
             cluster.close()
 
 
+def test_node_stops_if_its_http_server_cannot_be_imported(tmp_path: Path) -> None:
+    (tmp_path / "aiohttp.py").write_text("raise ImportError('a broken installation')")
+    environment = {"PYTHONPATH": str(tmp_path)}
+    cluster = Cluster(1, parent=tmp_path, settings={"http": {"enabled": True}}, environment=environment)
+    try:
+        node = cluster.nodes[0]
+        node.start()
+        wait_for(lambda: node.process() is None, "it gives up")
+        assert "the HTTP server cannot be loaded: ImportError('a broken installation')" in node.log_tail()
+    finally:
+        cluster.close()
+
+
 def test_restarted_node_can_use_its_http_port_again(tmp_path: Path) -> None:
     with Cluster(1, parent=tmp_path, settings={"http": {"enabled": True}}) as cluster:
         node = cluster.nodes[0]

@@ -96,7 +96,7 @@ def serving(context: ssl.SSLContext | None) -> Iterator[int]:
     """Run an HTTP server in this process, and yield its port."""
     (port,) = free_ports(1)
     running = server.HttpServer(HttpSection(port=port), Hung(), context)
-    running.start()
+    running.start(socket.create_server(("127.0.0.1", port)))
     try:
         yield port
     finally:

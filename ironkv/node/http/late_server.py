@@ -1,0 +1,94 @@
+"""Opens the HTTP port immediately, but loads the server behind the port in the background.
+
+Importing the HTTP server is a third of the CPU time that an empty node needs to start. If all nodes of a
+cluster restart together, their clients would wait for that import. So the node only binds the port. A
+connection that arrives before the server is loaded waits in the port's backlog, and is then served as usual.
+"""
+
+from __future__ import annotations
+
+import select
+import socket
+import ssl
+import threading
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from ironkv.errors import FatalError
+
+if TYPE_CHECKING:
+    from ironkv.config.settings import Settings
+    from ironkv.node.http.node_api import NodeApi
+    from ironkv.node.http.server import HttpServer
+    from ironkv.replication.scheduler import Scheduler
+
+DELAY_MS: Final = 1_000
+"""Time that the election gets before the server is loaded, unless a connection arrives sooner."""
+
+
+class LateServer:
+    """The HTTP port of a node. Call its methods on the node's event loop."""
+
+    def __init__(
+        self, settings: Settings, source: NodeApi, context: ssl.SSLContext | None, scheduler: Scheduler
+    ) -> None:
+        """Listen on the port, with TLS if `context` is given. Raises OSError if the port is not available."""
+        self._settings = settings
+        self._source = source
+        self._context = context
+        self._scheduler = scheduler
+        self._of_peers: ssl.SSLContext | None = None
+        """Context for connections to other nodes, if the certificates were renewed before the server ran."""
+        self._server: HttpServer | None = None
+        http = settings.http
+        family = socket.AF_INET6 if ":" in http.bind else socket.AF_INET
+        self._socket = socket.create_server((http.bind, http.port), family=family, backlog=128)
+        self._is_stopped = False
+        arrivals = select.poll()
+        arrivals.register(self._socket, select.POLLIN)
+        threading.Thread(target=self._load, args=(arrivals,), name="http-import", daemon=True).start()
+
+    def renew(self, context: ssl.SSLContext, of_peers: ssl.SSLContext) -> None:
+        """Use other TLS contexts for new connections, incoming and outgoing."""
+        self._context = context
+        self._of_peers = of_peers
+        if self._server is not None:
+            self._server.renew(context, of_peers)
+
+    def stop(self) -> None:
+        """Stop serving, and close the port."""
+        self._is_stopped = True
+        if self._server is None:
+            self._socket.close()
+        else:
+            self._server.stop()
+
+    def _load(self, arrivals: select.poll) -> None:
+        """Import the server in a thread, and have the event loop start it."""
+        arrivals.poll(DELAY_MS)
+        try:
+            from ironkv.node.http.server import HttpServer
+        except Exception as error:
+            then = partial(self._fail, error)
+        else:
+            then = partial(self._start, HttpServer)
+        if not self._is_stopped:
+            self._scheduler.call_from_thread(then)
+
+    def _start(self, server_class: type[HttpServer]) -> None:
+        if self._is_stopped:
+            return
+        authority = self._settings.tls.ca_cert_file
+        try:
+            server = server_class(self._settings.http, self._source, self._context, authority)
+            if self._context is not None and self._of_peers is not None:
+                server.renew(self._context, self._of_peers)
+            server.start(self._socket)
+        except Exception as error:
+            self._fail(error)
+        else:
+            self._server = server
+
+    def _fail(self, error: Exception) -> None:
+        """Make the node exit. Otherwise it would run without probes and metrics, and nobody would know."""
+        raise FatalError(f"the HTTP server cannot be loaded: {error!r}") from error
