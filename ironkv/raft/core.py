@@ -19,7 +19,7 @@ from math import inf
 from random import Random
 from typing import Final
 
-from ironkv.errors import FatalError, InvariantViolation
+from ironkv.errors import FatalError, InvariantViolation, LeaderLacksWrites
 from ironkv.raft.config import HardState, NotLeader, RaftConfig
 from ironkv.raft.configuration import Configuration, Members
 from ironkv.raft.delivery import WRITTEN_PER_MS
@@ -567,7 +567,7 @@ class RaftCore:
             case ReadIndex():
                 self._on_read_index(message, now)
             case ReadIndexReply():
-                self._forwarded.answered(message.read_id, message.index)
+                self._on_read_index_reply(message)
 
     def _may_raise_term(self, message: Message, now: float) -> bool:
         """Return whether to process a message whose term is higher than this node's.
@@ -629,9 +629,11 @@ class RaftCore:
                 )
             return
         continues = message.prev_index == self._log.last_index and message.prev_term == self._log.last_term
-        if not (continues or self._is_member(message.sender)) and self._log.differs_below_commit(
+        if not continues and self._log.differs_below_commit(
             message.prev_index, message.prev_term, message.entries
         ):
+            if self._is_member(message.sender):
+                raise LeaderLacksWrites(message.sender, self._log.commit)
             return  # the sender leads another cluster, so this node's log is not at fault
         if message.term > self._hard.term or self.leader != message.sender or self.role is not FOLLOWER:
             self._become_follower(message.term, message.sender, now)
@@ -854,3 +856,12 @@ class RaftCore:
             self._outbox.append(
                 ReadIndexReply(self._me, message.sender, self._hard.term, message.read_id, None)
             )
+
+    def _on_read_index_reply(self, message: ReadIndexReply) -> None:
+        # A read index names an entry of the leader's own term. If this node has committed an older entry
+        # there, the read would return data that the leader does not have.
+        log = self._log
+        is_committed = message.index is not None and message.index <= log.commit
+        if is_committed and log.last_term < message.term and message.sender == self.leader:
+            raise LeaderLacksWrites(message.sender, log.commit)
+        self._forwarded.answered(message.read_id, message.index)

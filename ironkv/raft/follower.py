@@ -9,7 +9,6 @@ Invariants
 
 from __future__ import annotations
 
-from ironkv.errors import FatalError
 from ironkv.raft.configuration import Members
 from ironkv.raft.log import Log
 from ironkv.raft.messages import Append, AppendReply, Message
@@ -61,8 +60,8 @@ class Follower:
         """Handle an AppendEntries request or a heartbeat from the current leader.
 
         The leader numbers its heartbeats, and `round_number` is the highest number received so far. If the
-        request is rejected, the reply includes that number. Raises FatalError if the leader's log contradicts
-        a committed entry.
+        request is rejected, the reply includes that number. The caller has checked that the request
+        contradicts no committed entry.
         """
         prev = message.prev_index
         log = self._log
@@ -99,12 +98,6 @@ class Follower:
         The reply names the last entry on which the logs may agree, so the leader can skip a whole conflicting
         term instead of going back one entry at a time (end of §5.3).
         """
-        if message.prev_index <= self._log.commit:
-            raise FatalError(
-                f"the leader {message.sender} sent an entry {message.prev_index} that differs from the "
-                "committed one on this node. Committed Raft log entries must never change, so this node "
-                "exits. Keep the data directories of both nodes, and report this as a bug"
-            )
         log = self._log
         hard = self._hard
         hint = max(log.last_with_term_up_to(message.prev_term, message.prev_index), log.first_index - 1)

@@ -331,6 +331,8 @@ class Leader:
             round_number = reply.round if reply.hint_index else 0
             progress.rejected(self._log.last_with_term_up_to(reply.hint_term, reply.hint_index), round_number)
         if progress.round < reply.round <= self.rounds.number and not progress.is_rolled_back:
+            if reply.match is not None and reply.match >= max(self.first_of_term, progress.next):
+                self._challenge(reply.sender, reply.match)
             progress.round = reply.round
             self._confirm_round()
             for each in self.followers.values():
@@ -348,6 +350,20 @@ class Leader:
             self._begin_round(now)  # so that its replies count soon (voters.py)
         if self._members.current.learners:
             self._consider_promotion(reply.sender, progress, now)
+
+    def _challenge(self, peer: str, match: int) -> None:
+        """Make a follower compare an entry of this term that it has acknowledged, but was never sent.
+
+        A follower acknowledges all that it has committed, and may have got the entry with a snapshot. But if
+        a majority was started from older copies of its disks, the follower has committed other entries. The
+        heartbeat then contradicts its log, so the follower exits and keeps its data. The heartbeat names this
+        term's first entry, or says with the term 0 that this log has no entry at `match` at all.
+        """
+        log = self._log
+        index, term = (self.first_of_term, self.term) if match <= log.last_index else (match, 0)
+        self._outbox.append(
+            Append(self._me, peer, self.term, index, term, log.commit, self.rounds.number, ())
+        )
 
     def counts(self, peer: str) -> bool:
         """Return whether a follower's replies count toward a majority (see voters.py for exceptions)."""

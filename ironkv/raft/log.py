@@ -149,10 +149,16 @@ class Log:
         return self.knows(index) and self.term(index) == term
 
     def differs_below_commit(self, prev_index: int, prev_term: int, entries: Sequence[Entry]) -> bool:
-        """Return whether an Append contradicts an entry that is committed here."""
+        """Return whether an Append contradicts an entry that is committed here.
+
+        The term of a compacted entry is not known. But terms never decrease along a log, so it cannot be
+        higher than the term of the last committed entry.
+        """
         named = [(prev_index, prev_term), *((entry.index, entry.term) for entry in entries)]
         return any(
-            index <= self.commit and self.knows(index) and self.term(index) != term for index, term in named
+            self.term(index) != term if self.knows(index) else term > self.term(self.commit)
+            for index, term in named
+            if index <= self.commit
         )
 
     def up_to_date(self, last_index: int, last_term: int) -> bool:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.errors import FatalError
-from ironkv.raft.messages import Append
+from ironkv.errors import FatalError, LeaderLacksWrites
+from ironkv.raft.messages import Append, Message
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.events import LinkEvents
 from ironkv.storage.skips import SkipRecord
@@ -76,11 +77,20 @@ class PeerEvents(LinkEvents):
         if content.cluster_ms and known:
             group.time.heard_leader(content.cluster_ms, now)
             group.time.note_shown(core.term, content.cluster_ms)
-        group.scheduler.guard(group.driver.received, content.messages, now)
+        group.scheduler.guard(self._receive, content.messages, now)
         if content.cluster_ms and not known and core.leader == peer:
             group.time.heard_leader(content.cluster_ms, now)
         for callback in group.events.raft_messages.callbacks:
             callback()
+
+    def _receive(self, raft_messages: Sequence[Message], now: float) -> None:
+        try:
+            self._group.driver.received(raft_messages, now)
+        except LeaderLacksWrites as fault:
+            # A supervisor may restart this node again and again, until the leader has trimmed its log. The
+            # node could then no longer compare the logs, and would replace its data by the leader's snapshot.
+            self._group.persistence.directory.refuse_starts(str(fault))
+            raise
 
     def _passes_skip_check(self, peer: str, content: wire.RaftMessages) -> bool:
         group = self._group

@@ -17,6 +17,7 @@ DIR/default-maxmemory  a default limit that the data once fit into (`features.me
 DIR/undo-point  JSON: the flush that can still be undone (`replication.disk.undo_point`); optional
 DIR/recent     JSON: starts and leaders of the last ten minutes (`features.health.recent`); optional
 DIR/refetch    the entry at which the data differed from other nodes' (`disk.state_refetch`); optional
+DIR/ahead      text: the node has committed writes that a leader lacked, and does not start; optional
 DIR/stopped    JSON: why a node of a shard has stopped serving (`modules.shards.node.histories`); optional
 DIR/snapshots/ LMDB environment of the snapshots
 """
@@ -49,6 +50,7 @@ MOVED: Final = "identity.moved-"
 ARRIVING: Final = "identity.arriving-"
 """Names of the identity file in the old and the new directory of `ironkv compact --into`, plus a number."""
 REFETCH_FILE: Final = "refetch"
+AHEAD_FILE: Final = "ahead"
 
 
 class DataDirectory:
@@ -84,6 +86,7 @@ class DataDirectory:
             ) from error
         try:
             self._identify(node_id, cluster)
+            _refuse_if_ahead(path)
             _warn_if_readable(path)
         except BaseException:
             self.close()
@@ -135,6 +138,15 @@ class DataDirectory:
     def _identity(self, node_id: str, cluster: str) -> None:
         write_identity(self.path, node_id, cluster, self.first, self.incarnation)
 
+    def refuse_starts(self, reason: str) -> None:
+        """Keep a node from starting with this directory, which has writes that the other nodes lack."""
+        file = self.path / AHEAD_FILE
+        try:
+            with replacing(file) as out:
+                out.write(reason.encode() + b"\n")
+        except OSError as error:
+            log.error("%s cannot be written, so copy the directory before the next start: %s", file, error)
+
     def is_in_place(self) -> bool:
         """Return whether the directory and its main files still exist at their paths.
 
@@ -169,6 +181,14 @@ def refuse_if_moved(path: Path) -> None:
         )
     if any(path.glob(f"{ARRIVING}*")):
         raise FatalError(f"`ironkv compact --into {path}` has not finished. {again}")
+
+
+def _refuse_if_ahead(path: Path) -> None:
+    file = path / AHEAD_FILE
+    if file.exists():
+        raise FatalError(
+            f"{file.read_text(errors='replace').strip()}. The node does not start while {file} exists"
+        )
 
 
 def _warn_if_readable(path: Path) -> None:

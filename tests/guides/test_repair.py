@@ -175,6 +175,37 @@ def test_when_a_majority_is_lost_for_good(cluster: Cluster, name: str, differs: 
     assert_has_all_data(cluster)
 
 
+@pytest.mark.slow
+def test_restore_from_volume_snapshots(cluster: Cluster) -> None:
+    section = Section("backup.md", "Restore from volume snapshots", cluster.directory)
+    *older, newest = cluster.nodes
+    cluster.kill_all()
+    copies = [shutil.copytree(node.data_dir, cluster.directory / f"copy-{node.id}") for node in older]
+    cluster.start()
+    for _ in range(20):
+        cluster.write("INCR", "since the copies")
+    cluster.wait_until_level()
+    with newest.connect() as client:
+        client.call("SAVE")
+    cluster.kill_all()
+    for node, copy in zip(older, copies, strict=True):
+        move_away(node.data_dir)
+        copy.rename(node.data_dir)
+        node.start()
+    cluster.wait_for_leader()
+    assert section.command("this node has") in refusal_of(newest)
+    assert "does not start while" in refusal_of(newest)
+
+    cluster.kill_all()
+    assert "last entry" in section.run("ironkv dump", {"DIR": newest.data_dir})
+    start_as_printed(cluster, newest, section.run("ironkv recover", {"node3": newest.id}, typed="shop2\n"))
+    cluster.nodes.append(cluster.newcomer("node4", newest, {"name": "shop2"}))
+    cluster.start()
+    wait_for_vote(cluster, "node4")
+    assert cluster.write("GETDEL", "since the copies") == b"20"
+    assert_has_all_data(cluster)
+
+
 def append_failing_entry(cluster: Cluster) -> int:
     """Give all stopped nodes an entry whose second item cannot be applied, and return its index."""
     ends = set()

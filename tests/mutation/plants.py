@@ -1097,6 +1097,32 @@ PLANTS: Final = (
         "min(message.commit, log.last_index)",
     ),
     Plant(
+        "an acknowledgement beyond the leader's log is ignored",
+        "raft/leader.py",
+        "self._challenge(reply.sender, reply.match)",
+        "pass",
+    ),
+    Plant(
+        "a compacted entry agrees with every leader",
+        "raft/log.py",
+        "else term > self.term(self.commit)",
+        "else False",
+    ),
+    Plant(
+        "a read is served from entries that the leader lacks",
+        "raft/core.py",
+        "if is_committed and log.last_term < message.term and",
+        "if False and",
+        ("tests/raft/test_core.py",),
+    ),
+    Plant(
+        "a node with writes that the leader lacks starts again",
+        "storage/directory.py",
+        "            _refuse_if_ahead(path)\n",
+        "",
+        ("tests/replication/test_rollbacks.py",),
+    ),
+    Plant(
         "the match with one leader is taken for the next's",
         "raft/follower.py",
         "        self._matched = self._log.commit\n        self._acked = 0",

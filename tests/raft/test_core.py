@@ -140,6 +140,15 @@ def test_two_leaders_in_a_term_are_a_fault() -> None:
         other.step(Append("b", "a", 1, 0, 0, 0, 1, ()), 1.0)
 
 
+def test_no_read_is_served_from_committed_entries_that_the_leader_lacks() -> None:
+    disk = Disk()
+    disk.log = [Entry(index, 1, EntryKind.BATCH, b"") for index in (1, 2, 3)]
+    core = RaftCore(RaftConfig("a", THREE), HardState(1, None, 3), disk, random.Random(1), 0.0)
+    core.step(Append("b", "a", 2, 1, 1, 2, 1, ()), 1.0)
+    with pytest.raises(FatalError, match="has committed writes"):
+        core.step(ReadIndexReply("b", "a", 2, 1, 2), 2.0)
+
+
 def test_an_append_that_conflicts_with_committed_entries_is_a_fault() -> None:
     disk = Disk()
     disk.log = [Entry(1, 1, EntryKind.BATCH, b""), Entry(2, 1, EntryKind.BATCH, b"")]

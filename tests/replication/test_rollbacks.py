@@ -6,8 +6,10 @@ import shutil
 
 import pytest
 
+from ironkv.errors import FatalError, LeaderLacksWrites
 from ironkv.raft.messages import Append, AppendReply
 from ironkv.replication.peers import messages
+from ironkv.storage.directory import AHEAD_FILE
 from tests.node.virtual import Cluster, VirtualNode
 
 
@@ -92,3 +94,37 @@ def test_the_round_of_an_earlier_term_is_not_repeated(cluster: Cluster, leader: 
     core = cluster.followers()[0].core
     core.step(Append(leader.id, core._me, core.term - 1, 0, 0, 0, 77, ()), cluster.now)
     assert [reply.round for reply in core.ready(cluster.now).messages] == [0]
+
+
+@pytest.mark.parametrize("later_writes", [0, 40], ids=["shorter log", "longer log"])
+def test_a_node_with_writes_that_the_majority_has_lost_exits_and_keeps_them(
+    cluster: Cluster, leader: VirtualNode, later_writes: int
+) -> None:
+    """Two nodes are started from older volume snapshots, and the third one joins them later."""
+    older = [node.id for node in cluster.followers()]
+    for name in older:
+        cluster.crash(name)
+        shutil.copytree(cluster.path / name, cluster.path / f"{name}.copy")
+        cluster.boot(name).advance(200)
+    for _ in range(20):
+        leader.client().ask("INCR counter")
+    cluster.advance(2_000)
+    for name in (leader.id, *older):
+        cluster.crash(name)
+    for name in older:
+        shutil.rmtree(cluster.path / name)
+        (cluster.path / f"{name}.copy").rename(cluster.path / name)
+        cluster.boot(name)
+    for _ in range(later_writes):
+        cluster.elect().client().ask("INCR other")
+    cluster.elect()
+    with pytest.raises(LeaderLacksWrites, match="this node has committed writes"):
+        cluster.boot(leader.id).advance(1_000)
+    cluster.crash(leader.id)
+    with pytest.raises(FatalError, match=r"has committed writes.*does not start while"):
+        cluster.boot(leader.id)
+    for name in older:
+        cluster.crash(name)
+    (cluster.path / leader.id / AHEAD_FILE).unlink()
+    kept = cluster.boot(leader.id).nodes[leader.id]
+    assert kept.group.keyspace.database(0).string(b"counter") is not None
