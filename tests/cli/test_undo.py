@@ -39,6 +39,10 @@ def export(capsys: Capture, path: Path, *places: str) -> tuple[dict[bytes, objec
     return values, json.loads(capsys.readouterr().out)  # type: ignore[return-value]
 
 
+def outcomes(result: dict[str, Any]) -> dict[str, str]:
+    return {each["key"]: each["outcome"] for each in result["results_differ"]}
+
+
 @pytest.mark.parametrize("form", ["plain", "transaction", "script"])
 def test_other_writes_of_the_entry_are_kept(builder: Builder, capsys: Capture, form: str) -> None:
     builder.write("MSET old 1 count 10 gone 1")
@@ -54,25 +58,25 @@ def test_other_writes_of_the_entry_are_kept(builder: Builder, capsys: Capture, f
     assert capsys.readouterr().out.split()[0] == "2:2"
     values, result = export(capsys, path, "2:2")
     assert values == {b"old": b"1", b"count": b"11", b"before": b"1", b"after": b"1", b"new": b"1"}
-    assert [each["key"] for each in result["results_differ"]] == ["count", "gone"]
+    assert outcomes(result) == {"count": "merged", "gone": "overwritten"}
 
 
-def test_only_the_commands_with_other_results_are_listed(builder: Builder, capsys: Capture) -> None:
+def test_only_the_keys_with_rescued_data_are_listed(builder: Builder, capsys: Capture) -> None:
     builder.write("MSET a 1 b 1 c text d 1")
     builder.write("DEL a b c d")
     builder.write(transaction("SETNX a 2", "SET same 1"), script("INCR b", "RPUSH c x", "SET d 2"))
     values, result = export(capsys, builder.stop(), "2")
     assert values == {b"a": b"1", b"b": b"2", b"c": b"text", b"d": b"2", b"same": b"1"}
-    assert [each["key"] for each in result["results_differ"]] == ["a", "b", "c", "d"]
+    assert outcomes(result) == {"a": "dropped", "b": "merged", "c": "dropped", "d": "overwritten"}
 
 
-def test_each_write_of_a_script_is_compared_by_its_own_reply(builder: Builder, capsys: Capture) -> None:
+def test_each_write_of_a_script_is_judged_by_itself(builder: Builder, capsys: Capture) -> None:
     builder.write("SET count 10")
     builder.write("SET count 0")
     builder.write(script("INCR count", "SET same 1"))  # `count` exists in both replays
     values, result = export(capsys, builder.stop(), "2")
     assert values == {b"count": b"11", b"same": b"1"}
-    assert [each["key"] for each in result["results_differ"]] == ["count"]
+    assert outcomes(result) == {"count": "merged"}
 
 
 @pytest.mark.parametrize("mistake", ["FLUSHALL", "DEL order jobs"])
@@ -85,7 +89,28 @@ def test_a_rescued_key_is_listed_even_if_the_reply_is_the_same(
     for commands in [(mistake, *later)] if in_same_entry else [(mistake,), later]:
         builder.write(*commands)
     _, result = export(capsys, builder.stop(), "2:1")
-    assert [each["key"] for each in result["results_differ"]] == ["order", "jobs"]
+    assert outcomes(result) == {"order": "overwritten", "jobs": "merged"}
+
+
+def test_the_report_lists_only_the_keys_that_may_need_a_decision(builder: Builder, capsys: Capture) -> None:
+    builder.write("SET session a EX 900", "SET logout a EX 900", "SET rate 9 EX 60", "SET lock a EX 9")
+    builder.write("RPUSH log a", "RPUSH drained a", "HSET job name old", "SET same 1", "SET owner a")
+    builder.write("XADD events 1-1 f v", "XGROUP CREATE events g 0")
+    builder.write("FLUSHALL")
+    builder.write("SET session b EX 900", "DEL logout", "INCR rate", "EXPIRE rate 60", "SET lock b NX EX 9")
+    builder.write("RPUSH log b", "RPUSH drained b", "SET same 1", "HMSET job name new", "SETNX owner b")
+    builder.write("DEL drained", "XGROUP CREATE events g 0 MKSTREAM", "XADD events 2-1 f v")
+    builder.write("XREADGROUP GROUP g worker STREAMS events >")
+    assert main(["dump", str(builder.stop()), "--without", "4"]) == 0
+    lines = capsys.readouterr().err.splitlines()
+    assert "in 3 keys, without loss" in lines[1]
+    assert "3 rescued keys with a TTL" in lines[2]
+    assert [line.strip() for line in lines if line.startswith("  ")] == [
+        "db0 drained  (DEL in entry 7)",
+        "db0 job  (HMSET in entry 6)",
+        "db0 owner  (SETNX in entry 6)",
+        "db0 events  (XREADGROUP in entry 8)",
+    ]
 
 
 def test_a_pop_that_has_returned_nothing_is_not_repeated(builder: Builder, capsys: Capture) -> None:

@@ -12,7 +12,7 @@ Read `data_dir` first. docs/guides/offline-tools.md shows the tools from the out
     data_dir       opens and locks a directory, and rebuilds its state
     data_source    what a directory and a backup have in common, for dump, verify and export
     dump           `ironkv dump`, with the helpers `key_listing`, `log_listing`, `state_listing` and `one_key`
-    undo           the option `--without`: replays the log without a mistaken command
+    undo           the option `--without`: replays the log without a mistaken command, with `undo_report`
     verify         `ironkv verify`: checks directories, and compares them
     compact        `ironkv compact`: replaces old entries with a snapshot, and shrinks the files
     create         writes the directories of a new cluster, for recover, restore and import

@@ -3,46 +3,46 @@
 For example, a list has 100 elements, somebody sends FLUSHALL, and a client pushes two more. The state before
 the flush has 100 elements, and the cluster has 2. The replay without the flush has all 102.
 
-Without the mistake, later commands may behave differently than they did in the cluster: the first RPUSH
-returns 101 instead of 1, and a SETNX may now do nothing. The operator should check the keys of such commands.
-The log holds no replies, so the tool replays it twice, first unchanged and then without the mistake, and
-compares the replies. Replies alone would miss some differences: SET replies OK whether it creates a key, or
-overwrites one that exists only because the mistake was left out. So the tool also compares whether each
-written key existed. The data of only one replay is in memory at a time.
+Without the mistake, later commands may behave differently than they did in the cluster: an LPOP would take
+another element than its client has received, and a SETNX may now do nothing. The log holds no replies, so the
+tool replays it twice. The first replay is unchanged, and notes what each write did in the cluster. The second
+replay leaves out the mistake, and treats each later write in one of three ways:
+
+- A write that failed in the cluster is left out. Otherwise, a client that has retried a write would see it
+  applied once for each attempt.
+- A write that chose elements is repeated for exactly those elements (`state.commands.exact_forms`).
+- Any other write is repeated as it is.
+
+`undo_report` tells the operator where these writes have met rescued data. The keys of only one replay are in
+memory at a time.
 """
 
 from __future__ import annotations
 
 import shlex
-from array import array
-from collections.abc import Iterator, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
-from itertools import repeat
-from typing import Any, Final, NamedTuple
+from functools import partial
+from typing import Any, NamedTuple
 
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.data_source import DataSource
-from ironkv.cli.offline.key_listing import KeyName, print_names
+from ironkv.cli.offline.key_listing import KeyName
 from ironkv.cli.offline.log_listing import LogLine, commands_in, is_flush, lines_of, written_keys
+from ironkv.cli.offline.undo_report import Fate, Lengths, Meeting, Outcome, length_of, print_fates
 from ironkv.cli.output import Report, counted, note, shown, warn
-from ironkv.errors import LOCAL_FAILURES, FatalError
-from ironkv.raft.messages import BATCH
-from ironkv.resp.replies import NULL_ARRAY, Reply, encode
+from ironkv.errors import LOCAL_FAILURES, CommandError, FatalError
+from ironkv.raft.messages import BATCH, Entry
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.exact_forms import CHOOSES, EXACT_FORMS, Repeat
 from ironkv.state.commands.scripting.effects import EFFECTS, handler_of
-from ironkv.state.commands.scripting.redis_call import REPEATED_BY_UNDO
-from ironkv.state.commands.table import command_named
+from ironkv.state.commands.table import check_failed, command_named
 from ironkv.state.commands.transactions import EXEC, execute
-from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slots import SLOTS
-
-_NOTHING: Final[Sequence[Any]] = (EXEC, 0, [])
-"""An empty transaction, which replaces an omitted write, so that both replays have as many replies."""
-_EMPTY_REPLIES: Final = frozenset(map(hash, (encode(None), encode(NULL_ARRAY), encode([]))))
-"""Hashes of the replies of a pop that has found no element."""
-_FAILED: Final = hash(b"-")
-"""Hash that stands for every error reply."""
 
 
 class Omission(NamedTuple):
@@ -57,33 +57,13 @@ class Omission(NamedTuple):
     line: LogLine
 
 
-class _Result(NamedTuple):
-    """The outcome of one write in a replay: its keys, and hashes for the comparison with the other replay."""
-
-    database: int
-    keys: list[bytes]
-    reply_hash: int
-    presence_hash: int
-    """Hash of which of the keys existed before the write's entry."""
-
-
-class _History(NamedTuple):
-    """Results of the unchanged replay, from the mistake on. The sequences have one hash for each write."""
-
-    reply_hashes: Sequence[int]
-    presence_hashes: Sequence[int]
-    final_keys: dict[int, list[bytes]]
-    lost_slots: int
-    """Number of slots that this shard has given to others."""
-
-
 class Undone(NamedTuple):
     """Result of `replay_without`."""
 
     machine: StateMachine
     omissions: list[Omission]
-    differing: list[KeyName]
-    """Keys of the commands that have other replies than in the cluster, or find other keys."""
+    fates: Mapping[KeyName, Fate]
+    """Keys with rescued data that later commands have written."""
     surplus: list[KeyName]
     """Keys that the cluster has, but `machine` does not, such as the new name after a mistaken RENAME."""
     lost_slots: int = 0
@@ -92,7 +72,7 @@ class Undone(NamedTuple):
     """Flushes after the first mistake that were not left out."""
 
     def explain(self) -> None:
-        """Print on stderr what was left out, and which keys the operator should check."""
+        """Print on stderr what was left out, and what later commands have done to the rescued data."""
         for entry, position, line in self.omissions:
             words = " ".join(shown(word, 60) for word in line.words[:8])
             note(f"left out command {position} of entry {entry}: db{line.database} {words}")
@@ -111,12 +91,8 @@ class Undone(NamedTuple):
                 f"--at {self.omissions[0].entry - 1} instead of --without, and import it last, without "
                 "--replace. That also brings back keys that clients have deleted since"
             )
-        if self.differing:
-            warn(
-                "later commands now meet other data, or have other results than their clients got. Check "
-                f"the {counted(len(self.differing), 'key')} of these commands:"
-            )
-            print_names(self.differing)
+        if self.omissions:
+            print_fates(self.fates, self.omissions[0].entry - 1)
 
 
 def replay_without(
@@ -128,42 +104,24 @@ def replay_without(
     that entry's only command. If `places` is empty, this is an ordinary replay.
     """
     if not places:
-        return Undone(source.state(last, report), [], [], [])
+        return Undone(source.state(last, report), [], {}, [])
     omissions = [_find(source, entry, position, last) for entry, position in sorted(places)]
-    history = _replay_unchanged(source, omissions, last, report)
-    machine = source.state(omissions[0].entry - 1, report)
-    with_other_reply: dict[KeyName, None] = {}
-    with_other_presence: dict[KeyName, None] = {}
-    results = _replay(source, machine, last, omissions, iter(history.reply_hashes), report)
-    for result, reply, presence in zip(results, history.reply_hashes, history.presence_hashes, strict=True):
-        if (result.reply_hash, result.presence_hash) != (reply, presence):
-            names = with_other_presence if result.reply_hash == reply else with_other_reply
-            names.update(dict.fromkeys(KeyName(result.database, key) for key in result.keys))
-    differing = with_other_reply | with_other_presence  # a cache rewrites many keys, so these come last
+    before = omissions[0].entry - 1
+    history = _History(source.state(before, report), omissions)
+    with closing(history.machine.keyspace) as keyspace:
+        history.run(source, last, partial(report, "replaying the log"))
+        final_keys = {db.index: [*db.keys()] for db in keyspace.used()}
+        lost_slots = history.lost_slots
+    repair = _Repair(source.state(before, report), history)
+    repair.run(source, last, partial(report, "replaying the log without the command"))
+    machine = repair.machine
     surplus = [
         KeyName(database, key)
-        for database, keys in history.final_keys.items()
+        for database, keys in final_keys.items()
         for key in keys
         if machine.keyspace.database(database).look_at(key) is None
     ]
-    flushes = [*_later_flushes(source, omissions, last)]
-    return Undone(machine, omissions, [*differing], surplus, history.lost_slots, flushes)
-
-
-def _later_flushes(source: DataSource, omissions: Sequence[Omission], last: int) -> Iterator[Omission]:
-    """Yield the flushes that the replay repeats after the first mistake.
-
-    The comparison of the two replays cannot notice them, because a flush names no keys and always replies OK.
-    """
-    places = {(each.entry, each.position) for each in omissions}
-    for entry in source.entries(omissions[0].entry, last):
-        if b"FLUSH" not in entry.data.upper():  # decoding is much slower than this test
-            continue
-        lines = [line for line in lines_of(entry)[1] if line.write]
-        for position, line in enumerate(lines, 1):
-            place = entry.index, position
-            if is_flush(line) and place > min(places) and place not in places:
-                yield Omission(*place, line)
+    return Undone(machine, omissions, repair.fates, surplus, lost_slots, history.later_flushes)
 
 
 def _find(source: DataSource, index: int, position: int, last: int) -> Omission:
@@ -194,138 +152,179 @@ def _find(source: DataSource, index: int, position: int, last: int) -> Omission:
     return Omission(index, position, line)
 
 
-def _replay_unchanged(
-    source: DataSource, omissions: Sequence[Omission], last: int, report: Report
-) -> _History:
-    """Replay the log from the first mistake on, as the cluster has applied it."""
-    machine = source.state(omissions[0].entry - 1, report)
-    reply_hashes = array("q")
-    presence_hashes = array("q")
-    with closing(machine.keyspace) as keyspace:
-        ownership = keyspace.slot_ownership
-        owned = kept = (1 << SLOTS) - 1 if ownership is None else ownership.owned_bits
-        for result in _replay(source, machine, last, omissions, None, report):
-            reply_hashes.append(result.reply_hash)
-            presence_hashes.append(result.presence_hash)
-            if keyspace.slot_ownership is not None:  # a slot that leaves and returns has lost its keys, too
-                kept &= keyspace.slot_ownership.owned_bits
-        final_keys = {db.index: [*db.keys()] for db in keyspace.used()}
-    return _History(reply_hashes, presence_hashes, final_keys, (owned ^ kept).bit_count())
+class _Replay(ABC):
+    """One pass over the log from the first mistake on, which gives each write to `_apply`."""
+
+    def __init__(self, machine: StateMachine, omissions: Sequence[Omission]) -> None:
+        self.machine = machine
+        self.omissions = omissions
+        self._numbers: dict[int, int] = {}
+        """Number of each write of the present entry, by its `id`. Both replays count the writes alike."""
+        self._count = 0
+
+    def run(self, source: DataSource, last: int, report: Callable[[float], None]) -> None:
+        """Apply the entries up to `last`. Raises FatalError."""
+        machine = self.machine
+        first = machine.applied + 1
+        for entry in source.entries(first, last):
+            if entry.kind is not BATCH:
+                machine.apply(entry)
+                continue
+            stamp_ms, items = entry_codec.decode(entry.data)
+            self._numbers = {id(write): number for number, write in enumerate(_writes(items), self._count)}
+            self._count += len(self._numbers)
+            self._begin_entry(entry, items)
+            machine.handlers = {item[0]: self._handle for item in items if not isinstance(item, int)}
+            machine.run(entry.index, stamp_ms, [*_one_by_one(items)])
+            report((entry.index + 1 - first) / (last + 1 - first))
+
+    def _handle(self, db: Database, item: Any, now_ms: int) -> Reply:
+        if item[0] == EXEC:
+            return execute(db, now_ms, item[1], item[2], self._handle)
+        if item[0] == EFFECTS:
+            return execute(db, now_ms, 0, item[1], self._handle)
+        try:
+            self._apply(db, item, now_ms, self._numbers[id(item)])
+        except (FatalError, *LOCAL_FAILURES):
+            raise
+        except Exception as error:  # the state machine would only log it, and go on without the write
+            raise FatalError(f"entry {self.machine.applied} cannot be replayed: {error!r}") from error
+        return None
+
+    @abstractmethod
+    def _begin_entry(self, entry: Entry, items: list[Any]) -> None:
+        """Look at an entry and its decoded items, before they are applied."""
+
+    @abstractmethod
+    def _apply(self, db: Database, write: list[Any], now_ms: int, number: int) -> None:
+        """Apply a single write, which may belong to a transaction or to a script."""
 
 
-def _replay(
-    source: DataSource,
-    machine: StateMachine,
-    last: int,
-    omissions: Sequence[Omission],
-    old_replies: Iterator[int] | None,
-    report: Report,
-) -> Iterator[_Result]:
-    """Apply the entries up to `last` to `machine`, and yield the result of each write in them.
+class _History(_Replay):
+    """The first replay, which notes what each write did in the cluster."""
 
-    For the unchanged replay, `old_replies` is None, and all writes are applied. For the second replay,
-    `old_replies` has the hashes of the first replay's replies, and the mistaken commands in `omissions` are
-    left out.
+    def __init__(self, machine: StateMachine, omissions: Sequence[Omission]) -> None:
+        super().__init__(machine, omissions)
+        self.lengths: list[tuple[Lengths, ...] | None] = []
+        """For each write by its number: the lengths of its keys, or None if it has failed or not run."""
+        self.repeats: dict[int, Repeat] = {}
+        """Exact effects of the writes that have chosen elements, by their numbers."""
+        self.later_flushes: list[Omission] = []
+        self._known: dict[tuple[Lengths, ...], tuple[Lengths, ...]] = {}
+        """Distinct values of `lengths`. Most of them occur many times, and sharing them saves memory."""
+        self._owned_at_first = self._always_owned = self._owned_now()
 
-    The second replay also leaves out the commands that originally failed, and pops that found nothing. For
-    example, after the mistaken FLUSHALL, an XREADGROUP got NOGROUP and an LPOP got nil. Without the flush,
-    both would take a job that no client has received. And a client that has retried a failed write would see
-    it applied once for each attempt.
-    """
-    machine.handlers = {**machine.handlers, EFFECTS: _apply_effects}
-    doing = "replaying the journal" + ("" if old_replies is None else " without the command")
-    first = machine.applied + 1
-    for entry in source.entries(first, last):
-        if entry.kind is not BATCH:
-            machine.apply(entry)
-            continue
-        stamp_ms, items = entry_codec.decode(entry.data)
-        writes = [(database, write) for database, write, _ in _pair(items, repeat(None), 0)]
-        mistakes = []
-        if positions := [each.position for each in omissions if each.entry == entry.index]:
-            numbered = [line.write for line in commands_in(items) if line.write]
-            mistakes = [numbered[position - 1] for position in positions]
-        if old_replies is not None:
-            for _, write in writes:
-                old_reply = next(old_replies)
-                if old_reply == _FAILED or (old_reply in _EMPTY_REPLIES and _is_skipped_if_empty(write)):
-                    write[:] = _NOTHING
-            for write in mistakes:
-                write[:] = _NOTHING
-            mistakes = []
-        found = [*_presence(machine.keyspace, writes, mistakes)]
-        replies = _pair(items, iter(machine.run(entry.index, stamp_ms, items)), 0)
-        for (database, _, reply), (keys, presence_hash) in zip(replies, found, strict=True):
-            encoded = encode(reply)
-            reply_hash = _FAILED if encoded.startswith(b"-") else hash(encoded)
-            yield _Result(database, keys, reply_hash, presence_hash)
-        report(doing, (entry.index + 1 - first) / (last + 1 - first))
+    @property
+    def lost_slots(self) -> int:
+        """Number of slots that this shard has given to others. One that has returned has lost its keys."""
+        return (self._owned_at_first & ~(self._always_owned & self._owned_now())).bit_count()
 
+    def _owned_now(self) -> int:
+        ownership = self.machine.keyspace.slot_ownership
+        return (1 << SLOTS) - 1 if ownership is None else ownership.owned_bits
 
-def _is_skipped_if_empty(write: list[Any]) -> bool:
-    """Return whether this write, like LPOP, must be left out of the replay if it originally found nothing.
+    def _begin_entry(self, entry: Entry, items: list[Any]) -> None:
+        self.lengths += [None] * len(self._numbers)
+        self._always_owned &= self._owned_now()
+        if b"FLUSH" in entry.data.upper():  # making the lines is much slower than this test
+            places = [(each.entry, each.position) for each in self.omissions]
+            for position, line in enumerate((line for line in commands_in(items) if line.write), 1):
+                place = entry.index, position
+                if is_flush(line) and place > places[0] and place not in places:
+                    self.later_flushes.append(Omission(*place, line))
 
-    Without the mistake, such a write would remove an element that no client has received, and XREADGROUP
-    would mark one as delivered. GETSET is never left out, because it writes a value even if it replies nil.
-    Neither is GETDEL, because its client wanted that particular key to be deleted.
-    """
-    command = command_named(write[0])
-    if command is None or REPEATED_BY_UNDO in command.own_traits:
-        return False
-    return command.deletes or command.fills is not None or "blocking" in command.flags
-
-
-def _presence(
-    keyspace: Keyspace, writes: Sequence[tuple[int, list[Any]]], mistakes: Sequence[list[Any]]
-) -> Iterator[tuple[list[bytes], int]]:
-    """For each write of the next entry, yield the write's keys and a hash of which of them exist.
-
-    An entry is applied as a whole, so the state between two of its writes cannot be inspected. The existence
-    is therefore read before the entry, with one correction: for writes that follow one of the `mistakes` in
-    the same entry, the mistake's keys count as missing. After a mistake without keys, such as FLUSHALL, all
-    keys count as missing.
-    """
-    removed: set[bytes] = set()
-    is_flushed = False
-    for database, write in writes:
-        db = keyspace.database(database)
+    def _apply(self, db: Database, write: list[Any], now_ms: int, number: int) -> None:
         keys = written_keys(write)
-        exist = (db.look_at(key, as_logged=True) is not None and key not in removed for key in keys)
-        yield keys, hash(tuple(each and not is_flushed for each in exist))
-        if any(write is mistake for mistake in mistakes):
-            removed.update(keys)
-            is_flushed |= not keys
+        before = [length_of(db, key) for key in keys]
+        command = command_named(write[0].upper())
+        try:
+            if command is None or CHOOSES not in command.own_traits:
+                _run(db, write, now_ms)
+            elif repeat := EXACT_FORMS[command.name](db, write, partial(_run, db, write, now_ms)):
+                self.repeats[number] = repeat
+        except CommandError:
+            check_failed(write)
+            return
+        lengths = tuple(Lengths(length, length_of(db, key)) for key, length in zip(keys, before, strict=True))
+        self.lengths[number] = self._known.setdefault(lengths, lengths)
 
 
-def _pair(
-    items: list[Any], replies: Iterator[Reply], database: int
-) -> Iterator[tuple[int, list[Any], Reply]]:
-    """Yield (database, write, reply) for each write, including those in transactions and scripts."""
+class _Repair(_Replay):
+    """The second replay, which leaves out the mistakes."""
+
+    def __init__(self, machine: StateMachine, history: _History) -> None:
+        super().__init__(machine, history.omissions)
+        self.fates: dict[KeyName, Fate] = {}
+        self._history = history
+        self._mistakes: list[list[Any] | None] = []
+        """Writes of the present entry that are left out."""
+        self._rescued: set[KeyName] = set()
+        """Keys that are known to hold other data than in the cluster."""
+
+    def _begin_entry(self, entry: Entry, items: list[Any]) -> None:
+        self._mistakes = []
+        if positions := [each.position for each in self.omissions if each.entry == entry.index]:
+            numbered = [line.write for line in commands_in(items) if line.write]
+            self._mistakes = [numbered[position - 1] for position in positions]
+
+    def _apply(self, db: Database, write: list[Any], now_ms: int, number: int) -> None:
+        in_cluster = self._history.lengths[number]
+        if in_cluster is None:
+            return
+        names = [KeyName(db.index, key) for key in written_keys(write)]
+        if any(write is mistake for mistake in self._mistakes):
+            self._rescued.update(names)
+            return
+        meetings = []
+        for name, lengths in zip(names, in_cluster, strict=True):
+            if name in self._rescued or length_of(db, name.name) != lengths.before:
+                self._rescued.add(name)
+                meetings.append(Meeting(db, name, write, lengths))
+        has_failed = False
+        try:
+            if repeat := self._history.repeats.pop(number, None):
+                repeat(db, now_ms)
+            else:
+                _run(db, write, now_ms)
+        except CommandError:  # such as WRONGTYPE for a rescued key
+            has_failed = True
+        for meeting in meetings:
+            outcome = meeting.outcome(has_failed=has_failed)
+            known = self.fates.get(meeting.key)
+            if known is None or (known.outcome is Outcome.MERGED and outcome is not Outcome.MERGED):
+                self.fates[meeting.key] = Fate(outcome, shown(write[0].upper()), self.machine.applied)
+
+
+def _run(db: Database, write: list[Any], now_ms: int) -> Reply:
+    """Apply a write or an effect. Raises CommandError for any failure that a node would turn into a reply."""
+    try:
+        return handler_of(write)(db, write, now_ms)
+    except (CommandError, FatalError, *LOCAL_FAILURES):
+        raise
+    except Exception as error:
+        raise CommandError("ERR internal error") from error
+
+
+def _writes(items: list[Any]) -> Iterator[list[Any]]:
+    """Yield the writes among the items of an entry, including those in transactions and scripts."""
+    for item in items:
+        if isinstance(item, int):
+            continue
+        if item[0] in (EXEC, EFFECTS):
+            yield from _writes(item[-1])
+        else:
+            yield item
+
+
+def _one_by_one(items: list[Any]) -> Iterator[Any]:
+    """Yield the items, and select the database before each. So the applier finds no bulk of equal writes.
+
+    It would apply a bulk without asking `StateMachine.handlers`.
+    """
+    database = 0
     for item in items:
         if isinstance(item, int):
             database = item
-            continue
-        reply = next(replies)
-        if item[0] in (EXEC, EFFECTS) and item[-1]:
-            # An aborted transaction has a single reply.
-            yield from _pair(item[-1], iter(reply) if isinstance(reply, list) else repeat(reply), database)
         else:
-            yield database, item, reply
-
-
-def _apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply the logged writes of a script as a transaction, so that each write has a reply to compare.
-
-    On a node, a failure of such a write means that the replicas have diverged. Here a failure is expected
-    when the mistake is left out, so it only counts as a different reply.
-    """
-    return execute(db, now_ms, 0, item[1], _apply_effect)
-
-
-def _apply_effect(db: Database, effect: Any, now_ms: int) -> Reply:
-    try:
-        return handler_of(effect)(db, effect, now_ms)
-    except (FatalError, *LOCAL_FAILURES):
-        raise
-    except Exception as error:
-        return repr(error).encode()
+            yield database
+            yield item

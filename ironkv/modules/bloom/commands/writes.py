@@ -59,7 +59,7 @@ def _reserved(db: Database, args: Args) -> Cost:
 # -- adding items
 
 
-@_write("BF.ADD", 3)
+@_write("BF.ADD", 3, flags="+accumulates")
 def bf_add(db: Database, args: Args, now_ms: int) -> Reply:
     """Add an item, and return whether it is new: BF.ADD key item.
 
@@ -70,13 +70,13 @@ def bf_add(db: Database, args: Args, now_ms: int) -> Reply:
     return _insert(db, args[1], parse_add(args))[0]
 
 
-@_write("BF.MADD", -3)
+@_write("BF.MADD", -3, flags="+accumulates")
 def bf_madd(db: Database, args: Args, now_ms: int) -> Reply:
     """Add items, and return for each whether it is new: BF.MADD key item [item ...]."""
     return _insert(db, args[1], parse_add(args))
 
 
-@_write("BF.INSERT", -4, parse_insert)
+@_write("BF.INSERT", -4, parse_insert, flags="+accumulates")
 def bf_insert(db: Database, args: Args, now_ms: int) -> Reply:
     """Add items, with options for a new filter.
 

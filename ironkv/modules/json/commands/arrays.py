@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Final
 
 import msgspec
@@ -41,7 +42,8 @@ from ironkv.modules.json.state.paths import JsonPath
 from ironkv.modules.json.state.text import canonical, decode
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import integer
-from ironkv.state.commands.table import Args
+from ironkv.state.commands.exact_forms import Repeat, Run, exact_form_of
+from ironkv.state.commands.table import Args, find
 from ironkv.state.keyspace.keyspace import Database
 
 NO_ARRAY: Final = "not an array"
@@ -126,7 +128,7 @@ def _parse_arrpop(args: Args) -> tuple[JsonPath, int]:
     return optional_path(args[:3]), integer(args[3]) if len(args) == 4 else -1
 
 
-@json_write("JSON.ARRPOP", -2, _parse_arrpop, "+never_grows")
+@json_write("JSON.ARRPOP", -2, _parse_arrpop, "+never_grows +chooses")
 def json_arrpop(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove an element, by default the last, and return its text: JSON.ARRPOP key [path [index]]."""
     path, index = _parse_arrpop(args)
@@ -145,7 +147,7 @@ def _parse_arrtrim(args: Args) -> tuple[JsonPath, int, int]:
     return compile_path(args[2]), integer(args[3]), integer(args[4])
 
 
-@json_write("JSON.ARRTRIM", 5, _parse_arrtrim, "+never_grows")
+@json_write("JSON.ARRTRIM", 5, _parse_arrtrim, "+never_grows +chooses")
 def json_arrtrim(db: Database, args: Args, now_ms: int) -> Reply:
     """Keep only the elements in a range that includes both ends: JSON.ARRTRIM key path start stop."""
     path, start, stop = _parse_arrtrim(args)
@@ -160,6 +162,42 @@ def json_arrtrim(db: Database, args: Args, now_ms: int) -> Reply:
         return closed(elements[first:end]), end - first
 
     return _all_or_outermost(path, change_matches(db, args[1], path, ARRAYS, trim, b"json.arrtrim"))
+
+
+@exact_form_of("JSON.ARRPOP", "JSON.ARRTRIM")
+def _remove_same_elements(db: Database, args: Args, run: Run) -> Repeat | None:
+    """Let an undo remove the same elements. A path with several arrays is repeated as it is."""
+    path = optional_path(args[:3])
+
+    def arrays(db: Database) -> list[Node]:
+        document = find_document(db, args[1])
+        nodes = [] if document is None else read_matches(document, path, Effort())
+        return [node for node in nodes if kind_of(node) == ARRAY]
+
+    before = arrays(db)
+    run()
+    if len(before) > 1:
+        return None
+    removed = Counter(bytes(element) for array in before for element in open_array(array))
+    removed -= Counter(bytes(element) for array in arrays(db) for element in open_array(array))
+    fingerprint = hash((*map(bytes, before),))
+
+    def remove(array: Node) -> tuple[Node, Reply]:
+        kept = []
+        for element in open_array(array):
+            if removed[bytes(element)]:
+                removed[bytes(element)] -= 1
+            else:
+                kept.append(element)
+        return closed(kept), None
+
+    def repeat(db: Database, now_ms: int) -> None:
+        if hash((*map(bytes, arrays(db)),)) == fingerprint:  # the position tells equal elements apart
+            find(args).handler(db, args, now_ms)
+        else:
+            change_matches(db, args[1], path, ARRAYS, remove, b"json.arrpop")
+
+    return repeat
 
 
 # -- reading

@@ -100,19 +100,19 @@ def _power(base: int | float, exponent: int | float) -> int | float:
     return float(context.power(context.create_decimal(base), context.create_decimal(exponent)))
 
 
-@json_write("JSON.NUMINCRBY", 4, _parse_number)
+@json_write("JSON.NUMINCRBY", 4, _parse_number, "+accumulates")
 def json_numincrby(db: Database, args: Args, now_ms: int) -> Reply:
     """JSON.NUMINCRBY key path number."""
     return _calculate(db, args, operator.add, b"json.numincrby")
 
 
-@json_write("JSON.NUMMULTBY", 4, _parse_number)
+@json_write("JSON.NUMMULTBY", 4, _parse_number, "+accumulates")
 def json_nummultby(db: Database, args: Args, now_ms: int) -> Reply:
     """JSON.NUMMULTBY key path number."""
     return _calculate(db, args, operator.mul, b"json.nummultby")
 
 
-@json_write("JSON.NUMPOWBY", 4, _parse_number)
+@json_write("JSON.NUMPOWBY", 4, _parse_number, "+accumulates")
 def json_numpowby(db: Database, args: Args, now_ms: int) -> Reply:
     """JSON.NUMPOWBY key path number."""
     return _calculate(db, args, _power, b"json.numpowby")
@@ -169,7 +169,7 @@ def json_strlen(db: Database, args: Args, now_ms: int) -> Reply:
 # -- booleans
 
 
-@json_write("JSON.TOGGLE", 3, optional_path, "denyoom")
+@json_write("JSON.TOGGLE", 3, optional_path, "denyoom +accumulates")
 def json_toggle(db: Database, args: Args, now_ms: int) -> Reply:
     """Negate booleans: JSON.TOGGLE key path. The new value is 0 or 1, and text for a legacy path."""
     path = compile_path(args[2])

@@ -127,7 +127,9 @@ def lpos(db: Database, args: Args, now_ms: int) -> Reply:
 # -- changing
 
 
-@command("LSET", 4, Route.WRITE, "write denyoom @list +heavy +plain", keys=ONE_KEY, key_flags="RW update")
+@command(
+    "LSET", 4, Route.WRITE, "write denyoom @list +heavy +plain +chooses", keys=ONE_KEY, key_flags="RW update"
+)
 def lset(db: Database, args: Args, now_ms: int) -> Reply:
     """Replace an element: LSET key index element."""
     items = list_at(db, args[1])
@@ -212,7 +214,7 @@ def parse_ltrim(args: Args) -> tuple[int, int]:
     "LTRIM",
     4,
     Route.WRITE,
-    "write @list +deletes +heavy +counts_changes +plain",
+    "write @list +deletes +heavy +counts_changes +plain +chooses",
     keys=ONE_KEY,
     key_flags="RW delete",
     check=parse_ltrim,

@@ -196,7 +196,7 @@ def parse_xautoclaim(args: Args) -> AutoClaim:
     "XAUTOCLAIM",
     -6,
     Route.WRITE,
-    "write fast @stream +heavy",
+    "write fast @stream +heavy +chooses",
     keys=ONE_KEY,
     key_flags="RW delete",
     check=parse_xautoclaim,

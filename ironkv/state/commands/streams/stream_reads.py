@@ -288,7 +288,7 @@ def _group_start(text: bytes) -> Id:
     "XREADGROUP",
     -7,
     Route.WRITE,
-    "write blocking movablekeys @stream +heavy",
+    "write blocking movablekeys @stream +heavy +chooses",
     key_specs="STREAMS@4 range -1 1 2: RO access",
     check=parse_group_read,
     find_keys=find_keys,
@@ -321,7 +321,7 @@ def deliver(db: Database, request: ReadRequest, starts: list[Id], now_ms: int) -
             if entries:
                 found.append([key, entries])
         elif stream.entries.last() > group.last_id:
-            found.append([key, _deliver_new(stream, group, consumer, request, now_ms)])
+            found.append([key, deliver_new(stream, group, consumer, request, now_ms)])
     return found or None
 
 
@@ -359,7 +359,7 @@ def _claim_and_deliver(
         consumer.active_ms = now_ms
     if request.maximum is not None:
         request = request._replace(maximum=request.maximum - len(claimed))
-    new = _deliver_new(stream, group, consumer, request, now_ms)
+    new = deliver_new(stream, group, consumer, request, now_ms)
     return claimed + [[*entry, 0, 0] for entry in new]
 
 
@@ -373,7 +373,7 @@ def idle_entries(stream: Stream, group: ConsumerGroup, delivered_ms: int) -> Ite
     return (id_ for _, id_ in idle if id_ in stream.entries)
 
 
-def _deliver_new(
+def deliver_new(
     stream: Stream,
     group: ConsumerGroup,
     consumer: Consumer,

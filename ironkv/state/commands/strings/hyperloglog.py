@@ -24,7 +24,14 @@ def _find(db: Database, key: bytes) -> bytes | None:
     raise CommandError("WRONGTYPE Key is not a valid HyperLogLog string value.")
 
 
-@command("PFADD", -2, Route.WRITE, "write denyoom fast @hyperloglog", keys=ONE_KEY, key_flags="RW insert")
+@command(
+    "PFADD",
+    -2,
+    Route.WRITE,
+    "write denyoom fast @hyperloglog +accumulates",
+    keys=ONE_KEY,
+    key_flags="RW insert",
+)
 def pfadd(db: Database, args: Args, now_ms: int) -> Reply:
     """Add elements: PFADD key [element [element ...]].
 
@@ -78,7 +85,7 @@ def _merged(db: Database, keys: list[bytes]) -> tuple[bytes, bool]:
     "PFMERGE",
     -2,
     Route.WRITE,
-    "write denyoom @hyperloglog +heavy",
+    "write denyoom @hyperloglog +heavy +accumulates",
     keys=ALL_KEYS,
     key_specs="1 range 0 1 0: RW access insert; 2 range -1 1 0: RO access",
 )

@@ -28,25 +28,39 @@ def parse_float_amount(args: Args) -> long_double.LongDouble:
     return long_double.parse(args[2])
 
 
-@command("INCR", 2, Route.WRITE, "write denyoom fast @string +plain", keys=ONE_KEY)
+@command("INCR", 2, Route.WRITE, "write denyoom fast @string +plain +accumulates", keys=ONE_KEY)
 def incr(db: Database, args: Args, now_ms: int) -> Reply:
     """Add 1: INCR key."""
     return _add(db, args[1], 1)
 
 
-@command("DECR", 2, Route.WRITE, "write denyoom fast @string +plain", keys=ONE_KEY)
+@command("DECR", 2, Route.WRITE, "write denyoom fast @string +plain +accumulates", keys=ONE_KEY)
 def decr(db: Database, args: Args, now_ms: int) -> Reply:
     """Subtract 1: DECR key."""
     return _add(db, args[1], -1)
 
 
-@command("INCRBY", 3, Route.WRITE, "write denyoom fast @string +plain", keys=ONE_KEY, check=parse_amount)
+@command(
+    "INCRBY",
+    3,
+    Route.WRITE,
+    "write denyoom fast @string +plain +accumulates",
+    keys=ONE_KEY,
+    check=parse_amount,
+)
 def incrby(db: Database, args: Args, now_ms: int) -> Reply:
     """Add an integer: INCRBY key increment."""
     return _add(db, args[1], parse_amount(args))
 
 
-@command("DECRBY", 3, Route.WRITE, "write denyoom fast @string +plain", keys=ONE_KEY, check=parse_decrement)
+@command(
+    "DECRBY",
+    3,
+    Route.WRITE,
+    "write denyoom fast @string +plain +accumulates",
+    keys=ONE_KEY,
+    check=parse_decrement,
+)
 def decrby(db: Database, args: Args, now_ms: int) -> Reply:
     """Subtract an integer: DECRBY key decrement."""
     return _add(db, args[1], -parse_decrement(args))
@@ -71,7 +85,12 @@ def _add(db: Database, key: bytes, amount: int) -> int:
 
 
 @command(
-    "INCRBYFLOAT", 3, Route.WRITE, "write denyoom fast @string +plain", keys=ONE_KEY, check=parse_float_amount
+    "INCRBYFLOAT",
+    3,
+    Route.WRITE,
+    "write denyoom fast @string +plain +accumulates",
+    keys=ONE_KEY,
+    check=parse_float_amount,
 )
 def incrbyfloat(db: Database, args: Args, now_ms: int) -> Reply:
     """Add a floating-point number: INCRBYFLOAT key increment."""

@@ -175,7 +175,7 @@ def parse_increx(args: Args) -> Increment:
     "INCREX",
     -2,
     Route.WRITE,
-    "write denyoom fast @string +counts_changes +plain",
+    "write denyoom fast @string +counts_changes +plain +accumulates",
     keys=ONE_KEY,
     check=parse_increx,
     find_expiry=lambda args: parse_increx(args).expiry,
