@@ -125,6 +125,10 @@ class RaftCore:
 
         self._serial = 0
         self._writing: WriteId | None = None
+        self._write_began = now
+        self._writing_ms = 0.0
+        """Age of the running write at the last `tick`, without the time in which this node was paused."""
+        self._last_write_ms = 0.0
         self._stalled_at = inf
 
         self._founding_at = now + config.founding_wait_ms
@@ -175,6 +179,14 @@ class RaftCore:
         This can be lower than the commit index, because the other nodes can form a majority without this one.
         """
         return self._log.durable
+
+    @property
+    def write_ms(self) -> float:
+        """Duration in ms of the running journal write so far, or of the previous one if that was longer.
+
+        The value is only as exact as the interval of `tick`, so it is usually 0 on a healthy disk.
+        """
+        return max(self._writing_ms, self._last_write_ms)
 
     @property
     def other_voters(self) -> frozenset[str]:
@@ -335,14 +347,20 @@ class RaftCore:
         if mark != self._writing:
             return  # a stale report, which says nothing about the entries that are in the log now
         self._writing = None
+        self._last_write_ms = self._writing_ms
+        self._writing_ms = 0.0
         self._stalled_at = inf
         self._log.end_write()
+        was_durable = self._hard.durable
         self._hard.end_write(self._outbox)
         if self._lead is not None:
             if self._log.durable > self._log.commit:
                 self._lead.advance_commit(now)
-        elif self.role is CANDIDATE and self._hard.durable:
-            self._count_vote(self._me, self._hard.recovering, now)
+        elif self.leader is None and self._hard.durable and not was_durable:
+            # The requests for votes, or this node's vote, leave only now (election.py).
+            self._deadline = max(self._deadline, now + self._patience)
+            if self.role is CANDIDATE:
+                self._count_vote(self._me, self._hard.recovering, now)
 
     def store_commit(self) -> None:
         """Make `ready` ask for a journal write even if only the commit index has changed."""
@@ -409,6 +427,7 @@ class RaftCore:
         The node could not receive anything in that time, so the silence does not mean that a peer is down.
         """
         self._stalled_at += paused_ms
+        self._write_began = min(self._write_began + paused_ms, now)
         if self._lead is not None:
             self._lead.resumed(paused_ms)
         elif self._stickiness.heard <= now - paused_ms:
@@ -481,6 +500,8 @@ class RaftCore:
         if now >= self._forwarded.next_deadline() and not self._is_member(self._me):
             self._forwarded.fail()  # a removed node gets no reply from the leader
         self._forwarded.ask_again(now)
+        if self._writing is not None:
+            self._writing_ms = now - self._write_began
         if self._lead is not None:
             self._tick_leader(self._lead, now)
         elif now >= self._deadline:
@@ -528,6 +549,7 @@ class RaftCore:
         self._hard.begin_write()
         self._serial += 1
         self._writing = WriteId(self._serial, self._hard.term, self._log.last_index)
+        self._write_began = now
         size = size_of(entries)
         self._stalled_at = now + STALL_TIMEOUTS * self._timeout + size / WRITTEN_PER_MS
         hard = self._hard
@@ -699,13 +721,14 @@ class RaftCore:
         self._deadline = now + self._draw_timeout()
         if self.role is CANDIDATE and not self._hard.durable:
             return  # the last vote is still being written, and another term would only queue behind it
-        if not self._members.may_stand(self._log.commit):
-            self._become_follower(self._hard.term, None, now)  # this node may not lead
+        if not (self._hard.durable and self._members.may_stand(self._log.commit)):
+            self._become_follower(self._hard.term, None, now)  # this node may not lead, or not yet
             return
         if self._is_only_voter:
             self._become_candidate(now, None)
             return
-        self._become_follower(self._hard.term, None, now)
+        if self.role is not CANDIDATE:  # a candidate still counts the votes that slow disks have delayed
+            self._become_follower(self._hard.term, None, now)
         self._election.start_pre_vote(now)
 
     def _become_candidate(self, now: float, handed_over: TimeoutNow | None) -> None:
@@ -725,7 +748,12 @@ class RaftCore:
         self._election.start_vote(handed_over.round if handed_over is not None else None, now)
 
     def _on_pre_vote(self, message: PreVote, now: float) -> None:
-        granted = message.term > self._hard.term and not self._in_lease(now) and self._may_elect(message, now)
+        granted = (
+            message.term > self._hard.term
+            and self._hard.durable  # the next term would void a vote that is still being written
+            and not self._in_lease(now)
+            and self._may_elect(message, now)
+        )
         if granted and self._election.yields_to(message):
             self._election.withdraw()
         term = message.term if granted else self._hard.term
@@ -830,7 +858,7 @@ class RaftCore:
         if now >= lead.quorum_lost_at():
             self._become_follower(self._hard.term, None, now)
             return
-        if blockers := lead.blockers(now):
+        if blockers := lead.blockers(self.write_ms, now):
             self._become_follower(self._hard.term, None, now)
             self.blockers = blockers
             # This node has the longest log, and votes are small messages, so it would often win again. But it
@@ -841,10 +869,10 @@ class RaftCore:
         if now >= self._stalled_at:
             self._stalled_at = now + STALL_TIMEOUTS * self._timeout
             successor = lead.best_successor(now)
-            if lead.transfer is None and successor is not None and lead.has_all(successor):
+            if lead.transfer is None and successor and lead.has_faster_disk(successor, self._writing_ms):
                 # This node's disk is stalled, but the successor's is not. Heartbeats need no disk, so without
-                # a transfer this node would stay leader. If the successor is missing the entry too, then all
-                # disks are slow or the entry is large, and a transfer would not help.
+                # a transfer this node would stay leader. If the successor is slow too, then all disks are
+                # slow or the entry is large, and a transfer would not help.
                 lead.begin_transfer(successor, now)
 
     # -- reads through the leader (thesis §6.4) --------------------------------------------------------------

@@ -12,8 +12,12 @@ followers together are not a majority.
     is alive, but its replies are outstanding       yes: it is busy, or the entry is still on a slow link
       the same, but its connection keeps breaking   only for `STORE_MS`: each break loses the entry in transit
     answers heartbeats, but stores nothing          only for `STORE_MS`
+      the same, but the leader's disk is slow too   longer, by twice the leader's slowest write
     shows no sign of life                           only for `AWAY_TIMEOUTS` election timeouts
     has a connection that carries no data           no, until `DEAD_LINK_MS` after that was detected
+
+If all disks are slow, no other leader could do better. A follower may need two writes to store an entry,
+because it must first finish the write that is running when the entry arrives.
 
 Stepping down is always safe, so no safety guarantee depends on these rules.
 """
@@ -58,6 +62,8 @@ class _Wait:
     """
     waited_ms: float = 0.0
     breaks: int = 0
+    own_write_ms: float = 0.0
+    """Duration of the leader's slowest journal write during the wait."""
 
 
 class DeliveryWatch:
@@ -72,6 +78,8 @@ class DeliveryWatch:
         self._timeout_ms = timeout_ms
         self._waits: dict[str, _Wait] = {}
         """Waits for the followers that are missing entries."""
+        self._last_waits: dict[str, tuple[int, float]] = {}
+        """The leader's last index during its latest wait for each follower, and that wait's length in ms."""
         self._dead_until: dict[str, float] = {}
         self._checked = now
         self._listening_since = now
@@ -90,11 +98,16 @@ class DeliveryWatch:
         """Give all followers the full time again."""
         self._waits.clear()
 
-    def unreached(self, entry_bytes: int, now: float) -> list[str]:
+    def store_ms(self, peer: str) -> float:
+        """Return the ms that a follower needed to store its newest entry; 0 if it was too fast to tell."""
+        index, waited_ms = self._last_waits.get(peer, (0, 0.0))
+        return waited_ms if self._followers[peer].match <= index else 0.0
+
+    def unreached(self, entry_bytes: int, own_write_ms: float, now: float) -> list[str]:
         """Return the followers that no longer count toward the majority, according to the table above.
 
         Call this at least once per election timeout. `entry_bytes` is the size of the oldest uncommitted
-        entry, because followers get more time to store a large one.
+        entry, because followers get more time to store a large one. `own_write_ms` is `RaftCore.write_ms`.
         """
         passed_ms = now - self._checked
         self._checked = now
@@ -104,15 +117,17 @@ class DeliveryWatch:
         limit_ms = STORE_MS + self._timeout_ms + entry_bytes / WRITTEN_PER_MS
         found = []
         for peer, progress in self._followers.items():
-            waited_ms = self._extend_wait(peer, progress, passed_ms, now)
+            waited_ms = self._extend_wait(peer, progress, passed_ms, own_write_ms, now)
             silent_ms = now - max(progress.heard, progress.alive, self._listening_since)
             is_away = silent_ms > AWAY_TIMEOUTS * self._timeout_ms
             if waited_ms > limit_ms or is_away or now < self._dead_until.get(peer, -inf):
                 found.append(peer)
         return found
 
-    def _extend_wait(self, peer: str, progress: Progress, passed_ms: float, now: float) -> float:
-        """Return the ms for which a follower has stored nothing. Add `passed_ms` unless it is just slow."""
+    def _extend_wait(
+        self, peer: str, progress: Progress, passed_ms: float, own_write_ms: float, now: float
+    ) -> float:
+        """Add `passed_ms` to the wait for a follower, and return the ms that slowness does not explain."""
         if progress.match == self._log.last_index or progress.next < self._log.first_index:
             self._waits.pop(peer, None)
             return 0.0
@@ -124,4 +139,8 @@ class DeliveryWatch:
         owes_replies = progress.round <= wait.round or progress.heard < recently
         if not (is_alive and owes_replies) or wait.breaks > BREAKS_MAX:
             wait.waited_ms += passed_ms
-        return wait.waited_ms
+        self._last_waits[peer] = self._log.last_index, wait.waited_ms
+        wait.own_write_ms = max(wait.own_write_ms, own_write_ms)
+        if wait.breaks > BREAKS_MAX:
+            return wait.waited_ms
+        return wait.waited_ms - 2 * wait.own_write_ms

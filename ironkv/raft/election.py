@@ -3,6 +3,17 @@
 A pre-vote (thesis §9.6) only shows whether the candidate could win. It does not bind the voter, and raises no
 term. The real vote requests (§5.2) are sent once the candidate's new term and its own vote are on disk. Both
 kinds of requests are repeated until they are granted, or the election is over.
+
+An election needs two fsyncs in a row, the candidate's and a voter's. If each takes a second, the election
+timeout passes several times, and a new term would void the votes that are still being written. The core
+therefore goes by the progress of these writes, however long they take:
+
+- A node that is writing its term or its vote neither asks for pre-votes nor grants any. Its election timeout
+  starts again when the write is complete.
+- A candidate whose timeout has passed asks for pre-votes for the next term, but stays a candidate. So a late
+  vote still elects it.
+
+A new term thus begins only when a majority has finished writing, and has still elected nobody.
 """
 
 from __future__ import annotations
@@ -83,7 +94,7 @@ class Election:
             if self._words is not None and peer not in self._words:
                 term = self._hard.term + 1
                 self._outbox.append(PreVote(self._me, peer, term, log.last_index, log.last_term))
-            elif self._request is not None and peer not in self._votes:
+            if self._request is not None and peer not in self._votes:
                 self._hard.send_when_durable(replace(self._request, to=peer), self._outbox)
 
     def record_pre_vote(self, voter: str, recovering: bool) -> bool:

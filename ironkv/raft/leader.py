@@ -281,9 +281,10 @@ class Leader:
     def _consider_promotion(self, peer: str, progress: Progress, now: float) -> None:
         """Promote the learner `peer` to voter if it has caught up.
 
-        The leader notes its own last index, and measures how long the learner takes to reach that index. If
+        The leader notes its commit index, and measures how long the learner takes to reach that index. If
         that took at most an election timeout, the learner has caught up. If it took longer, the measurement
-        starts again (thesis §4.2.1).
+        starts again (thesis §4.2.1). The thesis uses the leader's last index, but on slow disks, not even the
+        voters reach that index within an election timeout.
 
         A *standby* is a learner that only an operator may promote, so this method ignores standbys.
         """
@@ -302,7 +303,7 @@ class Leader:
         quick = progress.goal and now - progress.goal_set <= self._config.election_timeout_ms
         if quick and self._in_sync(peer, now):
             self.change(current.promoted(peer), now)
-        progress.goal = self._log.last_index
+        progress.goal = self._log.commit
         progress.goal_set = now
 
     # -- replies of followers -----------------------------------------------------------------
@@ -544,6 +545,15 @@ class Leader:
         """Return whether the follower has the whole log on its disk."""
         return self.followers[peer].match == self._log.last_index
 
+    def has_faster_disk(self, peer: str, own_write_ms: float) -> bool:
+        """Return whether the follower has stored the whole log in half the time of this node's running write.
+
+        If the running write holds only a commit index, the follower had nothing to store, and its disk may
+        be just as slow.
+        """
+        is_ahead = self.has_all(peer) and self._log.durable < self._log.last_index
+        return is_ahead and 2 * self.delivery.store_ms(peer) < own_write_ms
+
     def abort_transfer(self, now: float) -> None:
         """Abort the leadership transfer, if there is one, and continue as leader.
 
@@ -587,9 +597,10 @@ class Leader:
         since = max(self.rounds.unanswered_since(), present)
         return since + self._config.election_timeout_ms + self._paused_ms
 
-    def blockers(self, now: float) -> list[str]:
+    def blockers(self, own_write_ms: float, now: float) -> list[str]:
         """Return the voters that get no entries (delivery.py), if there is no majority without them."""
-        unreached = self.delivery.unreached(self._uncommitted[0][1] if self._uncommitted else 0, now)
+        entry_bytes = self._uncommitted[0][1] if self._uncommitted else 0
+        unreached = self.delivery.unreached(entry_bytes, own_write_ms, now)
         if not unreached:
             return []
         voters = self._members.voters

@@ -173,6 +173,7 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"host_disk_filesystem": "overlay"}, Level.WARNING, "disk", "Use a volume"),
         ({"host_disk_options": "rw,nobarrier"}, Level.TROUBLE, "disk", "power cut"),
         ({"host_journal_p50_usec": "15"}, Level.WARNING, "disk speed", "ignores fsync"),
+        ({"host_journal_slow_write_ms": "5000"}, Level.WARNING, "disk speed", "has taken 5.0 s"),
         ({"host_journal_p99_usec": "90000"}, Level.WARNING, "disk speed", "90 ms"),
         ({"host_journal_p99_usec": "400000"}, Level.TROUBLE, "disk speed", "election timeout"),
         (disk_with(100 << 20, spare=36 << 20), Level.WARNING, "disk space", "will reject commands"),

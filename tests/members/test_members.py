@@ -218,9 +218,7 @@ def test_node_removed_while_down_causes_no_election_and_can_return(cluster: Clus
     term = cluster.facts()[leader.id].term  # type: ignore[union-attr]
     sleeper.start()
     wait_for(lambda: says(sleeper).startswith("CLUSTERDOWN no leader is known"), "it waits")
-    wait_for(
-        lambda: "If it was removed from the cluster" in sleeper.log_tail(), "its log says what may be wrong"
-    )
+    wait_for(lambda: "was removed from the cluster" in sleeper.log_tail(), "its log says what may be wrong")
     for _ in range(20):
         cluster.write("INCR", "count")
     assert cluster.facts()[leader.id].term == term  # type: ignore[union-attr]

@@ -27,6 +27,7 @@ ROUTING: Final = ("tests/proxy/test_shards.py", SHARDS)
 LARGE_VALUES: Final = ("tests/modules/shards/node/test_large_values.py",)
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
 FULL_DISKS: Final = ("tests/replication/test_full_disks.py",)
+SLOW_DISKS: Final = ("tests/replication/test_slow_disk.py", WHOLE)
 DELIVERY: Final = ("tests/replication/test_delivery.py", WHOLE)
 INVARIANTS: Final = ("tests/replication/test_invariants.py",)
 ROLLBACKS: Final = ("tests/replication/test_rollbacks.py",)
@@ -960,9 +961,37 @@ PLANTS: Final = (
     Plant(
         "a leader that cannot commit does not step down",
         "raft/core.py",
-        "if blockers := lead.blockers(now):",
+        "if blockers := lead.blockers(self.write_ms, now):",
         "if blockers := []:",
         DELIVERY,
+    ),
+    Plant(
+        "a candidate ignores the votes that slow disks have delayed",
+        "raft/core.py",
+        "if self.role is not CANDIDATE:",
+        "if True:",
+        SLOW_DISKS,
+    ),
+    Plant(
+        "a node grants a pre-vote while it writes its vote",
+        "raft/core.py",
+        "            and self._hard.durable  #",
+        "            and True  #",
+        SLOW_DISKS,
+    ),
+    Plant(
+        "a leader steps down although its own disk is just as slow",
+        "raft/delivery.py",
+        "return wait.waited_ms - 2 * wait.own_write_ms",
+        "return wait.waited_ms",
+        SLOW_DISKS,
+    ),
+    Plant(
+        "a slow leader hands over to a follower that is just as slow",
+        "raft/leader.py",
+        "return is_ahead and 2 * self.delivery.store_ms(peer) < own_write_ms",
+        "return self.has_all(peer)",
+        SLOW_DISKS,
     ),
     Plant(
         "a leader that could not commit stands again at once",
@@ -993,7 +1022,7 @@ PLANTS: Final = (
         ROLLBACKS,
     ),
     Plant(
-        "a write that is retried behind a hanging disk happens twice",
+        "a write that is retried behind a full disk happens twice",
         "server/writes.py",
         "elif self._group.write_refusal is not None:",
         "elif False:",

@@ -127,7 +127,7 @@ def single(make_cluster: Maker) -> VirtualNode:
     ],
     ids=["write", "pipeline", "transaction", "script", "read of an expired key", "session"],
 )
-def test_a_single_server_whose_disk_hangs_refuses_new_writes(
+def test_a_single_server_whose_disk_is_full_refuses_new_writes(
     single: VirtualNode, requests: list[str]
 ) -> None:
     cluster = single.cluster
@@ -135,8 +135,9 @@ def test_a_single_server_whose_disk_hangs_refuses_new_writes(
     first.ask("SET expired x PX 5000")
     cluster.automatic_disk = False
     first.ask("INCR n")
+    single.persistence.writer.full = True
     cluster.advance(STUCK_MS + 500)
-    assert "MISCONF the disk has not completed a write" in str(single.client().ask(*requests)[-1])
+    assert "MISCONF the disk is full" in str(single.client().ask(*requests)[-1])
     assert single.client().ask("GET n") == [None]
     assert first.ask("INCR n") == [], "the error must not overtake the first reply"
     cluster.automatic_disk = True

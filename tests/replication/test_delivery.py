@@ -140,9 +140,9 @@ def test_a_link_with_a_long_backlog_is_waited_for(cluster: Cluster, leader: Virt
 def test_followers_whose_disks_hang_are_given_up(
     cluster: Cluster, leader: VirtualNode, stalled_ms: int, stays: bool
 ) -> None:
-    cluster.automatic_disk = False
+    for follower in cluster.followers():
+        follower.finish = lambda: False  # type: ignore[method-assign]
     leader.client().ask("SET k v")
-    leader.finish()
     answer_probes(cluster, stalled_ms)
     assert leader.leading is stays
 

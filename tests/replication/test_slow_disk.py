@@ -1,9 +1,36 @@
-"""A leader whose disk is slow, while those of the followers are fast."""
+"""Slow disks: only the leader's, or those of all nodes."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from random import Random
+
+import pytest
+
+from ironkv.raft.messages import Persist
 from ironkv.replication.driver import WRITTEN_LATER_BYTES, WRITTEN_LATER_MAX
-from tests.node.virtual import Cluster, VirtualNode
+from ironkv.replication.group import STUCK_MS
+from tests.node.virtual import Cluster, Maker, VirtualNode
+
+
+def slow_down(cluster: Cluster, sync_ms: Callable[[VirtualNode], float]) -> None:
+    """Let each journal write that begins from now on take the time that `sync_ms` returns for its node."""
+    cluster.automatic_disk = False
+    for node in cluster.nodes.values():
+
+        def persist(persist: Persist, node: VirtualNode = node) -> None:
+            node.persist(persist)
+            cluster.at(sync_ms(node), lambda: node.id in cluster.nodes and node.finish())
+
+        node.group.wiring.persist = persist  # type: ignore[method-assign]
+
+
+def ms_until_elected(cluster: Cluster, limit_ms: float) -> float:
+    began = cluster.now
+    while not any(node.leading for node in cluster.nodes.values()):
+        assert cluster.now - began < limit_ms, "nobody was elected"
+        cluster.advance(50)
+    return cluster.now - began
 
 
 def test_writes_go_on_while_the_disk_of_the_leader_is_busy(cluster: Cluster, leader: VirtualNode) -> None:
@@ -39,3 +66,103 @@ def test_large_writes_wait_for_the_disk_of_the_leader(cluster: Cluster, leader: 
     cluster.automatic_disk = True
     cluster.settle()
     assert len(client.take()) == 8
+
+
+@pytest.mark.parametrize("sync_ms", [700, 5_000])
+def test_an_election_takes_one_term_however_slow_the_disks_are(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture, sync_ms: int
+) -> None:
+    former = cluster.elect()
+    cluster.advance(1_500)
+    chance = Random(sync_ms)
+    slow_down(cluster, lambda node: sync_ms * chance.uniform(0.9, 1.0))
+    cluster.crash(former.id)
+    ms_until_elected(cluster, 3 * sync_ms + 1_500)
+    leader = cluster.leader()
+    client = leader.client().send("SET k v")
+    cluster.advance(4 * sync_ms)
+    assert client.take() == [b"OK"]
+    assert (leader.leading, leader.core.term) == (True, former.core.term + 1)
+    assert ("votes must be written to disk, and the disk of" in caplog.text) is (sync_ms >= 5_000)
+    assert "removed from the cluster" not in caplog.text
+
+
+def test_five_nodes_with_slow_disks_elect_a_leader(make_cluster: Maker) -> None:
+    """With more than two voters left, the vote may be split."""
+    cluster = make_cluster(5).boot()
+    former = cluster.elect()
+    chance = Random(1)
+    slow_down(cluster, lambda node: chance.uniform(500, 1_500))
+    cluster.crash(former.id)
+    ms_until_elected(cluster, 15_000)
+
+
+def test_a_failover_is_fast_again_directly_after_a_slow_election(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    sync_ms = 5_000
+    slow_down(cluster, lambda node: sync_ms)
+    cluster.crash(leader.id)
+    ms_until_elected(cluster, 20_000)
+    sync_ms = 0
+    cluster.advance(5_000)
+    cluster.automatic_disk = True
+    cluster.boot(leader.id).advance(200)
+    cluster.crash(cluster.leader().id)
+    ms_until_elected(cluster, 700)
+
+
+@pytest.mark.parametrize(("stall_ms", "sync_ms"), [(10_000, 1_000), (30_000, 5_000), (0, 12_000)])
+def test_a_leader_stays_while_all_disks_are_slow(
+    cluster: Cluster, leader: VirtualNode, caplog: pytest.LogCaptureFixture, stall_ms: int, sync_ms: int
+) -> None:
+    term = leader.core.term
+    client = leader.client()
+    client.ask("SET k v")
+    until = cluster.now + stall_ms
+    # The leader's stall ends first.
+    slow_down(cluster, lambda node: max(until - cluster.now + 2_000 * (node is not leader), 0) or sync_ms)
+    for number in range(1, 4):
+        client.send("INCR n")
+        while not (replies := client.take()):
+            cluster.advance(500)
+            assert leader.client().ask("GET k") == [b"v"]
+        assert replies == [number]
+        cluster.advance(1_100 if number == 1 else sync_ms + 1_100)  # the commit index is written alone
+    assert (leader.leading, leader.core.term) == (True, term)
+    assert "transferring" not in caplog.text
+    assert "is slow: a write takes" in caplog.text
+
+
+@pytest.mark.parametrize(("follower_ms", "stays"), [(0, False), (1_000, False), (2_900, True)])
+def test_a_slow_leader_hands_over_only_to_a_much_faster_follower(
+    cluster: Cluster, leader: VirtualNode, follower_ms: int, stays: bool
+) -> None:
+    slow_down(cluster, lambda node: 4_000 if node is leader else follower_ms)
+    leader.client().send("SET k v")
+    cluster.advance(12_000)
+    assert (cluster.leader() is leader) is stays
+
+
+def test_a_leader_whose_disk_hangs_hands_over_to_a_slow_follower(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    slow_down(cluster, lambda node: 1e9 if node is leader else 2_900)
+    leader.client().send("SET k v")
+    cluster.advance(16_000)
+    assert cluster.leader() is not leader
+
+
+def test_writes_wait_for_the_hanging_disk_of_a_single_server(make_cluster: Maker) -> None:
+    cluster = make_cluster(1).boot()
+    server = cluster.elect()
+    first = server.client()
+    second = server.client()
+    cluster.automatic_disk = False
+    first.ask("INCR n")
+    cluster.advance(2 * STUCK_MS)
+    assert second.ask("INCR n") == []
+    assert b"host_journal_slow_write_ms:19" in server.client().ask("INFO host")[0]
+    cluster.automatic_disk = True
+    cluster.settle()
+    assert (first.take(), second.take()) == ([1], [2])

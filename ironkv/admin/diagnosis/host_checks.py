@@ -164,6 +164,13 @@ def filesystem(place: str, kind: str, options: str) -> Iterator[Finding]:
 
 
 def _speed(node: NodeStatus) -> Iterator[Finding]:
+    # The percentiles need many writes to show that a disk has become slow, and miss a disk that hangs.
+    if (write_ms := node.number("host_journal_slow_write_ms")) > 0:
+        yield warning(
+            "disk speed",
+            f"{node.id}: the latest disk write has taken {write_ms / 1000:.1f} s or more. Writes and elections wait "
+            "if most nodes have such a disk. Check what else uses the disk, and whether it is throttled",
+        )
     if node.number("host_journal_writes") < ENOUGH:
         return
     middle = node.number("host_journal_p50_usec")
@@ -172,7 +179,7 @@ def _speed(node: NodeStatus) -> Iterator[Finding]:
     if timeout_us and worst > timeout_us:
         yield trouble(
             "disk speed", f"{node.id}: 1 % of the disk writes take {worst / 1e6:.1f} s or more, longer than the election "
-            "timeout. A leader whose disk is this slow steps down. Find out what else uses the disk",
+            "timeout. Find out what else uses the disk",
         )  # fmt: skip
     elif worst > SLOW_US:
         yield warning(

@@ -204,6 +204,7 @@ class RecentPast(Feature):
         yield "host_journal_writes", journal_us.count
         yield "host_journal_p50_usec", journal_us.percentile(50)
         yield "host_journal_p99_usec", journal_us.percentile(99)
+        yield "host_journal_slow_write_ms", self.group.slow_disk.write_ms
         late_us = self.group.stats.loop_lag.since(before.loop_late_us)
         yield "host_loop_samples", late_us.count
         yield "host_loop_late_p99_usec", late_us.percentile(99)

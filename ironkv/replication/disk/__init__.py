@@ -11,6 +11,7 @@ Reading order
     scrubbing           finds and repairs corruption in the files while the node runs
     disk_monitor        notices when this node runs out of disk space
     full_disks          tracks which voters have run out of disk space
+    slow_disk           warns when journal writes take long
     state_refetch       replaces a wrong state by a snapshot from the leader
     snapshot_requests   is the leader's list of the members that wait for such a snapshot
 

@@ -25,9 +25,18 @@ class NoLeaderWarning:
         self._warned = False
 
     def check(
-        self, leader: str | None, others: Iterable[str], now_s: float, reason: str | None = None
+        self,
+        leader: str | None,
+        others: Iterable[str],
+        now_s: float,
+        reason: str | None = None,
+        slow_disk: str = "",
     ) -> None:
-        """Warn if it is time to. `reason` says why there is no leader, if the caller knows."""
+        """Warn if it is time to.
+
+        `reason` says why there is no leader, if the caller knows. `slow_disk` describes this node's disk if
+        it is slow.
+        """
         if leader is not None:
             self._since_s = None
             self._warned = False
@@ -35,14 +44,15 @@ class NoLeaderWarning:
             self._since_s = now_s
         elif not self._warned and now_s - self._since_s >= self._after_s:
             self._warned = True
-            log.warning("no leader for %.0f s: %s", now_s - self._since_s, reason or self._why(others))
+            reason = reason or self._why(others, slow_disk)
+            log.warning("no leader for %.0f s: %s", now_s - self._since_s, reason)
 
-    def _why(self, others: Iterable[str]) -> str:
-        away = sorted(each for each in others if not self._reaches(each))
-        if away:
+    def _why(self, others: Iterable[str], slow_disk: str) -> str:
+        causes = [f"votes must be written to disk, and {slow_disk}"] if slow_disk else []
+        if away := sorted(each for each in others if not self._reaches(each)):
             advice = self._advice()
-            return f"{', '.join(away)} cannot be reached" + (f": {advice}" if advice else "")
-        return (
-            "the other nodes are reachable, but no leader contacts this node. If it was removed from the "
-            "cluster, add it again with `ironkv members add`"
+            causes.append(f"{', '.join(away)} cannot be reached" + (f": {advice}" if advice else ""))
+        return "; ".join(causes) or (
+            "the other nodes are reachable, but no leader contacts this node. Check their disks. If this "
+            "node was removed from the cluster, add it again with `ironkv members add`"
         )

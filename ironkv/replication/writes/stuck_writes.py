@@ -1,7 +1,7 @@
 """Stuck writes: refuses new writes on a leader that cannot commit, and that no node can replace.
 
 A leader that cannot commit normally steps down, and its waiting clients then get errors (`raft.delivery`).
-But on a single server with a failing disk, or if the disks of a majority are full, no leader could be elected
+But on a single server with a full disk, or if the disks of a majority are full, no leader could be elected
 afterwards, and reads would stop as well. Such a leader therefore stays in office.
 
 The writes that it has accepted wait for the disks, however long that takes. An entry in the log takes effect
@@ -9,6 +9,9 @@ as soon as the disks work again, so if an LPOP got an error in the meantime, its
 
 After `Group.stuck_ms`, new writes get MISCONF with the cause, until an entry is applied again. So a client
 that times out and retries learns the cause, and its write does not happen twice.
+
+A disk that is merely slow, or that hangs, is no such cause. It may recover at any moment, and MISCONF would
+make the workers of a job queue exit. New writes simply wait.
 
 A blocking pop gets no error, but the leader logs no further entry in that time. The pop can therefore still
 be cancelled when its worker times out and disconnects. Otherwise each retry would take a job with it.
@@ -22,7 +25,7 @@ from ironkv.replication.group import Group
 
 
 class StuckWrites:
-    """Time for which this leader has committed nothing because of the disks."""
+    """Time for which this leader has committed nothing because of full disks."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -49,10 +52,8 @@ class StuckWrites:
             group.write_refusal = OutOfSpace(f"MISCONF {cause}. No write can be stored")
 
     def _cause(self) -> str | None:
-        """Return why the disks may keep this leader from committing, if no other node could do better."""
+        """Return which full disks keep this leader from committing, if no other node could do better."""
         group = self._group
-        if not group.driver.core.members.voters.alone:
-            return group.full_disks.why_no_leader()
         if group.full_disks.cannot_commit:
             return group.full_disks.own_reason
-        return "the disk has not completed a write to the journal"
+        return group.full_disks.why_no_leader()
