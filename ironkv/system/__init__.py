@@ -5,6 +5,7 @@ These modules know nothing about Raft or Redis, and can be read in any order:
 - `clock`: the monotonic clock and the cluster clock. All other code gets the time from here, so that the
   simulation can replace it.
 - `pacing`: how much of the event loop's time background work may take from the clients.
+- `resend_timer`: when to repeat a large message, so that copies cannot flood a slow link.
 - `cpu_meter`: the fraction of one CPU core that the process uses.
 - `open_files`: reserves file descriptors for Raft and the disk, so that clients cannot use them up.
 - `resolver`: resolves host names and connects to them, even while DNS is slow or down.

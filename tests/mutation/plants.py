@@ -994,6 +994,20 @@ PLANTS: Final = (
         SLOW_DISKS,
     ),
     Plant(
+        "a follower repeats a fetch while the answer is on its way",
+        "storage/snapshots/transfer.py",
+        "[KEEP, self._manifest.index])",
+        "[FETCH, self._manifest.index, self._after])",
+        ("tests/replication/test_transfer.py", WHOLE),
+    ),
+    Plant(
+        "the rest of a duplicate answer triggers a second fetch",
+        "storage/snapshots/transfer.py",
+        "if after != last or self._is_skipping:",
+        "if after != last:",
+        ("tests/replication/test_transfer.py",),
+    ),
+    Plant(
         "a leader that could not commit stands again at once",
         "raft/core.py",
         "self._deadline += YIELD_TIMEOUTS * self._timeout",

@@ -98,6 +98,8 @@ class Pair:
         match part:
             case [transfer.FETCH, index, after]:
                 self.sending.fetched("f", index, after)
+            case [transfer.KEEP, index]:
+                self.sending.keep("f", index)
 
     def at_follower(self, part: list[Any]) -> None:
         match part:
@@ -166,6 +168,87 @@ def test_snapshot_parts_are_small_and_sent_on_request(pair: Pair) -> None:
     assert max(sizes) < 3 * transfer.PART_BYTES
     assert len(sizes) > 10
     check(pair)
+
+
+def carry_slowly(pair: Pair, bytes_per_s: int, is_cut: Callable[[float], bool]) -> float:
+    """Run a transfer over a slow link, and return the bytes that it has carried for each byte received.
+
+    `is_cut` gets the time in seconds. While it returns True, all messages that are on their way are lost.
+    """
+    credit = 0.0
+    carried = 0
+    step_s = min(20_000 / bytes_per_s, 0.5)
+    for step in range(4_000):
+        for world in (pair.up, pair.down):
+            world.now += 1000 * step_s
+            while world.timers:
+                world.timers.popleft()()
+        if pair.installed:
+            return carried / pair.receiving.bytes
+        pair.sending.offer(pair.needs_snapshot)
+        pair.receiving.run_periodic()
+        if is_cut(step * step_s):
+            pair.up.sent.clear()
+            pair.down.sent.clear()
+        while pair.down.sent:
+            pair.at_leader(pair.down.sent.popleft())
+        credit = credit + bytes_per_s * step_s if pair.up.sent else 0
+        while pair.up.sent and (size := size_of(pair.up.sent[0])) <= credit:
+            credit -= size
+            carried += size
+            pair.at_follower(pair.up.sent.popleft())
+    raise AssertionError(f"the transfer is incomplete after {carried} bytes")
+
+
+def size_of(part: list[Any]) -> int:
+    return sum(len(record) for _, record in part[3]) if part[0] == RECORDS else 0
+
+
+@pytest.mark.parametrize(
+    ("bytes_per_s", "is_cut"),
+    [
+        (500_000, lambda s: 1 < s < 2.5),
+        (500_000, lambda s: s % 2 > 1.9),
+        (10_000, lambda s: False),
+    ],
+    ids=["cut once", "cut before any answer is complete", "an answer takes longer than the leader waits"],
+)
+def test_a_slow_link_carries_a_snapshot_once(
+    pair: Pair, bytes_per_s: int, is_cut: Callable[[float], bool]
+) -> None:
+    def at_follower(part: list[Any], deliver: Callable[[list[Any]], None] = pair.at_follower) -> None:
+        deliver(part)
+        assert part[0] != RECORDS or pair.sending.pinned
+
+    pair.at_follower = at_follower  # type: ignore[method-assign]
+    assert carry_slowly(pair, bytes_per_s, is_cut) <= 1.05
+    check(pair)
+
+
+def test_a_needless_fetch_costs_only_one_answer(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Here a frozen follower reads an old offer, and then the rest of the answer."""
+    monkeypatch.setattr(transfer, "FETCH_BYTES", 200_000)
+    monkeypatch.setattr(transfer, "PART_BYTES", 1)
+    pair.sending.offer(pair.needs_snapshot)
+    offer = pair.up.sent.popleft()
+    pair.at_follower(offer)
+    pair.at_leader(pair.down.sent.popleft())
+    pair.up.timers.popleft()()
+    for _ in range(len(pair.up.sent) // 2):
+        pair.at_follower(pair.up.sent.popleft())
+    pair.down.now += transfer.RETRY_MAX_MS
+    pair.at_follower(offer)
+    assert carry_slowly(pair, 500_000, lambda s: False) <= 1.2
+    check(pair)
+
+
+def test_a_slow_disk_reads_the_records_of_a_repeated_fetch_once(pair: Pair) -> None:
+    pair.sending.offer(pair.needs_snapshot)
+    pair.at_follower(pair.up.sent.popleft())
+    fetch = pair.down.sent.popleft()
+    pair.at_leader(fetch)
+    pair.at_leader(fetch)
+    assert len(pair.up.timers) == 1
 
 
 def test_a_large_value_is_read_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -510,6 +510,8 @@ class Persistence:
             case [transfer.FETCH, int(index), bytes(after)]:
                 log.debug("%s fetches a piece of snapshot %d", peer, index)
                 self._sending.fetched(peer, index, after)
+            case [transfer.KEEP, int(index)]:
+                self._sending.keep(peer, index)
             case [transfer.RECORDS, int(index), bytes(after), list(pairs), int(more)]:
                 self._receiving.received(peer, index, after, pairs, more)
 

@@ -9,8 +9,14 @@ resume after a broken connection. These are the messages:
                                                      one fetch is answered by several of these; `more` is 2 if
                                                      the answer continues, 1 if it is time to fetch again, and
                                                      0 at the end of the snapshot
+    follower → leader   keep     index               sent each second, so that the leader keeps the snapshot
+                                                     however long an answer or the loading takes
     follower → leader   want     index               asks for a snapshot at this index or later, although the
                                                      follower has all entries (`state_refetch`)
+
+A fetch or a part of its answer may be lost. But a fetch that is repeated too early makes a slow link carry
+the same records twice. So the follower repeats a fetch only when an offer arrives after a time without
+records. Offers use the same connection, and cannot overtake records that are still on their way.
 
 The follower stores the records in its own snapshot store without a manifest (S3 in `store`), so a crash
 during the transfer leaves nothing to repair. When all records have arrived, the follower verifies the digest,
@@ -47,6 +53,7 @@ from ironkv.storage.snapshots.store import (
     rekeyed,
     unsealed,
 )
+from ironkv.system.resend_timer import ResendTimer
 
 log = logging.getLogger(__name__)
 
@@ -55,21 +62,20 @@ PART_BYTES: Final = 128 << 10
 """Maximum bytes of records in one message. Heartbeats use the same connection, and must not wait long."""
 OFFER_EVERY_MS: Final = 500.0
 TIMEOUT_MS: Final = 60_000.0
-"""Time in ms without a fetch after which the leader stops keeping a snapshot and its log for a follower."""
+"""Time in ms for which the leader keeps a snapshot and its log for a follower that has gone silent."""
 INSTALL_MS: Final = 30_000.0
 """Time in ms that a follower which has all records may stay silent before it is offered a newer snapshot."""
 RETRY_MS: Final = 1_000.0
-"""Time in ms after which a follower repeats a fetch that has got no answer.
-
-This can be short, because the records use the same connection as the heartbeats, which must arrive much
-faster.
-"""
+"""Minimum time in ms without records after which a follower repeats a fetch."""
+RETRY_MAX_MS: Final = 16_000.0
+"""Limit for that time. It is below `INSTALL_MS`, because a leader of version 0.8.0 ignores KEEP."""
+KEEP_EVERY_MS: Final = 1_000.0
 LOAD_SLICE_MS: Final = 5.0
 LOAD_ROOM: Final = 96 << 20
 """Bytes that must stay free during a load, because one record can complete a huge value."""
 LATEST: Final = 1 << 63
 
-OFFER, FETCH, RECORDS, DIGEST, DIFFERS, WANT, SUSPECT, CONFIRMED, SKIPS = range(9)
+OFFER, FETCH, RECORDS, DIGEST, DIFFERS, WANT, SUSPECT, CONFIRMED, SKIPS, KEEP = range(10)
 """Kinds of the messages that `TransferEnv.send_snapshot_part` sends.
 
 DIGEST, DIFFERS, SUSPECT and CONFIRMED belong to `replication.divergence.comparison`, and SKIPS to
@@ -108,10 +114,12 @@ class _SnapshotOffer:
 
     manifest: Manifest
     at: float
-    """Time in ms of the last fetch, or of the first offer."""
+    """Time in ms of the follower's last message, or of the first offer."""
     offered_at: float
     sent: bool = False
     """Whether the last records were sent."""
+    reading: bytes | None = None
+    """The `after` of the fetch whose records are being read from the disk."""
 
     def stays(self, now: float, *, wanted: bool) -> bool:
         """Return whether to keep the offer. `wanted` says that the follower still seems to need it."""
@@ -194,6 +202,12 @@ class SnapshotSender:
         """Return whether the snapshot can still be sent: it has not been pruned or found to be corrupt."""
         return manifest in self._snapshots.manifests and self._snapshots.is_usable(manifest)
 
+    def keep(self, peer: str, index: int) -> None:
+        """Handle a follower's report that it is still receiving or loading the snapshot at `index`."""
+        offer = self._offered.get(peer)
+        if offer is not None and offer.manifest.index == index:
+            offer.at = self._env.monotonic_ms()
+
     def fetched(self, peer: str, index: int, after: bytes) -> None:
         """Handle a follower's request for the records after `after`."""
         offer = self._offered.get(peer)
@@ -207,6 +221,9 @@ class SnapshotSender:
             del self._offered[peer]
             return
         offer.at = self._env.monotonic_ms()
+        if offer.reading == after:
+            return  # the disk is slow, and the answer to the first fetch will do
+        offer.reading = after
         found: list[Record] = []
 
         def read() -> None:
@@ -243,6 +260,7 @@ class SnapshotSender:
         error: BaseException | None,
     ) -> None:
         manifest = offer.manifest
+        offer.reading = None
         if self._offered.get(peer) is not offer or not self._holds(manifest):
             return  # the snapshot was pruned or found to be corrupt while it was being read
         if error is not None:
@@ -293,7 +311,11 @@ class SnapshotReceiver:
         """Key of the last stored record."""
         self._arrived: list[Record] = []
         """Records that have arrived for the current fetch, and are not stored yet."""
-        self._asked_at = 0.0
+        self._is_skipping = False
+        """Whether the next part continues an answer of which a part was ignored."""
+        self._timer = ResendTimer(RETRY_MS, RETRY_MAX_MS)
+        self._kept_at = 0.0
+        """Time in ms of the last KEEP."""
         self._loading = False
         self.bytes = 0
         self.steps = 0
@@ -316,14 +338,16 @@ class SnapshotReceiver:
                 f"the leader offered an invalid snapshot: its last entry has term {manifest.term}, which is "
                 f"later than the current term {term}"
             )
-        if manifest.index != index or index <= applied or self._loading:
+        if manifest.index != index or index <= applied:
             return
         mine = self._manifest
         # A new leader may offer the same state. Everything that was fetched so far then remains valid.
         if mine is not None and (mine.index, mine.digest) == (index, manifest.digest):
-            if self._from != peer:
+            if self._from != peer or self._timer.is_due(self._env.monotonic_ms()):
                 self._from = peer
-                self._ask()
+                self._ask_again(mine)
+            return
+        if self._loading:
             return
         log.info(
             "%s sends snapshot %d: %d keys, which will replace this node's data", peer, index, manifest.keys
@@ -336,17 +360,20 @@ class SnapshotReceiver:
         self._arrived = []
         self.bytes = 0
         self._env.in_thread(self._snapshots.clear_leftovers, lambda error: self._stored(coming, error))
-        self._ask()
+        self._timer = ResendTimer(RETRY_MS, RETRY_MAX_MS)
+        self._timer.on_send(self._env.monotonic_ms())
+        self._ask(coming)
 
     def run_periodic(self) -> None:
-        """Repeat a fetch that has got no answer. Call this periodically.
+        """Tell the leader that the transfer continues. Call this periodically.
 
-        The follower also keeps repeating its last fetch while it loads the snapshot, which may take minutes.
-        Otherwise the leader would consider the transfer abandoned, and trim the log entries that the follower
-        needs next.
+        One answer on a slow link may take minutes, and so may loading the snapshot. The leader would consider
+        the transfer abandoned in that time, and trim the log entries that the follower needs next.
         """
-        if self._manifest is not None and self._env.monotonic_ms() - self._asked_at > RETRY_MS:
-            self._ask()
+        now = self._env.monotonic_ms()
+        if self._manifest is not None and now - self._kept_at >= KEEP_EVERY_MS:
+            self._kept_at = now
+            self._env.send_snapshot_part(self._from, [KEEP, self._manifest.index])
 
     def caught_up_to(self, applied: int) -> None:
         """Abort the transfer if this node has reached the snapshot's index by applying log entries.
@@ -358,41 +385,62 @@ class SnapshotReceiver:
         if self._manifest is not None and self._manifest.index <= applied and not self._loading:
             self.abandon()
 
-    def _ask(self) -> None:
-        assert self._manifest is not None
-        self._arrived = []
-        self._asked_at = self._env.monotonic_ms()
-        self._env.send_snapshot_part(self._from, [FETCH, self._manifest.index, self._after])
+    def _ask(self, manifest: Manifest) -> None:
+        self._is_skipping = False
+        self._env.send_snapshot_part(self._from, [FETCH, manifest.index, self._after])
+
+    def _ask_again(self, manifest: Manifest) -> None:
+        """Ask for the records after those that have arrived. While loading, there are none."""
+        if self._arrived:  # otherwise a link that keeps breaking might never complete an answer
+            self._store_arrived(manifest, is_last=False)
+        if not self._loading:
+            log.info(
+                "snapshot %d from %s has stalled after %.1f MB: asking for the rest again",
+                manifest.index,
+                self._from,
+                self.bytes / 1e6,
+            )
+        self._timer.on_resend(self._env.monotonic_ms())
+        self._ask(manifest)
 
     def received(self, peer: str, index: int, after: bytes, pairs: list[Any], more: int) -> None:
         """Handle received records. Raises Damaged if one fails verification."""
         manifest = self._manifest
         if manifest is None or manifest.index != index or peer != self._from or self._loading:
             return
+        now = self._env.monotonic_ms()
+        self._timer.on_answer(now)  # even a duplicate shows that the link is busy, and not broken
         last = self._arrived[-1][0] if self._arrived else self._after
-        if after != last:
-            return  # a part was lost or repeated; `run_periodic` requests the missing records again
+        if after != last or self._is_skipping:
+            # A part was lost or repeated. The rest of a duplicate answer may fit again, but its end would
+            # trigger a second fetch, and from then on all records would be sent twice.
+            self._is_skipping = more == 2
+            return
         for pair in pairs:
             key, record = unsealed(self._snapshots.path, pair, index)
             if key <= last:
                 raise Damaged("records of a snapshot were sent out of order")
             last = key
             self._arrived.append((key, record))
-        self._asked_at = self._env.monotonic_ms()
         if more == 2:
             return
+        self._store_arrived(manifest, is_last=not more)
+        if more:
+            self._timer.on_send(now)
+            self._ask(manifest)
+
+    def _store_arrived(self, manifest: Manifest, *, is_last: bool) -> None:
         records = self._arrived
         self._arrived = []
-        self._after = last
+        if records:
+            self._after = records[-1][0]
         self.bytes += sum(len(record) for _, record in records)
         self.steps += 1
-        self._loading = not more
+        self._loading = is_last
         self._env.in_thread(
             lambda: self._store(manifest, records),
-            lambda error: self._stored(manifest, error, last=not more),
+            lambda error: self._stored(manifest, error, last=is_last),
         )
-        if more:
-            self._ask()
 
     def _store(self, manifest: Manifest, records: list[Record]) -> None:
         """Write received records in the disk thread, unless this node has a snapshot that is at least as new.
