@@ -54,13 +54,14 @@ from ironkv.state.machine.items import commands_of
 from ironkv.state.slot_ranges import bits_of, slots_in
 from ironkv.state.tables.feature_level import OLDEST
 from ironkv.system.clock import seconds_to_lose
+from ironkv.system.resend_timer import ResendTimer
 
 log = logging.getLogger(__name__)
 
 RESEND_MS: Final = 100.0
-"""Time without an acknowledgement after which a part is sent again."""
+"""Minimum time without an acknowledgement after which a part is sent again."""
 RESEND_MAX_MS: Final = 5_000.0
-"""Limit for that time. It doubles with each try, because the target needs long to log a large part."""
+"""Limit for that time, which grows if the link or the target's disks are slow."""
 LEFT_KEYS: Final = 400
 """The slots are frozen once at most this many changed keys remain to be copied."""
 LEFT_BYTES: Final = 4 << 20
@@ -140,8 +141,7 @@ class _SlotTransfer:
         self.taken_at_ms = 0.0
         """Monotonic time at which `part` was taken from the backlog."""
         self.sent_to: ShardMember | None = None
-        self.resend_at_ms = 0.0
-        self.resend_ms = RESEND_MS
+        self.timer = ResendTimer(RESEND_MS, RESEND_MAX_MS)
 
 
 @dataclass(slots=True)
@@ -374,10 +374,10 @@ class Export(Observer):
         is_refused = transfer.obstacle and now >= transfer.taken_at_ms + REFUSED_MAX_MS
         if is_refused and self._own.sharding.is_frozen and not self._needs_restart:
             self._fail(transfer, transfer.obstacle)
-        elif leader != transfer.sent_to or now >= transfer.resend_at_ms:
+        elif leader != transfer.sent_to or transfer.timer.is_due(now):
             self._send(transfer, transfer.part, leader)
             if transfer.part.number > 0:  # the opening is small, and needs no back-off
-                transfer.resend_ms = min(2 * transfer.resend_ms, RESEND_MAX_MS)
+                transfer.timer.on_resend(now)
 
     def _probe(self, transfer: _SlotTransfer, leader: ShardMember | None) -> None:
         """Periodically send the empty part 0 again while waiting, to get a fresh status from the target.
@@ -385,7 +385,7 @@ class Export(Observer):
         The target reports its free memory, feature level and clock only in its reply to a part. Without these
         probes, the source would never notice that the reason for waiting has gone.
         """
-        if self._group.scheduler.monotonic_ms() >= transfer.resend_at_ms:
+        if transfer.timer.is_due(self._group.scheduler.monotonic_ms()):
             self._send(transfer, transfer.opening, leader)
 
     def _freeze(self, transfer: _SlotTransfer) -> None:
@@ -501,7 +501,7 @@ class Export(Observer):
 
     def _send(self, transfer: _SlotTransfer, part: Part, to: ShardMember | None) -> None:
         transfer.sent_to = to
-        transfer.resend_at_ms = self._group.scheduler.monotonic_ms() + transfer.resend_ms
+        transfer.timer.on_send(self._group.scheduler.monotonic_ms())
         if to is not None:
             self._directory.send([to], PartOffer(part, self._own.shared_digest(), transfer.level))
 
@@ -528,7 +528,7 @@ class Export(Observer):
                 transfer.is_complete = True
             elif imported.attempt == transfer.attempt and imported.parts > transfer.part.number:
                 transfer.is_confirmed = True
-                transfer.resend_ms = RESEND_MS
+                transfer.timer.on_answer(self._group.scheduler.monotonic_ms())
         self._own.wake()
 
 
