@@ -4031,6 +4031,20 @@ PLANTS: Final = (
     ),
     # -- large values on the move
     Plant(
+        "a cache does not evict for an import",
+        "features/memory/memory.py",
+        "imported if self.eviction.has_victims else None",
+        "None",
+        LARGE_VALUES,
+    ),
+    Plant(
+        "a cache evicts all its keys for an import that cannot fit",
+        "features/memory/memory.py",
+        "imported if self.eviction.has_victims else None",
+        "0 if self.eviction.has_victims else None",
+        LARGE_VALUES,
+    ),
+    Plant(
         "V1: a large value moves as one part",
         "modules/shards/machine/parts.py",
         'if pieces.is_large(found.get(some[0], b"")):',

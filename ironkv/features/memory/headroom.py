@@ -75,16 +75,20 @@ class WriteHeadroom:
             return Headroom(data, machine, table, data, used - EMPTY_BYTES, is_ample)
         return Headroom(data, machine, table, max(limit - used, UNNOTICED_MIN), 0, is_ample)
 
-    def headroom_for_import(self, *, is_frozen: bool) -> int:
+    def headroom_for_import(self, *, is_frozen: bool, unevictable: int | None) -> int:
         """Return how many bytes a slot move from another shard may still add. The result may be negative.
 
-        No keys are evicted to make space for a move. `is_frozen` is True in the move's last phase, in which
-        clients of the moving slots must wait. So that this phase can complete, the last keys may exceed
-        `maxmemory` by 24 MB, which is half of the smallest margin (`MARGIN_MIN`).
+        `is_frozen` is True in the move's last phase, in which clients of the moving slots must wait. So that
+        this phase can complete, the last keys may exceed `maxmemory` by 24 MB, which is half of the smallest
+        margin (`MARGIN_MIN`).
+
+        A cache evicts its own keys to make space, so only the `unevictable` bytes count there. On other
+        nodes, the argument is None, and all data counts.
         """
         limit = self._settings.limits.maxmemory
         machine = self._free.for_writes()
         if not limit:
             return machine
         highest = limit + MARGIN_MIN // 2 if is_frozen else import_limit(limit, EMPTY_BYTES)
-        return min(highest - self._keyspace.settled_bytes(), machine)
+        used = self._keyspace.settled_bytes() if unevictable is None else EMPTY_BYTES + unevictable
+        return min(highest - used, machine)

@@ -220,8 +220,17 @@ def _sizes(leader: ClusterClient, keys_by_slot: Sequence[int]) -> Sequence[int]:
     return sizes
 
 
+def _evicts(node: NodeStatus) -> bool:
+    """Return whether a node has an eviction policy for database 0, which is the only one of a shard."""
+    words = node.config.get("limits.maxmemory_policy_by_db", "").split()
+    by_database = dict(zip(words[::2], words[1::2], strict=True))
+    return by_database.get("0", node.info.get("maxmemory_policy", "noeviction")) != "noeviction"
+
+
 def _rooms(node: NodeStatus) -> Iterator[FreeMemory]:
     if (limit := node.number("maxmemory")) > 0:
+        if _evicts(node):
+            return  # a cache makes space, and never grows beyond its limit
         highest = import_limit(limit, node.number("used_memory_startup"))
         what = f"its import limit of {output.size(highest)} (maxmemory is {output.size(limit)})"
         yield FreeMemory(max(highest - node.counted_memory, 0), node.id, what)

@@ -7,7 +7,8 @@ of the target continues where the old one stopped.
 Imported keys use memory, but until the move is complete, they cannot be used, deleted or evicted. If they
 filled the memory, the target's own clients could no longer write. So an import pauses well below
 `limits.maxmemory`. If the pause lasts long, and the target's own clients need the memory, the target discards
-the imported keys, and the source starts a new *attempt* when there is enough memory.
+the imported keys, and the source starts a new *attempt* when there is enough memory. A cache evicts its own
+keys for an import, as for any write, so there only the keys of the running move count toward that limit.
 
 Keys are left over at the source after a completed move, and at the target after a cancelled move or a failed
 attempt. The leader of each shard deletes them in many small `Sweep` entries, so that no single entry stalls
@@ -17,6 +18,7 @@ the shard.
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import Final
 
 from ironkv.errors import FatalError
@@ -40,6 +42,7 @@ from ironkv.replication.group import ITEM_MAX
 from ironkv.server.admission import Admission, Need
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.slot_ranges import slots_in
 
 log = logging.getLogger(__name__)
 
@@ -81,6 +84,8 @@ class Importer:
         """An opening part that arrived before this shard learned of its move. Keeping it saves a resend."""
         self._room: int | None = None
         """Bytes that could still be imported at the last offer."""
+        self._imported_max: int | None = None
+        """Upper bound of the bytes that have arrived in the running move; None until they are counted."""
         self._lacks_room = False
         """Whether the last offer was refused for lack of memory or disk space."""
         self._discard_at_ms = 0.0
@@ -104,7 +109,7 @@ class Importer:
         self._lacks_room = False
         is_old = _is_old(part, imported)
         try:
-            self._room = self._room_for(part)
+            self._room = self._room_for(move, part)
             obstacle = self._obstacle(offer)
             if not (is_old or obstacle):
                 obstacle = self._submit(part, self._room)
@@ -116,9 +121,21 @@ class Importer:
         if is_old or obstacle:
             self._send_ack(obstacle)
 
-    def _room_for(self, part: Part) -> int:
-        """Return the number of bytes that this shard may still import."""
-        return self._admission.memory.current.headroom_for_import(is_frozen=part.frozen_at_ms > 0)
+    def _room_for(self, move: Move, part: Part) -> int:
+        """Return the number of bytes that this shard may still import, or at least enough for `part`."""
+        room = partial(self._admission.memory.current.headroom_for_import, is_frozen=part.frozen_at_ms > 0)
+        if part.number == 0:  # it frees the keys of any earlier attempt
+            return room(0)
+        needed = GROWTH * size_of_part(part)
+        # Counting visits every imported key, so the upper bound is used for as long as the parts fit with it.
+        if self._imported_max is None or (free := room(self._imported_max)) < needed:
+            self._imported_max = self._imported_bytes(move)
+            free = room(self._imported_max)
+        self._imported_max += needed
+        return free
+
+    def _imported_bytes(self, move: Move) -> int:
+        return sum(map(self._group.keyspace.database(0).bytes_of_slot, slots_in(move.slots)))
 
     def _obstacle(self, offer: PartOffer) -> str:
         """Return a reason other than memory why a part cannot be logged now, or an empty string."""
@@ -178,6 +195,7 @@ class Importer:
             self._source = None
             self._early = None
             self._confirmed = None
+            self._imported_max = None
             return
         sharding = self._own.sharding
         if sharding.move is not None:
@@ -224,8 +242,8 @@ class Importer:
             # A snapshot is running. It would keep the deleted keys in memory, so discarding gains nothing
             # now. Its end may also free enough memory for the import to continue.
             return
-        is_full = self._lacks_room or self._admission.memory.current.headroom_for_import(is_frozen=False) <= 0
-        if is_full and has_keys(self._group.keyspace, move.slots):
+        room = self._admission.memory.current.headroom_for_import(self._imported_bytes(move), is_frozen=False)
+        if (self._lacks_room or room <= 0) and has_keys(self._group.keyspace, move.slots):
             log.warning(
                 "slot move %d: discarding the imported keys, because this shard is too full. The keys are "
                 "still on the source shard: give this shard more memory, or run `ironkv shards cancel`",

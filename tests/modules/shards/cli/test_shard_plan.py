@@ -87,3 +87,17 @@ def test_the_room_of_a_shard_is_that_of_its_smallest_node(
     assert (round(contents.room.free / MB), contents.room.node) == (free, "n2")
     assert limit in contents.room.limit
     assert contents.bytes_in(0b10) == 50 * MB
+
+
+@pytest.mark.parametrize(
+    ("policy", "by_database", "is_limited"),
+    [
+        ("allkeys-lru", "", False),
+        ("noeviction", "0 allkeys-lfu", False),
+        ("allkeys-lru", "0 noeviction", True),
+    ],
+)
+def test_a_full_cache_has_room_for_more_slots(policy: str, by_database: str, is_limited: bool) -> None:
+    info = {"maxmemory": "100", "used_memory": "100", "maxmemory_policy": policy}
+    node = NodeStatus("n1", "", 0, info, config={"limits.maxmemory_policy_by_db": by_database})
+    assert (ShardContents.of([0] * SLOTS, [0] * SLOTS, [node]).room is not None) is is_limited

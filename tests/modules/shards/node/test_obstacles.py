@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
+from itertools import count
 
 import pytest
 
@@ -14,8 +16,10 @@ from ironkv.modules.shards.node.messages import Envelope, PartAck
 from ironkv.modules.shards.node.shards import ShardNode
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.scripting.effects import EVICT
+from ironkv.state.keyspace.size_count import EMPTY_BYTES
 from ironkv.state.keyspace.victims import POLICIES, VictimChooser
 from ironkv.state.machine.items import Effects
+from ironkv.state.slots import slot_of
 from tests.modules.shards.node.test_moves import (
     MOVING,
     begin,
@@ -200,3 +204,36 @@ def test_slots_that_are_leaving_a_shard_cannot_be_moved_to_it(
 ) -> None:
     begin(shards, second, without_last_part)
     assert first.ask("SHARDS MOVE shard1 15495") == ["-ERR slot 15495 is moving already"]
+
+
+@pytest.mark.slow
+def test_a_full_cache_grows_from_two_to_five_shards(shards: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Clients keep all shards full, also the new ones as soon as they own a slot."""
+    monkeypatch.setattr(parts, "PART_BYTES", 4_000)
+    monkeypatch.setattr(parts, "PART_KEYS", 1)
+    tags = {slot_of(b"%d" % number): number for number in range(20)}
+    slots = sorted(tags)
+    limit = EMPTY_BYTES + 200_000
+    owners: dict[int, Shard] = {}
+    written = count()
+
+    def fill() -> None:
+        for slot, shard in owners.items():
+            writes = [f"SETRANGE {{{tags[slot]}}}{next(written)} 4000 x" for _ in range(14)]
+            assert shard.ask(*writes) == [4001] * 14
+        shards.advance(300)
+
+    for size in range(1, 6):
+        new = shards.add(1)
+        new.ask(f"CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru")
+        if size == 1:
+            owners = dict.fromkeys(slots, new)
+            continue
+        for _ in range(len(slots) // size):
+            ((fullest, _),) = Counter(each for each in owners.values() if each is not new).most_common(1)
+            slot = next(slot for slot in slots if owners[slot] is fullest)
+            shards.move(str(slot), new)
+            owners[slot] = new
+            fill()
+    for shard in shards.all:
+        assert 0.9 * 200_000 < shard.leader().keyspace.settled_bytes() - EMPTY_BYTES <= 200_000
