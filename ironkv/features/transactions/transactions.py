@@ -302,6 +302,10 @@ class Transactions(Feature):
     def _parts(self, client: Client, queue: TransactionQueue) -> list[Part]:
         """End the queueing, and convert the queued commands into the list of parts that EXEC runs."""
         client.leave(TransactionQueue)
+        if client.recorder is not None:
+            secret = {index for index, (each, _) in enumerate(queue.commands) if each.is_administrative}
+            if secret:
+                client.recorder.withhold(client.pending, secret)
         server = self.server
         guard = client.state(Guard)
         is_guarded = guard is not None and guard is not queue.checked_by

@@ -171,6 +171,8 @@ LONG_REQUEST: Final = 256
 """Number of arguments from which any request may take long."""
 DEADLINE_BUCKET_BYTES: Final = 250
 """Further memory of a deadline if no other key expires in the same second (`state.expiry`)."""
+QUOTED_ARGUMENTS: Final = ", with args beginning with: "
+"""Text in the error for an unknown command, after which the error quotes the request."""
 
 
 class Command(Traits):
@@ -194,6 +196,7 @@ class Command(Traits):
         "flags",
         "handler",
         "has_one_key",
+        "is_administrative",
         "is_checked",
         "is_simple",
         "key_bytes",
@@ -201,6 +204,7 @@ class Command(Traits):
         "key_flags_of",
         "key_specs",
         "keys",
+        "leader_check",
         "leader_handler",
         "level",
         "lower_name",
@@ -265,6 +269,8 @@ class Command(Traits):
         self.route = route
         self.flags = frozenset(word for word in words if word[0] not in "@+")
         """Flags of COMMAND INFO."""
+        self.is_administrative = "admin" in self.flags or self.wire_name in (b"ACL", b"CONFIG")
+        """Whether the reply may hold a secret, and so must stay out of the log (`state.machine.receipts`)."""
         self.adds_data |= "denyoom" in self.flags
         self.acl_categories = _categories(self.flags, {word[1:] for word in words if word[0] == "@"})
         """ACL categories, without `@`."""
@@ -285,6 +291,8 @@ class Command(Traits):
         self.has_one_key = keys == ONE_KEY and find_keys is None
         """Whether its first argument is its only key."""
         self.check = check
+        self.leader_check: Callable[[Args, Keyspace], None] | None = None
+        """WRITE: runs after `check`, but is never repeated on the log, whose old entries may fail it."""
         self.find_expiry = find_expiry
         """Finds the expiry time in a checked request of a write that can take it as a Unix time."""
         self.find_keys = find_keys
@@ -395,6 +403,8 @@ class Command(Traits):
             )
         if self.check is not None:
             self.check(args)
+        if self.leader_check is not None:
+            self.leader_check(args, keyspace)
         if keyspace.check_deadline is not None and self.find_expiry is not None:
             expiry = self.find_expiry(args)
             if expiry is not None and not expiry.relative:
@@ -683,7 +693,7 @@ def _unknown(name: bytes, rest: Iterable[bytes]) -> str:
             break
         shown += b"'%b' " % arg.partition(b"\0")[0][: 128 - len(shown)]
     text = f"ERR unknown command '{c_text(name[:128])}'"
-    return f"{text}, with args beginning with: {c_text(shown)}" if shown else text
+    return f"{text}{QUOTED_ARGUMENTS}{c_text(shown)}" if shown else text
 
 
 def meant_by(args: Args) -> Command | None:

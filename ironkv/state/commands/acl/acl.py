@@ -12,11 +12,11 @@ from typing import Final
 from ironkv.errors import CommandError
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
-from ironkv.state.commands.acl.rules import changed, level_of, merged, without_passwords
+from ironkv.state.commands.acl.rules import are_invalid, changed, level_of, merged, without_passwords
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.containers import container, wrong_subcommand
-from ironkv.state.commands.table import CATEGORIES, Args, Route, command, every
-from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.commands.table import CATEGORIES, TABLE, Args, Route, command, every
+from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.size_limits import USERS_BYTES, check_total
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
@@ -91,13 +91,27 @@ def check_setuser(args: Args) -> None:
 def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
     """ACL SETUSER username [rule [rule ...]]."""
     keyspace = db.keyspace
-    name = args[2]
-    known = keyspace.tables.users.get(name, DEFAULT_USER if name == DEFAULT_NAME else User(name))
-    user = changed(known, args[3:], keyspace.feature_level)
+    user = _changed_user(keyspace, args)
     _check_size(keyspace.tables.users, user)
     with keyspace.tables.changing(Tables.users) as users:
-        users[name] = user
+        users[args[2]] = user
     return OK
+
+
+def _changed_user(keyspace: Keyspace, args: Args) -> User:
+    """Return the user as an ACL SETUSER would leave it. Raises CommandError."""
+    name = args[2]
+    known = keyspace.tables.users.get(name, DEFAULT_USER if name == DEFAULT_NAME else User(name))
+    return changed(known, args[3:], keyspace.feature_level)
+
+
+def _reject_invalid_rules(args: Args, keyspace: Keyspace) -> None:
+    """Keep an ACL SETUSER with an invalid rule out of the log: the rule may be a password without its `>`."""
+    if are_invalid(args[3:], keyspace.feature_level):
+        _changed_user(keyspace, args)  # raises the error that Redis would give for this user
+
+
+TABLE[b"ACL"].subcommands[b"SETUSER"].leader_check = _reject_invalid_rules
 
 
 def _check_size(users: dict[bytes, User], user: User) -> None:

@@ -69,8 +69,8 @@ def without_passwords(words: list[bytes]) -> list[bytes]:
 def _without_password_in(word: bytes) -> bytes:
     """Return an ACL rule with any plaintext password in it replaced by its hash.
 
-    This also covers a password inside a selector, as in `(>secret)`. Such a rule is invalid, but the error is
-    found only when the command is applied, and by then the rule is already in the log.
+    This also covers a password inside a selector, as in `(>secret)`. Such a rule is invalid, but a follower
+    forwards it, and a leader of version 0.8.0 logs it.
     """
     if word[:1] != b"(":
         return _as_hash(word)
@@ -118,6 +118,17 @@ def changed(user: User, words: Iterable[bytes], level: int) -> User:
         except InvalidRule as wrong:
             raise CommandError(f"ERR Error in ACL SETUSER modifier '{decode_text(word)}': {wrong}") from None
     return user
+
+
+def are_invalid(words: Iterable[bytes], level: int) -> bool:
+    """Return whether `changed` rejects these ACL rules for every user. Their passwords must be hashed."""
+    # Whether a password can be removed depends on the user.
+    others = (word for word in words if not (word[:1] == b"!" and _is_hash(word[1:])))
+    try:
+        changed(User(b""), others, level)
+    except CommandError:
+        return True
+    return False
 
 
 def applied(user: User, word: bytes, level: int) -> User:
