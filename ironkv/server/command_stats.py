@@ -40,7 +40,7 @@ from ironkv.state.commands.blocking import wait_ms
 from ironkv.state.commands.bulk import NAME
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.scripting.effects import EFFECTS, apply_effects
-from ironkv.state.commands.table import TABLE, WRITE, Args, Command, Handler, every, find
+from ironkv.state.commands.table import TABLE, WRITE, Args, Command, Handler, every, find, meant_by
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.machine.items import Transaction
 from ironkv.system import clock
@@ -209,7 +209,8 @@ class CommandStats:
     def note_large_requests(self, client: RequestSender, requests: list[Args]) -> None:
         """Record the large requests of a chunk."""
         for args in requests:
-            self._note_large(LARGE_REQUEST, client, args, sum(map(len, args)))
+            if meant_by(args) is not None:  # nobody knows which argument of an unknown command is a password
+                self._note_large(LARGE_REQUEST, client, args, sum(map(len, args)))
 
     def note_large_reply(self, client: RequestSender, args: Args, size: int) -> None:
         """Record a request with a large reply."""

@@ -34,6 +34,15 @@ def _find(name: str) -> Parameter | None:
     return PARAMETERS.get(ALIASES.get(name.lower(), name.lower()))
 
 
+def names_parameter(word: bytes) -> bool:
+    return _find(decode_text(word)) is not None
+
+
+def is_public_value(name: bytes) -> bool:
+    """Return whether logs may show the value that CONFIG SET gives to the parameter `name`."""
+    return isinstance(_find(decode_text(name)), Changeable | Threshold)
+
+
 def _pairs(args: Args) -> list[tuple[str, str]]:
     if len(args) % 2:
         raise CommandSyntaxError

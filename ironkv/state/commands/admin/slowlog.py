@@ -10,6 +10,7 @@ from collections import deque
 from itertools import islice
 from typing import Final, NamedTuple
 
+from ironkv.state.commands.admin.config import is_public_value, names_parameter
 from ironkv.state.commands.table import TABLE, Args
 
 ARGUMENTS_MAX: Final = 32
@@ -21,7 +22,6 @@ LARGE_REQUEST: Final = b"LARGE-REQUEST"
 LARGE_REPLY: Final = b"LARGE-REPLY"
 """Names of the logs for COMMANDLOG."""
 REDACTED: Final = b"(redacted)"
-_SECRET_SETTINGS: Final = frozenset({b"REQUIREPASS", b"MASTERAUTH", b"MASTERUSER"})
 
 
 class CommandLogEntry(NamedTuple):
@@ -82,6 +82,12 @@ def without_secrets(args: Args) -> Args:
     sub = found.subcommands.get(args[1].upper(), found) if len(args) > 1 else found
     if first := sub.secrets_from or found.secrets_from:
         return [*args[:first], *(REDACTED for _ in args[first:])]
-    if found.name == "CONFIG" and any(arg.upper() in _SECRET_SETTINGS for arg in args[2::2]):
-        return [*args[:2], *(REDACTED if index % 2 else arg for index, arg in enumerate(args[2:]))]
+    if sub.name == "CONFIG|SET":
+        # A request that fails is recorded too, and may be `CONFIG SET requirepas secret`. So only what is
+        # known to be harmless is shown.
+        shown = args[:2]
+        for index in range(2, len(args)):
+            is_public = is_public_value(args[index - 1]) if index % 2 else names_parameter(args[index])
+            shown.append(args[index] if is_public else REDACTED)
+        return shown
     return args
