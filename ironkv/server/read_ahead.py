@@ -7,7 +7,7 @@ by buffering replies without a limit.
 
 IronKV buffers the requests instead, as unparsed bytes, up to `client-query-buffer-limit`. Whenever the client
 has read nothing for a short time, the node reads one more *portion* of 8 MiB from the socket. So a client
-that is merely slow to read is still throttled.
+that is merely slow to read is still throttled. A client that has not logged in gets no portion.
 """
 
 from __future__ import annotations
@@ -70,6 +70,11 @@ class ReadAhead:
         self.size -= len(chunk)
         return bytes(chunk)
 
+    def put_back(self, data: bytes) -> None:
+        """Keep bytes that precede all waiting ones."""
+        self._chunks.appendleft(bytearray(data))
+        self.size += len(data)
+
     def clear(self) -> None:
         """Drop all bytes."""
         self._chunks.clear()
@@ -112,7 +117,7 @@ class ReadAhead:
         if self._has_progressed():
             # Before the first portion, it may only be the kernel that has taken the replies.
             self._watch(PATIENCE_S if self.size else STALL_S)
-        elif not (connection.is_slow or connection.blocked):
+        elif not (connection.authenticated and (connection.is_slow or connection.blocked)):
             self._watch(STALL_S)
         elif room >= 0:
             self.read_on(min(STEP_BYTES, room + 1))

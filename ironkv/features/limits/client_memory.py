@@ -11,6 +11,7 @@ import logging
 from collections.abc import Iterable
 from typing import Final
 
+from ironkv.resp.parser import UNAUTHENTICATED_BULK
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
@@ -96,18 +97,24 @@ class ClientMemory(Feature):
 def evict(clients: Iterable[Client], maximum: int) -> tuple[int, int]:
     """Close the clients with the largest buffers, until all buffers together need at most `maximum` bytes.
 
-    Clients with CLIENT NO-EVICT or with empty buffers are never closed. Return the number of closed clients,
-    and the bytes that the remaining clients' buffers need.
+    Clients with CLIENT NO-EVICT or with empty buffers are never closed. Clients without a login that hold
+    more than a login needs are closed first, so that a crowd of strangers cannot push out an application.
+    Return the number of closed clients, and the bytes that the remaining clients' buffers need.
     """
     sizes = {client: client.memory for client in clients}
     used = sum(sizes.values())
     evicted = 0
-    for client in sorted(sizes, key=sizes.__getitem__, reverse=True) if used > maximum else ():
+
+    def rank(client: Client) -> tuple[bool, int]:
+        return not client.authenticated and sizes[client] > UNAUTHENTICATED_BULK, sizes[client]
+
+    for client in sorted(sizes, key=rank, reverse=True) if used > maximum else ():
         if used > maximum and sizes[client] and not client.no_evict:
-            log.warning(
-                "closing client %s: the buffers of all clients together exceed maxmemory-clients",
-                client.address,
-            )
+            if client.authenticated:  # strangers must not be able to fill the log
+                log.warning(
+                    "closing client %s: the buffers of all clients together exceed maxmemory-clients",
+                    client.address,
+                )
             client.kill()
             used -= sizes[client]
             evicted += 1

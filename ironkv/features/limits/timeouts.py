@@ -87,5 +87,8 @@ def close_slow(clients: Iterable[Client], maximum: int) -> None:
         if client.state(Subscriptions) is None and client.buffer_sizes()[1] > maximum
     ]
     for client in slow:
-        log.warning("closing client %s: its unread replies exceed client-output-buffer-limit", client.address)
+        if client.authenticated:  # strangers must not be able to fill the log
+            log.warning(
+                "closing client %s: its unread replies exceed client-output-buffer-limit", client.address
+            )
         client.kill()

@@ -99,6 +99,10 @@ class ProxyClient(ClientPart):
         return held + self._backends.memory
 
     @property
+    def is_trusted(self) -> bool:
+        return self._socket.parser.trusted
+
+    @property
     def slow_s(self) -> float:
         if not self._socket.is_slow:
             return 0.0

@@ -24,6 +24,7 @@ class FakeConnection:
         self.listens = state.get("listens", False)
         self.reads = state.get("reads", False)
         self.no_evict = state.get("no_evict", False)
+        self.authenticated = True
 
     def state(self, kind: type) -> None:
         return None

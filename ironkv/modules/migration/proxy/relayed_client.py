@@ -196,6 +196,10 @@ class RelayedClient:
         return self._queue.is_blocked
 
     @property
+    def is_trusted(self) -> bool:
+        return self.socket.parser.trusted
+
+    @property
     def memory(self) -> int:
         held = self.socket.memory + self._queue.memory
         if self._state.transaction is not None:
