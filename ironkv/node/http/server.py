@@ -8,8 +8,7 @@ import logging
 import socket
 import ssl
 import threading
-from collections.abc import Callable, Iterable
-from functools import partial
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import uvloop
@@ -23,8 +22,7 @@ from ironkv.node.http.findings import Findings
 from ironkv.node.http.node_api import Busy
 from ironkv.node.http.peer_client import PeerClient
 from ironkv.system import clock
-from ironkv.system.open_files import HTTP_PORT_LEAVES, strangers_allowed
-from ironkv.system.tls import Port, PortLimits
+from ironkv.system.http_port import GuardedHttpPort
 
 if TYPE_CHECKING:
     from ironkv.config.settings import HttpSection
@@ -36,27 +34,9 @@ T = TypeVar("T")
 
 ANSWER_S: Final = 5.0
 """Timeout for an answer of the node's loop, in seconds."""
-FIRST_S: Final = 10.0
-"""Time limit for the first complete request of a connection, in seconds."""
-CONNECTIONS_MAX: Final = 100
 BODY_MAX: Final = 64 << 10
 STATS_PAUSE_S: Final = 0.05
 """Minimum seconds between two collections of the stats, so that HTTP requests cannot keep the node busy."""
-
-
-class _Arrival(asyncio.Protocol):
-    """Placeholder asyncio protocol that hands a connection to the HTTP server after its TLS handshake.
-
-    asyncio never tells a protocol about a failed handshake. If the HTTP server counted a connection or
-    allocated anything for it before the handshake, that would never be released. `Port` limits the number of
-    unfinished handshakes.
-    """
-
-    def __init__(self, admit: Callable[[asyncio.BaseTransport], None]) -> None:
-        self._admit = admit
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._admit(transport)
 
 
 class HttpServer:
@@ -80,12 +60,8 @@ class HttpServer:
         self._loop = uvloop.new_event_loop()
         self._thread = threading.Thread(target=self._work, name="http", daemon=True)
         self._socket: socket.socket | None = None
-        self._silent: set[object] = set()
-        """Connections without a request so far."""
-        self._asking: set[object] = set()
-        """Connections with a request in progress."""
         self._context = context
-        self._port: Port | None = None
+        self._port: GuardedHttpPort | None = None
         self._peers = PeerClient(settings.tokens, None if context is None else authority)
         self._findings = Findings(source, self._ask)
         self._console = Console(settings, source, self._ask, self._peers, self._findings)
@@ -118,23 +94,22 @@ class HttpServer:
 
     def _work(self) -> None:
         asyncio.set_event_loop(self._loop)
-        runner = web.AppRunner(self._application(), access_log=None, handle_signals=False)
+        assert self._socket is not None
+        port = self._port = GuardedHttpPort(self._application())
         try:
-            self._loop.run_until_complete(self._listen(runner))
+            self._loop.run_until_complete(port.adopt(self._socket, self._context))
             self._loop.run_forever()
             self._loop.run_until_complete(self._console.close())
-            self._loop.run_until_complete(runner.cleanup())
+            self._loop.run_until_complete(port.close())
         except Exception:
             log.exception("the HTTP server failed")
         finally:
-            if self._port is not None:
-                self._port.close()
-            assert self._socket is not None
+            port.stop_accepting()
             self._socket.close()
             self._loop.close()
 
     def _application(self) -> web.Application:
-        middlewares: list[Middleware] = [self._note_served, auth_middleware(self._settings, self._source)]
+        middlewares: list[Middleware] = [_report_busy, auth_middleware(self._settings, self._source)]
         application = web.Application(client_max_size=BODY_MAX, middlewares=middlewares)
         application.add_routes(
             [
@@ -149,62 +124,6 @@ class HttpServer:
         )
         application.on_startup.append(self._console.begin)
         return application
-
-    async def _listen(self, runner: web.AppRunner) -> None:
-        await runner.setup()
-        assert runner.server is not None
-        assert self._socket is not None
-        admit = partial(self._admit, runner.server)
-        limits = PortLimits(HTTP_PORT_LEAVES, lambda: strangers_allowed(CONNECTIONS_MAX))
-        self._port = Port(lambda: _Arrival(admit), limits)
-        await self._port.adopt(self._socket, self._context)
-
-    def _admit(self, server: web.Server, transport: asyncio.BaseTransport) -> None:
-        """Hand an established connection to aiohttp, or close the connection if there are too many."""
-        if not self._made_room(server.connections):
-            transport.close()
-            return
-        handler = server()
-        transport.set_protocol(handler)
-        handler.connection_made(transport)
-        self._silent.add(handler)
-        self._loop.call_later(FIRST_S, self._end_if_silent, handler)
-
-    def _made_room(self, connections: Iterable[web.RequestHandler]) -> bool:
-        """Return whether one more connection fits, after closing the oldest idle ones if necessary.
-
-        Without that, idle connections could use up the limit on connections. The liveness probe would then
-        fail, and a supervisor would restart a healthy node.
-        """
-        room = strangers_allowed(CONNECTIONS_MAX)
-        idle: list[asyncio.Transport] = []
-        for handler in connections:
-            if handler.transport is not None and not handler.transport.is_closing():
-                room -= 1
-                if handler not in self._asking:
-                    idle.append(handler.transport)
-        while room < 1 and idle:
-            idle.pop(0).abort()
-            room += 1
-        return room >= 1
-
-    def _end_if_silent(self, handler: web.RequestHandler) -> None:
-        """Close a connection that has sent no request: it would count against the limit forever."""
-        if handler in self._silent:
-            self._silent.discard(handler)
-            if handler.transport is not None:
-                handler.transport.abort()
-
-    @web.middleware
-    async def _note_served(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        self._silent.discard(request.protocol)
-        self._asking.add(request.protocol)
-        try:
-            return await handler(request)
-        except Busy:
-            raise web.HTTPServiceUnavailable(text="the node's event loop does not respond\n") from None
-        finally:
-            self._asking.discard(request.protocol)
 
     # -- asking the node
 
@@ -261,6 +180,14 @@ class HttpServer:
         stats = await self._current()
         checks = {"ready": health.failures(health.readiness(stats)), "health": verdict.errors()}
         return web.json_response({**stats, "failing": checks})
+
+
+@web.middleware
+async def _report_busy(request: web.Request, handler: Handler) -> web.StreamResponse:
+    try:
+        return await handler(request)
+    except Busy:
+        raise web.HTTPServiceUnavailable(text="the node's event loop does not respond\n") from None
 
 
 def _verdict(request: web.Request, what: str, checks: health.Checks) -> web.Response:

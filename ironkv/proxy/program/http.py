@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from typing import Final
 
 from aiohttp import web
@@ -15,8 +15,8 @@ from prometheus_client.registry import Collector, CollectorRegistry
 
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.frontend import Frontend
+from ironkv.system.http_port import GuardedHttpPort
 from ironkv.system.log_output import log_status
-from ironkv.system.tls import BACKLOG
 
 COUNTERS: Final = {
     "connections": "Client connections received.",
@@ -67,7 +67,7 @@ class _ProxyMetrics(Collector):
 @contextlib.asynccontextmanager
 async def http_port(
     proxy: ProxyCore, frontend: Frontend, sockets: Sequence[socket.socket]
-) -> AsyncIterator[Callable[[], Awaitable[None]]]:
+) -> AsyncIterator[Callable[[], None]]:
     """Serve the three paths during the `async with` block. It gets a function that stops accepting."""
     registry = CollectorRegistry()
     registry.register(_ProxyMetrics(proxy, frontend))
@@ -97,16 +97,10 @@ async def http_port(
     application.add_routes(
         [web.get("/livez", livez), web.get("/readyz", readyz), web.get("/metrics", metrics)]
     )
-    runner = web.AppRunner(application, access_log=None, keepalive_timeout=75, shutdown_timeout=1)
-    await runner.setup()
-
-    async def stop_accepting() -> None:
-        for site in runner.sites:
-            await site.stop()
-
+    port = GuardedHttpPort(application)
     try:
         for sock in sockets:
-            await web.SockSite(runner, sock.dup(), backlog=BACKLOG).start()
-        yield stop_accepting
+            await port.adopt(sock.dup(), None)
+        yield port.stop_accepting
     finally:
-        await runner.cleanup()
+        await port.close()

@@ -9,7 +9,7 @@ import os
 import signal
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, cast
@@ -244,7 +244,7 @@ class _ProxyProcess:
         )
         self._plain = tls.Port(self._accept, limits)
         self._encrypted = tls.Port(self._accept, limits)
-        self._stop_http: Callable[[], Awaitable[None]] | None = None
+        self._stop_http: Callable[[], None] | None = None
         self._has_successor = systemd.is_supervised()
         """Whether another process keeps the ports open. A service cannot tell a restart from a stop."""
         self._has_predecessor = False
@@ -390,7 +390,7 @@ class _ProxyProcess:
         if self._has_successor:
             limit_s = max(DRAIN_S, proxy.options.failover_timeout_s + 1)  # each request has a reply by then
             if self._stop_http is not None:
-                await self._stop_http()
+                self._stop_http()
             await asyncio.sleep(SETTLE_S)
             await self._wait(
                 lambda: not (transports or proxy.clients),

@@ -19,6 +19,7 @@ from ironkv.config.settings import HttpSection
 from ironkv.node.http import health, server
 from ironkv.node.http.console import Console
 from ironkv.node.http.server import HttpServer
+from ironkv.system import http_port
 from ironkv.testing import free_ports, wait_for
 
 pytestmark = pytest.mark.system
@@ -47,7 +48,7 @@ class Hung:
 
 @pytest.fixture
 def hung(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Hung, int]]:
-    monkeypatch.setattr(server, "FIRST_S", 0.2)
+    monkeypatch.setattr(http_port, "FIRST_S", 0.2)
     monkeypatch.setattr(server, "ANSWER_S", 0.2)
     node = Hung()
     (port,) = free_ports(1)
@@ -55,6 +56,13 @@ def hung(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Hung, int]]:
     serving.start(socket.create_server(("127.0.0.1", port)))
     yield node, port
     serving.stop()
+
+
+def requests_in_progress(serving: HttpServer) -> int:
+    if serving._port is None or serving._port._runner.server is None:
+        return 0
+    connections: Any = serving._port._runner.server.connections
+    return sum(each.is_asking for each in connections)
 
 
 def status_of(url: str) -> tuple[int, str]:
@@ -166,7 +174,7 @@ def test_request_that_began_before_the_password_was_known_gets_no_data(
                 b"POST /api/%b HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
                 b"Content-Length: %d\r\n\r\n" % (path, len(body))
             )
-            wait_for(lambda: serving._asking, "the request has begun")
+            wait_for(lambda: requests_in_progress(serving), "the request has begun")
             assert status_of(f"http://127.0.0.1:{port}/livez")[0] == 200  # so the first check has passed
             node.has_password = True
             client.sendall(body)
@@ -180,7 +188,7 @@ def test_idle_connections_do_not_block_new_ones(
     hung: tuple[Hung, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Neither connections without any request, nor served connections that stay open, may do so."""
-    monkeypatch.setattr(server, "FIRST_S", 60)
+    monkeypatch.setattr(http_port, "FIRST_S", 60)
     _, port = hung
     with contextlib.ExitStack() as opened:
         held = [opened.enter_context(socket.create_connection(("127.0.0.1", port), 30)) for _ in range(100)]
@@ -196,7 +204,7 @@ def test_idle_connections_do_not_block_new_ones(
 
 
 def test_connections_that_wait_for_a_response_stay_open(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "CONNECTIONS_MAX", 3)
+    monkeypatch.setattr(http_port, "CONNECTIONS_MAX", 3)
     monkeypatch.setattr(server, "ANSWER_S", 30)
     (port,) = free_ports(1)
     serving = HttpServer(HttpSection(port=port), Hung())
@@ -206,7 +214,7 @@ def test_connections_that_wait_for_a_response_stay_open(monkeypatch: pytest.Monk
             for _ in range(3):
                 one = opened.enter_context(socket.create_connection(("127.0.0.1", port), 30))
                 one.sendall(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
-            wait_for(lambda: len(serving._asking) == 3, "all three wait")
+            wait_for(lambda: requests_in_progress(serving) == 3, "all three wait")
             beyond = opened.enter_context(socket.create_connection(("127.0.0.1", port), 30))
             with contextlib.suppress(ConnectionResetError):
                 assert beyond.recv(100) == b""

@@ -20,7 +20,7 @@ import pytest
 
 from ironkv.config.settings import HttpSection
 from ironkv.node.http import server
-from ironkv.system import tls
+from ironkv.system import http_port, tls
 from ironkv.testing import Cluster, Node, free_ports, wait_for
 from tests.cluster.conftest import CALM
 from tests.node.http.conftest import TOKEN
@@ -129,8 +129,8 @@ def contexts(tmp_path: Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
 def test_failed_handshakes_keep_no_probe_out(
     contexts: tuple[ssl.SSLContext, ssl.SSLContext], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server, "CONNECTIONS_MAX", 2)
-    monkeypatch.setattr(server, "FIRST_S", 60)
+    monkeypatch.setattr(http_port, "CONNECTIONS_MAX", 2)
+    monkeypatch.setattr(http_port, "FIRST_S", 60)
     with serving(contexts[0]) as port:
         for _ in range(3):
             fail_handshake(port)
@@ -145,10 +145,10 @@ def test_connections_are_freed_without_the_cycle_collector(
 ) -> None:
     def remains() -> int:
         names = (type(each).__name__ for each in gc.get_objects())
-        return sum(name.endswith(("Transport", "SSLProtocol", "RequestHandler")) for name in names)
+        return sum(name.endswith(("Transport", "SSLProtocol", "HttpConnection")) for name in names)
 
-    monkeypatch.setattr(server, "FIRST_S", 0.3)
-    monkeypatch.setattr(server, "CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(http_port, "FIRST_S", 0.3)
+    monkeypatch.setattr(http_port, "CONNECTIONS_MAX", 1)
     of_server, of_client = contexts if has_tls else (None, None)
     with serving(of_server) as port:
         gc.collect()

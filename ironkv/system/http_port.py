@@ -1,0 +1,169 @@
+"""HTTP port of a node or a proxy: serves an aiohttp application, and limits what a stranger can cost.
+
+Anybody who reaches the port can send requests, because the probes need no token. By itself, aiohttp accepts
+any number of connections, buffers megabytes of pipelined requests for each, and copies a malformed request
+into the log, even if the malformed line is the header with the token. So this port has three rules:
+
+- It keeps at most `CONNECTIONS_MAX` connections, and closes the oldest idle one to accept another.
+- It takes at most `INPUT_MAX` bytes from a connection. Long before that, it tells the client to reconnect.
+- The log shows only the type and the place of an error, at a limited rate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+import traceback
+from collections.abc import Callable
+from typing import Any, Final, cast
+
+from aiohttp import web
+from aiohttp.http import HttpProcessingError
+from aiohttp.typedefs import Handler
+
+from ironkv.system.failures import FailureLog
+from ironkv.system.open_files import HTTP_PORT_LEAVES, strangers_allowed
+from ironkv.system.tls import Port, PortLimits
+
+FIRST_S: Final = 10.0
+"""Time limit for the first complete request of a connection, in seconds."""
+CONNECTIONS_MAX: Final = 100
+INPUT_MAX: Final = 256 << 10
+"""Bytes of one connection after which its input is discarded. One request may always use half of them."""
+
+
+class _Arrival(asyncio.Protocol):
+    """Placeholder asyncio protocol that hands a connection to the HTTP server after its TLS handshake.
+
+    asyncio never tells a protocol about a failed handshake. If the HTTP server counted a connection or
+    allocated anything for it before the handshake, that would never be released. `Port` limits the number of
+    unfinished handshakes.
+    """
+
+    def __init__(self, admit: Callable[[asyncio.BaseTransport], None]) -> None:
+        self._admit = admit
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._admit(transport)
+
+
+class _HttpConnection(web.RequestHandler):
+    """Connection of aiohttp, with a limit on its input and without aiohttp's own log lines."""
+
+    def __init__(self, server: web.Server, failures: FailureLog) -> None:
+        silent = logging.Logger(__name__, logging.CRITICAL)
+        loop = asyncio.get_running_loop()
+        super().__init__(server, loop=loop, logger=silent, access_log=None, auto_decompress=False)  # type: ignore[arg-type]
+        self._failures = failures
+        self.received = 0
+        """Bytes that have arrived since the connection was made."""
+        self.first_request_timer = loop.call_later(FIRST_S, self._abort)
+        """Closes a connection that sends no request: it would count against the limit forever."""
+        self.is_asking = False
+        """Whether a request is in progress."""
+
+    def data_received(self, data: bytes) -> None:
+        room = max(INPUT_MAX - self.received, 0)
+        self.received += len(data)
+        super().data_received(data[:room])
+
+    def log_exception(self, *args: Any, **options: Any) -> None:
+        """Log an error without its text, which may quote the request."""
+        error = options.get("exc_info")
+        if isinstance(error, HttpProcessingError):
+            text = "the HTTP port has received a malformed request"
+        elif isinstance(error, BaseException) and (frames := traceback.extract_tb(error.__traceback__)):
+            place = f"{frames[-1].filename}, line {frames[-1].lineno}"
+            text = f"an HTTP request has failed with {type(error).__name__} in {place}"
+        else:
+            text = "an HTTP request has failed"
+        self._failures.add("HTTP requests", text)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self.first_request_timer.cancel()
+        super().connection_lost(exc)
+
+    def _abort(self) -> None:
+        if self.transport is not None:
+            self.transport.abort()
+
+
+@web.middleware
+async def _track_request(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Mark the connection as busy, and close it after the response if half of `INPUT_MAX` is used up."""
+    connection = cast(_HttpConnection, request.protocol)
+    connection.first_request_timer.cancel()
+    connection.is_asking = True
+    response: web.StreamResponse | None = None
+    try:
+        response = await handler(request)
+    except web.HTTPException as error:
+        response = error
+        raise
+    else:
+        return response
+    finally:
+        connection.is_asking = False
+        if response is not None and connection.received > INPUT_MAX // 2:
+            response.force_close()
+        del response  # an exception refers to this frame, and a node never frees an old cycle
+
+
+class GuardedHttpPort:
+    """Serves an application on listening sockets. All methods must run on the same event loop."""
+
+    def __init__(self, application: web.Application) -> None:
+        application.middlewares.insert(0, _track_request)
+        self._runner = web.AppRunner(application, handle_signals=False, shutdown_timeout=1)
+        self._failures = FailureLog()
+        limits = PortLimits(HTTP_PORT_LEAVES, lambda: strangers_allowed(CONNECTIONS_MAX))
+        self._port = Port(lambda: _Arrival(self._admit), limits)
+
+    async def adopt(self, sock: socket.socket, context: ssl.SSLContext | None) -> None:
+        """Serve on a socket that is already listening, and close it at the end. `context` enables TLS."""
+        if self._runner.server is None:
+            await self._runner.setup()
+        await self._port.adopt(sock, context)
+
+    async def renew(self, context: ssl.SSLContext) -> None:
+        """Use another TLS context for new connections."""
+        await self._port.renew(context)
+
+    def stop_accepting(self) -> None:
+        self._port.close()
+
+    async def close(self) -> None:
+        """Stop accepting, and close the connections after their current requests."""
+        self.stop_accepting()
+        await self._runner.cleanup()
+
+    def _admit(self, transport: asyncio.BaseTransport) -> None:
+        """Hand an established connection to aiohttp, or close the connection if there are too many."""
+        server = self._runner.server
+        if server is None or not _make_room(cast("list[_HttpConnection]", server.connections)):
+            transport.close()
+            return
+        connection = _HttpConnection(server, self._failures)
+        transport.set_protocol(connection)
+        connection.connection_made(transport)
+
+
+def _make_room(connections: list[_HttpConnection]) -> bool:
+    """Return whether one more connection fits, after closing the oldest idle ones if necessary.
+
+    Without that, idle connections could use up the limit on connections. The liveness probe would then fail,
+    and a supervisor would restart a healthy process.
+    """
+    room = strangers_allowed(CONNECTIONS_MAX)
+    idle: list[asyncio.Transport] = []
+    for connection in connections:
+        if connection.transport is not None and not connection.transport.is_closing():
+            room -= 1
+            if not connection.is_asking:
+                idle.append(connection.transport)
+    while room < 1 and idle:
+        idle.pop(0).abort()
+        room += 1
+    return room >= 1
