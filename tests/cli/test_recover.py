@@ -48,7 +48,7 @@ def test_one_of_three_nodes_becomes_a_new_cluster(tmp_path: Path) -> None:
         wait_until_loaded(lost[0])
         with lost[0].connect() as client, pytest.raises(ConnectionError):
             client.call("LLEN", "acknowledged")
-        refusal = "it belongs to cluster 'ironkv-throwaway', but this node to 'again'"
+        refusal = "it belongs to another cluster than 'again'"
         wait_for(lambda: refusal in left.log_tail(200), "the old node was turned away")
         # An old directory is refused under the new cluster name, too.
         file = lost[1].settings.config

@@ -888,15 +888,13 @@ class PeerLink(asyncio.Protocol):
     def _check_member(self, hello: wire.Hello) -> None:
         """Raise WireError unless the hello may be that of a node of this cluster."""
         links = self.links
+        # These errors are logged, and anybody can send a hello. So they do not quote it.
         if hello.cluster != links.cluster:
-            raise wire.WireError(
-                f"it belongs to cluster {hello.cluster!r}, but this node to {links.cluster!r}: check "
-                "cluster.name"
-            )
+            raise wire.WireError(f"it belongs to another cluster than {links.cluster!r}: check cluster.name")
         if hello.node == links.node_id:
             raise wire.WireError("it has the same id as this node")
         if hello.node not in links.peers and links.full:
-            raise wire.WireError(f"{hello.node!r} is not a member of this cluster")
+            raise wire.WireError("it is not a member of this cluster")
 
     def _check_shard(self) -> None:
         """Raise WireError unless this node can take a connection with a node of another shard."""

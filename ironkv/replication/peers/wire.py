@@ -335,9 +335,9 @@ def parse(
                 raise WireError("it sent a malformed message between shards")
             return ShardMessage(data)
     except (ValueError, TypeError, IndexError, UnpackError) as error:
-        raise WireError(f"it sent a malformed message: {error}") from error
+        raise WireError(f"it sent a malformed message ({type(error).__name__})") from error
     raise WireError(
-        f"it sent a message of unknown kind {kind!r}: check that the versions of the nodes are compatible"
+        "it sent a message of an unknown kind: check that the versions of the nodes are compatible"
     )
 
 
@@ -365,7 +365,7 @@ def _raft_messages(body: bytes | memoryview, sender: str, to: str) -> RaftMessag
     try:
         frame = _decode(body)
     except (Mismatch, ValueError) as error:
-        raise WireError(f"malformed Raft messages: {error}") from error
+        raise WireError(f"malformed Raft messages ({type(error).__name__})") from error
     messages: list[Message] = []
     for content in frame.messages:
         message: Any = _CONTENTS[type(content)](sender, to, *astuple(content))
