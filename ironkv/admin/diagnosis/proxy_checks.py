@@ -135,8 +135,9 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         if proxy.subscribers_at_risk:
             yield trouble(
                 WARM_UP,
-                f"the proxy {name} is still connecting {proxy.subscribers_at_risk:,} of its subscribers to a "
-                "second node. Do not restart a node yet, because these subscribers could be disconnected",
+                f"the proxy {name} ({proxy.ip}) is still connecting {proxy.subscribers_at_risk:,} of its "
+                "subscribers to a second node. Do not restart a node yet, because these subscribers could be "
+                "disconnected",
             )
         if proxy.state == "silent":
             yield warning(

@@ -168,10 +168,15 @@ def _wait_for_subscribers(shard: NodeSet) -> None:
             except (OSError, ErrorReply) as error:
                 why = f"{node.id} does not answer INFO ({error})"
         if not why:
-            at_risk = sum(proxy.subscribers_at_risk for proxy in proxies_of(statuses))
+            proxies = [proxy for proxy in proxies_of(statuses) if proxy.subscribers_at_risk]
+            at_risk = sum(proxy.subscribers_at_risk for proxy in proxies)
             if not at_risk:
                 return
-            why = f"the proxies have not connected {at_risk:,} of their subscribers to a second node in time"
+            senders = ", ".join(sorted({proxy.ip for proxy in proxies}))  # anybody can send such a report
+            why = (
+                f"the proxies have not connected {at_risk:,} of their subscribers to a second node in time "
+                f"(if you run no proxy at {senders}, restart the nodes one by one without --rolling)"
+            )
             if at_risk < fewest:
                 fewest = at_risk
                 deadline = time.monotonic() + START_TIMEOUT

@@ -32,6 +32,7 @@ from ironkv.modules.migration.cli import (
     comparison,
     migration_steps,
     redis_cluster,
+    relays,
     scan_source,
     sentinel_source,
     source_replicas,
@@ -93,6 +94,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         comparison.ACCEPT, action="store_true", dest="accepts_access",
         help="switch even if the cluster has other users, passwords or permissions than the source",
+    )  # fmt: skip
+    parser.add_argument(
+        relays.IGNORE, action="store_true", dest="ignores_relays",
+        help="go on even if a client claims to be a proxy with a --relay-to that does not fit this migration",
     )  # fmt: skip
     arguments.add_json(parser)
     add_options(parser)
@@ -158,9 +163,10 @@ def _run_step(target: ClusterClient, options: argparse.Namespace) -> str:
             lambda status: _followed_source(options, status),
             force=options.force,
             accepts_access=options.accepts_access,
+            ignores_relays=options.ignores_relays,
         )
         return "finished"
-    migration_steps.begin(target, _named_source(options))
+    migration_steps.begin(target, _named_source(options), ignores_relays=options.ignores_relays)
     command = with_connection("`ironkv migrate --finish`", options).strip("`")
     output.line(f"The cluster now serves reads. To switch the writes over: {command}")
     return "following"
@@ -244,6 +250,7 @@ def _scan(target: ClusterClient, options: argparse.Namespace) -> None:
             at_once=options.finish,
             force=options.force,
             accepts_access=options.accepts_access,
+            ignores_relays=options.ignores_relays,
         )
     address = f"{source.host}:{source.port}"
     migration_steps.explain_addresses(address, maps(target.call("RAFT", "MEMBERS")))

@@ -152,12 +152,13 @@ def _wrong_count(primaries: int, count: int) -> Refused:
 # -- begin
 
 
-def begin(cluster: ClusterClient, named: MigrationSource) -> None:
+def begin(cluster: ClusterClient, named: MigrationSource, *, ignores_relays: bool) -> None:
     """Start the migration, and show it until all shards follow. Raises Refused, OSError, ErrorReply."""
     source = named.server
     product = _check_source(cluster, named)
     switched = _switched_shards(cluster)
-    relays.refuse_for_redis_cluster(cluster, source)
+    if not ignores_relays:
+        relays.refuse_for_redis_cluster(cluster, source)
     _check_indexes(cluster, source)
     if has_several_shards(cluster):
         primaries = redis_cluster.primaries([source])
@@ -183,7 +184,7 @@ def begin(cluster: ClusterClient, named: MigrationSource) -> None:
     arrived = "1 key is" if keys == 1 else f"{keys:,} keys are"
     output.line(f"{arrived} copied, and {following} new writes from the source.")
     index_copy.explain_followed(cluster)
-    if warning := relays.mismatch(cluster):
+    if not ignores_relays and (warning := relays.mismatch(cluster)):
         output.line(warning)
 
 
@@ -438,6 +439,7 @@ def finish(
     *,
     force: bool,
     accepts_access: bool,
+    ignores_relays: bool,
 ) -> None:
     """Perform the switch: make Redis reject writes, and make the cluster accept them.
 
@@ -446,6 +448,7 @@ def finish(
     - `force` switches even if the source cannot be fenced or a proxy relays to another source, and does not
       wait for Sentinels or search indexes.
     - `accepts_access` allows the switch even if the cluster's users or passwords differ from the source's.
+    - `ignores_relays` skips the checks of `relays`.
 
     Raises Refused, OSError or ErrorReply.
     """
@@ -477,10 +480,12 @@ def finish(
                 "migration"
             )
         seeds = [source.server for source in sources]
-        relays.refuse_for_redis_cluster(found[0].leader, seeds[0])
-        if not force and (warning := relays.mismatch(found[0].leader)):
-            raise Refused(f"{warning}. Nothing was changed")
-        relaying = relays.count(found[0].leader)
+        relaying = 0
+        if not ignores_relays:
+            relays.refuse_for_redis_cluster(found[0].leader, seeds[0])
+            if not force and (warning := relays.mismatch(found[0].leader)):
+                raise Refused(f"{warning}. Nothing was changed")
+            relaying = relays.count(found[0].leader)
         pairs = _pairs(found, _primaries(seeds) if is_sharded else [redis_cluster.only_node(seeds[0])])
         _check_functions(pairs)
         tag = tag_of(found[0].leader)

@@ -345,7 +345,13 @@ def _has_groups(dumped: bytes) -> bool:
 
 
 def take_over(
-    source: Access, cluster: ClusterClient, *, at_once: bool, force: bool, accepts_access: bool
+    source: Access,
+    cluster: ClusterClient,
+    *,
+    at_once: bool,
+    force: bool,
+    accepts_access: bool,
+    ignores_relays: bool,
 ) -> SourceFence:
     """Take over the data, and make the switch at once, or when the user presses Enter. Raises OSError."""
     output.line(
@@ -360,7 +366,13 @@ def take_over(
         try:
             with locked_nodes(cluster, owner):
                 return _attempt(
-                    source, cluster, owner, at_once=at_once, force=force, accepts_access=accepts_access
+                    source,
+                    cluster,
+                    owner,
+                    at_once=at_once,
+                    force=force,
+                    accepts_access=accepts_access,
+                    ignores_relays=ignores_relays,
                 )
         except Unreachable:
             if time.monotonic() > give_up:
@@ -372,14 +384,22 @@ def take_over(
 
 
 def _attempt(
-    access: Access, cluster: ClusterClient, owner: str, *, at_once: bool, force: bool, accepts_access: bool
+    access: Access,
+    cluster: ClusterClient,
+    owner: str,
+    *,
+    at_once: bool,
+    force: bool,
+    accepts_access: bool,
+    ignores_relays: bool,
 ) -> SourceFence:
     with access.connect(timeout=TIMEOUT_S) as source, access.connect(timeout=TIMEOUT_S) as events:
         _check_dump(source)
         _libraries_of(source)  # a refusal shows now, and not only at the switch
         lock(source, owner)  # a second run would go on copying after the switch, over the clients' writes
         index_copy.check_target(cluster, index_copy.catalog_at(source))
-        relays.refuse(cluster, "--mode scan")
+        if not ignores_relays:
+            relays.refuse(cluster, "--mode scan")
         earlier = switch_log.settle(cluster)  # the switch of an earlier run must not happen amid this copy
         switch_log.check_no_switch([earlier])
         # A refusal at the switch would waste the whole copy.

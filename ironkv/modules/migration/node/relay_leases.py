@@ -48,6 +48,7 @@ Waiting clients give up after 15 s, and must be moved to the cluster before that
 """
 SEEN_S: Final = 3.0
 """Seconds after its last question for which INFO counts a proxy."""
+ADDRESSES_SHOWN: Final = 10
 
 
 class RelayLeases(Feature):
@@ -64,8 +65,8 @@ class RelayLeases(Feature):
         """The client that has sent the last PREPARE, and when; None after a CANCEL."""
         self._switching: list[Client] = []
         """Clients whose switch may be on its way through the log."""
-        self._proxies: dict[int, tuple[float, RelayState]] = {}
-        """Time and answer of the last question of each proxy, by the id of its connection."""
+        self._proxies: dict[int, tuple[float, RelayState, str]] = {}
+        """Time, answer and IP address of the last question of each proxy, by the id of its connection."""
         self.route(self._run_question, lambda command: command.name == "IRONKV|RELAY")
         self.group.cron.every(0.1, self._check)
 
@@ -131,7 +132,7 @@ class RelayLeases(Feature):
             )
         state, reason = self._state_for(decode_text(args[2]).split())
         now = clock.boot_s()
-        self._proxies[client.id] = now, state
+        self._proxies[client.id] = now, state, client.address.rpartition(":")[0]
         if state in (RelayState.SWITCHED, RelayState.REFUSED):
             return [state.value, 0, reason.encode()]
         self._switching = [each for each in self._switching if each.pending]
@@ -168,7 +169,10 @@ class RelayLeases(Feature):
 
     @reports("migration")
     def _info(self) -> Fields:
-        states = [state for _, state in self._proxies.values()]
-        relaying = (RelayState.NONE, RelayState.IN_USE, RelayState.FOLLOWING, RelayState.OTHER)
-        yield "migration_relays", sum(state in relaying for state in states)
-        yield "migration_relays_to_other_sources", states.count(RelayState.OTHER)
+        states = (RelayState.NONE, RelayState.IN_USE, RelayState.FOLLOWING, RelayState.OTHER)
+        relaying = [ip for _, state, ip in self._proxies.values() if state in states]
+        to_others = [ip for _, state, ip in self._proxies.values() if state is RelayState.OTHER]
+        for field, ips in (("migration_relays", relaying), ("migration_relays_to_other_sources", to_others)):
+            yield field, len(ips)
+            if ips:
+                yield f"{field}_from", " ".join(sorted(set(ips))[:ADDRESSES_SHOWN])

@@ -183,6 +183,31 @@ def test_tls_is_verified_and_a_scan_is_refused(tmp_path: Path, monkeypatch: pyte
             assert "relays to another source" in migrate(cluster, "--finish").err
 
 
+def test_a_stranger_cannot_keep_the_migration_from_finishing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("IRONKV_SOURCE_PASSWORD", SOURCE_PASSWORD)
+    with running_source(tmp_path / "redis") as source, Cluster(1, parent=tmp_path, settings=CALM) as cluster:
+        succeeded(migrate(cluster, f"127.0.0.1:{source.port}"))
+        stopping = threading.Event()
+
+        def pose_as_proxy() -> None:
+            with cluster.nodes[0].connect() as client:
+                while not stopping.wait(0.1):
+                    client.call("IRONKV", "RELAY", "x")
+
+        stranger = threading.Thread(target=pose_as_proxy)
+        stranger.start()
+        try:
+            wait_for(lambda: status(cluster)["migration_relays"] == "1", "the stranger is counted")
+            assert "none at 127.0.0.1, add --ignore-relays" in migrate(cluster, "--finish").err
+            assert ACCEPT in migrate(cluster, "--finish", "--ignore-relays").err, "other checks remain"
+            succeeded(migrate(cluster, "--finish", "--ignore-relays", ACCEPT))
+        finally:
+            stopping.set()
+            stranger.join()
+
+
 def test_a_cluster_with_one_shard_keeps_the_relay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("IRONKV_SOURCE_PASSWORD", SOURCE_PASSWORD)
     with running_source(tmp_path / "redis") as source, ShardedCluster(1, 1, parent=tmp_path) as cluster:
