@@ -1,5 +1,5 @@
 # Three nodes with a volume each, their archive, and the proxy. Create the four secrets once, in a file that compose reads:
-#   (umask 077; for name in PASSWORD CLUSTER_SECRET HTTP_TOKEN GRAFANA_PASSWORD; do
+#   (umask 077; for name in SERVER_REQUIREPASS CLUSTER_SECRET HTTP_TOKEN GRAFANA_PASSWORD; do
 #       echo "IRONKV_$name=$(openssl rand -hex 32)"; done > deploy/docker/.env)
 #   docker compose -f deploy/docker/compose.yaml up -d
 #   docker compose -f deploy/docker/compose.yaml run --rm ctl status
@@ -37,7 +37,7 @@ x-environment: &environment
   <<: *bucket
   IRONKV_ARCHIVE_URL: ${IRONKV_ARCHIVE_URL:-file:///archive}
   TMPDIR: /data # the uploader keeps a snapshot there for a moment, and /tmp is a tmpfs
-  IRONKV_SERVER_REQUIREPASS: ${IRONKV_PASSWORD:?choose a password for clients}
+  IRONKV_SERVER_REQUIREPASS: ${IRONKV_SERVER_REQUIREPASS:?choose a password for clients}
   IRONKV_CLUSTER_SECRET: ${IRONKV_CLUSTER_SECRET:?choose a secret for the nodes, 16 characters or more}
   IRONKV_HTTP_TOKEN: ${IRONKV_HTTP_TOKEN:?choose a token for metrics and console}
   IRONKV_LOG_FORMAT: json
@@ -93,7 +93,7 @@ services:
     entrypoint: ["ironkv"]
     environment:
       <<: *bucket
-      IRONKV_PASSWORD: ${IRONKV_PASSWORD:?choose a password for clients}
+      IRONKV_PASSWORD: ${IRONKV_SERVER_REQUIREPASS:?choose a password for clients}
     volumes: ["archive:/archive"]
 
   prometheus:

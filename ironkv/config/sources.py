@@ -109,6 +109,7 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     sources = {key: source_of(tuple(key.split(".")), layers) for key in keys(Settings)}
     settings.sources = {key: source for key, source in sources.items() if source != DEFAULT}
     settings.has_default_maxmemory = "limits.maxmemory" not in settings.sources
+    settings.has_password_variable = bool(environ.get("IRONKV_PASSWORD"))
     settings.config_file = "" if file == "-" else file
     settings.ignored = tuple(translation.ignored)
     settings.redis_files = translation.data_files()

@@ -49,7 +49,7 @@ def test_each_compose_service_is_a_node_of_the_cluster(name: str) -> None:
     environment = {**image_environment(), **given}
     wanted = {name: text for name, text in environment.items() if ":?" in text}
     assert {name: text.split(":?")[0] for name, text in wanted.items()} == {
-        "IRONKV_SERVER_REQUIREPASS": "${IRONKV_PASSWORD",
+        "IRONKV_SERVER_REQUIREPASS": "${IRONKV_SERVER_REQUIREPASS",
         "IRONKV_CLUSTER_SECRET": "${IRONKV_CLUSTER_SECRET",
         "IRONKV_HTTP_TOKEN": "${IRONKV_HTTP_TOKEN",
     }, "each purpose has a secret of its own"

@@ -422,7 +422,7 @@ def _doors(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         given = node.config
         # CONFIG GET cannot tell: it shows no password if the cluster has stored only the password's hash.
         if node.info.get("host_password") == "none":
-            if given.get("protected-mode") == "no":
+            if given.get("protected-mode") == "no" and "host_password_variable" not in node.info:
                 yield warning(
                     "access",
                     f"{node.id} serves any client that reaches it: there is no password, and protected-mode "

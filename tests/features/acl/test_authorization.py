@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.config import sources
 from ironkv.features.acl.protected_mode import DENIED
 from ironkv.server.connection import Connection
 from ironkv.state.keyspace import slot_codec
@@ -395,6 +396,35 @@ def test_protected_mode(leader: VirtualNode, host: str, served: bool) -> None:
     ask(client, "CONFIG", "SET", "requirepass", "")
     client.ask("CONFIG SET protected-mode no")
     assert not come().closed
+
+
+@pytest.mark.parametrize("password", ["", "in the settings", "stored"])
+def test_password_of_the_tools_does_not_open_a_node(
+    leader: VirtualNode, password: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert sources.load([], {"IRONKV_PASSWORD": "pw"}).has_password_variable
+    assert not sources.load([], {"IRONKV_PASSWORD": ""}).has_password_variable
+    local = leader.client()
+    assert local.ask("CONFIG SET protected-mode no") == [b"OK"]  # as in the container image
+    if password == "stored":
+        assert local.ask("CONFIG SET requirepass pw") == [b"OK"]
+    elif password:
+        leader.settings.server.requirepass = "pw"
+    leader.settings.has_password_variable = True
+    leader.cluster.advance(2_500)
+
+    remote = Transport()
+    remote.peer = ("192.0.2.7", 5555)
+    Connection(leader.server).connection_made(remote)  # type: ignore[arg-type]
+    assert not leader.client().transport.closed
+    if password:
+        assert not remote.closed
+        assert "IRONKV_PASSWORD" not in caplog.text
+    else:
+        assert remote.closed
+        assert remote.sent.startswith(b"-DENIED ")
+        assert b"set IRONKV_SERVER_REQUIREPASS" in remote.sent
+        assert caplog.text.count("set IRONKV_SERVER_REQUIREPASS") == 1
 
 
 def test_a_connection_that_was_reset_before_its_accept_is_not_counted_as_rejected(
