@@ -13,6 +13,8 @@ SESSIONS = ("tests/features/sessions", "tests/features/forwarding/test_failover.
 RETRY_LIMIT: Final = ("tests/features/forwarding/test_retry_limit.py", "tests/proxy/test_retry_limit.py")
 REFUSALS: Final = ("tests/proxy/test_refusals.py",)
 GROUPED: Final = ("tests/features/forwarding/test_grouped_transactions.py", WHOLE)
+WITHHELD: Final = ("tests/features/sessions/test_withheld_replies.py",)
+STRANGERS: Final = ("tests/proxy/test_strangers.py",)
 SESSION_LIMITS: Final = ("tests/features/sessions/test_limits.py",)
 READS: Final = ("tests/replication/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
 WRITES: Final = (
@@ -4737,6 +4739,63 @@ PLANTS: Final = (
         "clients.group.events.serving_changed.subscribe(self._on_serving_changed)",
         "pass",
         ("tests/features/pubsub/test_no_silent_loss.py",),
+    ),
+    Plant(
+        "secrets: an invalid ACL rule is logged",
+        "state/commands/table.py",
+        "self.leader_check(args, keyspace)",
+        "pass",
+        WITHHELD,
+    ),
+    Plant(
+        "secrets: a receipt keeps the reply of CONFIG GET",
+        "server/loop.py",
+        "client.recorder.withhold(owed)",
+        "pass",
+        WITHHELD,
+    ),
+    Plant(
+        "secrets: a receipt withholds the wrong reply behind a write",
+        "server/loop.py",
+        "client.recorder.withhold(owed)",
+        "client.recorder.withhold(0)",
+        WITHHELD,
+    ),
+    Plant(
+        "secrets: a receipt keeps the reply of ACL GENPASS in a transaction",
+        "features/transactions/transactions.py",
+        "client.recorder.withhold(client.pending, secret)",
+        "pass",
+        WITHHELD,
+    ),
+    Plant(
+        "strangers: a node reads ahead before a login",
+        "server/read_ahead.py",
+        "connection.authenticated and (connection.is_slow or connection.blocked)",
+        "connection.is_slow or connection.blocked",
+        STRANGERS,
+    ),
+    Plant(
+        "strangers: unread replies pile up before a login",
+        "server/connection.py",
+        "one_by_one and self.transport.get_write_buffer_size() > STRANGER_BYTES",
+        "False",
+        STRANGERS,
+    ),
+    Plant(
+        "strangers: requests are parsed while an earlier one waits",
+        "server/connection.py",
+        "if one_by_one and self._queue:",
+        "if False:",
+        STRANGERS,
+        also=(("server/connection.py", "(self._queue or has_had_turn)", "has_had_turn"),),
+    ),
+    Plant(
+        "strangers: IRONKV_PASSWORD leaves a node open",
+        "features/acl/protected_mode.py",
+        "protected_mode or self.settings.has_password_variable",
+        "protected_mode",
+        ("tests/features/acl/test_authorization.py",),
     ),
     Plant(
         "first message: publishers do not wait for links that are connecting",

@@ -83,6 +83,8 @@ class SubscriptionLinkCommands(Feature, Observer):
         `name` identifies the proxy's client, so that its links to two nodes count only once. The reply is
         delayed until the other nodes count the subscriptions, too.
         """
+        if not client.authenticated:
+            raise CommandError(NOAUTH)
         subscriber = args[2]
         if client.state(SubscriptionLinkState) is None or len(subscriber) > NAME_MAX:
             raise CommandError(
