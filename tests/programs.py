@@ -138,6 +138,11 @@ GIT: Final = Program("git", APT.format("git"))
 HAPROXY: Final = Program("haproxy", APT.format("haproxy"))
 IP: Final = Program("ip", APT.format("iproute2"))
 IPTABLES: Final = Program("iptables", APT.format("iptables"))
+MERGERFS: Final = Program("mergerfs", APT.format("mergerfs"))
+MKFS: Final = {
+    "btrfs": Program("mkfs.btrfs", APT.format("btrfs-progs")),
+    "xfs": Program("mkfs.xfs", APT.format("xfsprogs")),
+}
 MOUNT: Final = Program("mount", APT.format("mount"))
 OPENSSL: Final = Program("openssl", APT.format("openssl"))
 PGREP: Final = Program("pgrep", APT.format("procps"))

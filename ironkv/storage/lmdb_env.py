@@ -7,14 +7,23 @@ completely on disk.
 It is safe to open an environment again after a failed fsync, although the page cache may then have pages that
 are marked clean but never reached the disk. No commit refers to those pages, because LMDB fsyncs the data
 before it writes the page that makes a commit valid. A later commit that uses the pages writes them again.
+
+LMDB writes its lock file through a shared mapping, even for a read. On a copy-on-write file system such as
+Btrfs, each of these writes may need a new block, and if the disk is full, the process dies of SIGBUS. So the
+lock file is kept in memory where that is possible. It then only coordinates the threads of this process,
+which is enough, because the lock of the data directory excludes all other processes.
 """
 
 from __future__ import annotations
 
+import errno
 import mmap
 import os
 import shutil
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 import lmdb
@@ -23,6 +32,8 @@ from ironkv.storage.flush import sync_directory, sync_own_name
 
 LOCK_BYTES: Final = 8192
 """Size of LMDB's lock file for 126 readers."""
+SHARED_MEMORY: Final = "/dev/shm"
+"""A directory whose files are in memory. Linux has it, but macOS does not."""
 
 
 def open_env(path: Path, map_size: int, tables: tuple[bytes, ...], *, readonly: bool) -> lmdb.Environment:
@@ -33,16 +44,49 @@ def open_env(path: Path, map_size: int, tables: tuple[bytes, ...], *, readonly: 
     map_size = _fitting(map_size, path / "data.mdb")
     if not readonly and not (path / "data.mdb").exists():
         _make(path, map_size, tables)
-    environment = lmdb.open(
-        str(path), map_size=map_size, max_dbs=len(tables), subdir=True, max_spare_txns=4, max_readers=126,
-        readonly=readonly, lock=not readonly, create=False,
-    )  # fmt: skip
+    with nullcontext(path) if readonly else _with_lock_in_memory(path) as directory:
+        environment = lmdb.open(
+            str(directory), map_size=map_size, max_dbs=len(tables), subdir=True, max_spare_txns=4,
+            max_readers=126, readonly=readonly, lock=not readonly, create=False,
+        )  # fmt: skip
     environment.reader_check()
     if not readonly:
         # The last process may have been killed, or have stopped after a failed write. Then the page cache may
         # have a commit that the disk does not have, and this node would soon acknowledge it as durable.
         environment.sync(True)
     return environment
+
+
+@contextmanager
+def _with_lock_in_memory(path: Path) -> Iterator[Path]:
+    """Yield a temporary directory in memory, with a lock file and a link to the data file in `path`.
+
+    LMDB keeps both files open, so it needs the directory only while it opens them. Nothing in `path` changes,
+    so a crash leaves no link there. Without `SHARED_MEMORY`, this yields `path`, which has a lock file too.
+    """
+    with ExitStack() as stack:
+        try:
+            directory = Path(stack.enter_context(TemporaryDirectory(prefix="ironkv-", dir=SHARED_MEMORY)))
+            (directory / "lock.mdb").write_bytes(bytes(LOCK_BYTES))
+            (directory / "data.mdb").symlink_to(path.absolute() / "data.mdb")
+        except OSError:
+            directory = path
+        yield directory
+
+
+def check_mappable(file: Path) -> None:
+    """Raise OSError if a file that is not empty cannot be mapped into memory, as LMDB must map its files."""
+    with file.open("rb") as opened:
+        try:
+            mmap.mmap(opened.fileno(), 0, flags=mmap.MAP_SHARED, prot=mmap.PROT_READ).close()
+        except OSError as error:
+            reason = f"{file} cannot be mapped into memory: {error.strerror}"
+            if error.errno == errno.ENODEV:
+                reason += (
+                    ". Its file system does not support mmap, which IronKV needs. Move the data directory to "
+                    "another file system, or enable mmap, for example with cache.files=partial on mergerfs"
+                )
+            raise OSError(reason) from None
 
 
 def _fitting(map_size: int, file: Path) -> int:
@@ -69,7 +113,8 @@ def _make(path: Path, map_size: int, tables: tuple[bytes, ...]) -> None:
     temporary.mkdir(parents=True)
     # LMDB would map a sparse file, and on a full disk its first write there would crash the process (SIGBUS).
     (temporary / "lock.mdb").write_bytes(bytes(LOCK_BYTES))
-    with lmdb.open(str(temporary), map_size=map_size, max_dbs=len(tables), subdir=True) as environment:
+    check_mappable(temporary / "lock.mdb")
+    with lmdb.open(str(temporary), map_size=map_size, max_dbs=len(tables), lock=False) as environment:
         for table in tables:
             environment.open_db(table)
         environment.sync(True)

@@ -21,7 +21,7 @@ def drop_cached_pages(directory: Path) -> None:
     """
     if sys.platform != "linux":
         return
-    # Not lock.mdb: closing any descriptor of that file would release LMDB's locks on it.
+    # Not lock.mdb: if LMDB uses that file, closing any descriptor of it would release LMDB's locks.
     for path in (directory / "data.mdb", directory / "wal"):
         with suppress(FileNotFoundError), path.open("rb") as file:
             _release_mapped_pages(path)

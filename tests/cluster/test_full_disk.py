@@ -9,6 +9,7 @@ import contextlib
 import os
 import random
 import shutil
+import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,7 +17,9 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.client.connection import ErrorReply
+from ironkv.storage.disk_space import filesystem
 from ironkv.testing import Cluster, Node, Server, wait_for
+from tests.programs import MKFS
 from tests.small_disk import fill_completely, small_disk
 
 pytestmark = pytest.mark.system
@@ -29,9 +32,9 @@ SETTINGS = {
 }
 
 
-@pytest.fixture
-def disk(tmp_path: Path) -> Iterator[Path]:
-    with small_disk(tmp_path / "disk", SIZE_MB << 10) as mount:
+@pytest.fixture(params=["tmpfs", *(pytest.param(kind, marks=pytest.mark.nightly) for kind in MKFS)])
+def disk(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Path]:
+    with small_disk(tmp_path / "disk", SIZE_MB << 10, request.param) as mount:
         yield mount
 
 
@@ -40,6 +43,7 @@ def node(disk: Path, tmp_path: Path) -> Iterator[Node]:
     cluster = Cluster(1, parent=disk, settings=SETTINGS)
     (node,) = cluster.nodes
     node.log_path = tmp_path / "log"  # the full disk has no space for the line that reports it
+    node.pid_path = tmp_path / "pid"
     with cluster:
         yield node
 
@@ -121,8 +125,12 @@ def test_overwrites_are_never_refused_on_a_disk_of_four_times_the_data(tmp_path:
     print(f"the longest pipeline took {longest_s:.2f} s")
 
 
-def test_snapshot_without_room_stops_new_data_and_leaves_the_reserve(disk: Path, node: Node) -> None:
+def test_snapshot_without_room_stops_new_data_and_leaves_the_reserve(
+    disk: Path, node: Node, request: pytest.FixtureRequest
+) -> None:
     """The entries of COPY are short, so only a snapshot shows how much data they have added."""
+    reason = "Btrfs needs new blocks for reused pages (docs/reference/known-faults.md#disk-space)"
+    request.applymarker(pytest.mark.xfail(filesystem(disk) == "btrfs", reason=reason, strict=False))
     copies = [f"copy{number}" for number in range(600)]
     with node.connect(30) as client:
         client.call("SET", "original", os.urandom(100_000))
@@ -198,3 +206,23 @@ def test_no_acknowledged_write_is_lost_on_a_completely_full_disk(disk: Path, nod
     wait_for(lambda: takes_writes(node), "the node is back")
     with node.connect(30) as client:
         assert client.pipeline([("EXISTS", f"key{number}") for number in range(50)]) == [0] * 20 + [1] * 30
+
+
+def test_reads_and_a_restart_need_no_disk_space(disk: Path, node: Node) -> None:
+    """After a sync, a copy-on-write file system needs a new block for every write, also through a mapping."""
+    with node.connect(30) as client:
+        client.call("SET", "key", "value")
+        client.call("SAVE")
+        subprocess.run(["sync", "-f", disk], check=True)
+        fill_completely(disk)
+        client.send(*large_deletes(20))
+        wait_for(lambda: "is full" in node.log_tail(), "the node says so")
+    node.kill()
+    node.start()
+
+    def serves_reads() -> bool:
+        with contextlib.suppress(ErrorReply, OSError), node.connect(30) as client:
+            return client.call("GET", "key") == b"value"
+        return False
+
+    wait_for(serves_reads, "the node serves reads on the full disk")
