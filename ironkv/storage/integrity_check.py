@@ -3,10 +3,14 @@
 LMDB trusts its files. A corrupt page or a truncated file makes it access invalid memory, and the process then
 dies of SIGSEGV or SIGBUS without a message. So a child process reads through the files first. If the child
 crashes, the parent can tell the operator which file is corrupt.
+
+The remedies for a corrupt file can lose data, so a file is called corrupt only on evidence. Any other failure
+of the check, such as a file system without mmap or a child that the OOM killer has killed, is an OSError.
 """
 
 from __future__ import annotations
 
+import errno
 import faulthandler
 import os
 import resource
@@ -21,6 +25,7 @@ import lmdb
 from ironkv.errors import FatalError
 from ironkv.storage.advice import after_damage
 from ironkv.storage.directory import locked, release
+from ironkv.storage.lmdb_env import check_mappable
 
 PARTS: Final = ("journal", "snapshots")
 DATA: Final = "data.mdb"
@@ -31,6 +36,15 @@ _META: Final = Struct("=IIQQI44s48sQQ")
 TABLES_MAX: Final = 16
 STEP_BYTES: Final = 4 << 20
 """Bytes of records after which the child reports its progress."""
+PROGRESS: Final = b"\0"
+"""Byte by which the child reports `STEP_BYTES`. All other bytes are the text of an error."""
+INCONSISTENT: Final = 1
+UNCHECKED: Final = 2
+"""Exit statuses of the child: the file is corrupt; or the check has failed for another reason."""
+CRASHES: Final = (signal.SIGSEGV, signal.SIGABRT, signal.SIGFPE, signal.SIGILL, signal.SIGTRAP)
+"""Signals that LMDB causes when it follows corrupt pages."""
+LMDB_SYSTEM_ERRORS: Final = (lmdb.Error, lmdb.ReadonlyError, lmdb.LockError, lmdb.DiskError)
+"""Exact types of the exceptions by which LMDB passes on an error of the operating system."""
 
 Report = Callable[[Path, int], None]
 """Receiver of a file's path, and of the bytes of it that have been checked."""
@@ -42,7 +56,7 @@ def check_files(
     """Check the LMDB files of a data directory that this process has locked.
 
     A child process reads every key and the last byte of every value. `parts` names the subdirectories to
-    check. Raises FatalError if a file is corrupt.
+    check. Raises FatalError if a file is corrupt, and OSError if it cannot be checked.
     """
     for part in parts:
         file = directory / part / DATA
@@ -51,7 +65,7 @@ def check_files(
 
 
 def check_unlocked(directory: Path, report: Report = lambda file, size: None) -> None:
-    """Lock a data directory, check its LMDB files, and unlock it. Raises FatalError if a file is corrupt.
+    """Lock a data directory, check its LMDB files, and unlock it. Raises as `check_files` does.
 
     If the directory is missing or in use, nothing is checked. The caller gets that error when it opens the
     directory.
@@ -70,6 +84,7 @@ def _damage(file: Path, report: Report) -> str:
     """Return what is wrong with a file, or an empty string."""
     if why := damage_of_metas(file):
         return why
+    check_mappable(file)
     receiver, sender = os.pipe()
     child = os.fork()
     if not child:
@@ -77,14 +92,23 @@ def _damage(file: Path, report: Report) -> str:
         _go_first(file, sender)
     os.close(sender)
     checked = 0
-    with open(receiver, "rb", buffering=0) as steps:
-        while steps.read(1):
+    with open(receiver, "rb", buffering=0) as pipe:
+        while (byte := pipe.read(1)) == PROGRESS:
             checked += STEP_BYTES
             report(file, checked)
+        reason = (byte + pipe.read()).decode(errors="replace")
     status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    if status == 0:
+        return ""
     if status == -signal.SIGBUS:
         return "it is truncated, or the disk cannot be read"
-    return "its pages are inconsistent" if status else ""
+    if status == INCONSISTENT or -status in CRASHES:
+        return "its pages are inconsistent"
+    if status < 0:
+        reason = f"the process that read it was killed by signal {-status}"
+    raise OSError(
+        f"{file} could not be checked: {reason}. This is no sign of damage, and nothing was changed"
+    )
 
 
 def damage_of_metas(file: Path) -> str:
@@ -101,6 +125,8 @@ def damage_of_metas(file: Path) -> str:
             first = _META.unpack(head)
             second = os.pread(opened.fileno(), _META.size, first[4] + HEADER)
         except OSError as error:
+            if error.errno != errno.EIO:
+                raise OSError(error.errno, error.strerror, str(file)) from None
             return f"its first two pages cannot be read ({error.strerror})"
     if len(second) < _META.size:
         return "it is truncated, or its first page is damaged"
@@ -112,13 +138,18 @@ def damage_of_metas(file: Path) -> str:
 
 def _go_first(file: Path, pipe: int) -> None:
     """Read the file in the child process, which exits here. Report progress as bytes on `pipe`."""
-    status = 1
+    status = UNCHECKED
     try:
         faulthandler.disable()
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
         os.dup2(os.open(os.devnull, os.O_WRONLY), 2)  # hide the messages of LMDB's assertions
         _walk(file.parent, pipe)
         status = 0
+    except BaseException as error:
+        if isinstance(error, OSError | MemoryError | KeyboardInterrupt) or type(error) in LMDB_SYSTEM_ERRORS:
+            os.write(pipe, (str(error) or type(error).__name__).encode(errors="replace"))
+        else:
+            status = INCONSISTENT
     finally:
         os._exit(status)
 
@@ -141,6 +172,6 @@ def _walk(path: Path, pipe: int) -> None:
                     unreported += len(value)
                     while unreported >= STEP_BYTES:
                         unreported -= STEP_BYTES
-                        os.write(pipe, b".")
+                        os.write(pipe, PROGRESS)
                 if left:
                     raise FatalError(f"{path} has {left} fewer keys in table {name!r} than its header says")

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
 
+import lmdb
 import pytest
 
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.offline.salvage import open_node
 from ironkv.errors import FatalError
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage.directory import DataDirectory
@@ -19,6 +22,7 @@ from ironkv.storage.integrity_check import check_unlocked
 from ironkv.storage.lmdb_env import open_env
 from ironkv.testing import free_ports, surroundings
 from tests.cli.conftest import Builder, fill
+from tests.programs import MERGERFS
 
 PAGE = 4096
 
@@ -127,3 +131,63 @@ def test_the_check_reports_its_progress(whole: Path, monkeypatch: pytest.MonkeyP
     check_unlocked(whole, checked.__setitem__)
     assert len(checked) == 2
     assert all(100 < size < file.stat().st_size for file, size in checked.items())
+
+
+@pytest.mark.parametrize("has_shared_memory", [True, False])
+def test_the_lock_file_is_in_memory_if_possible(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_shared_memory: bool
+) -> None:
+    memory = tmp_path / "memory"
+    if has_shared_memory:
+        memory.mkdir()
+    monkeypatch.setattr("ironkv.storage.lmdb_env.SHARED_MEMORY", str(memory))
+    path = tmp_path / "journal"
+    with open_env(path, 1 << 20, (b"entries",), readonly=False) as environment:
+        assert environment.flags()["lock"]
+        assert any((path / "lock.mdb").read_bytes()) != has_shared_memory
+        assert not [*memory.glob("*")]
+        assert not any(file.is_symlink() for file in path.iterdir())
+
+
+def killed(path: Path, pipe: int) -> None:
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def without_memory(path: Path, pipe: int) -> None:
+    raise MemoryError
+
+
+def without_files(path: Path, pipe: int) -> None:
+    raise lmdb.Error("Too many open files")
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("walk", "reason"),
+    [(killed, "killed by signal 9"), (without_memory, "MemoryError"), (without_files, "Too many open files")],
+)
+def test_a_check_that_fails_is_no_sign_of_damage(
+    whole: Path, monkeypatch: pytest.MonkeyPatch, walk: Callable[[Path, int], None], reason: str
+) -> None:
+    monkeypatch.setattr("ironkv.storage.integrity_check._walk", walk)
+    for accept_loss in (False, True):
+        with pytest.raises(OSError, match=f"could not be checked: .*{reason}"):
+            open_node(whole, accept_loss=accept_loss)
+
+
+@pytest.mark.system
+@pytest.mark.nightly
+def test_a_file_system_without_mmap_is_named(whole: Path, tmp_path: Path) -> None:
+    shutil.copytree(whole, tmp_path / "branch" / "data")
+    mount = tmp_path / "mount"
+    mount.mkdir()
+    words = [MERGERFS.require(), "-o", "cache.files=off,minfreespace=0", str(tmp_path / "branch"), str(mount)]
+    if subprocess.run(words, capture_output=True, check=False).returncode:
+        pytest.skip("NOT TESTED: a file system without mmap. This needs the right to mount with FUSE")
+    try:
+        with pytest.raises(OSError, match="does not support mmap"):
+            check_unlocked(mount / "data")
+        with pytest.raises(OSError, match="does not support mmap"):
+            open_env(mount / "new", 1 << 20, (b"entries",), readonly=False)
+    finally:
+        subprocess.run(["umount", "-l", str(mount)], check=True)
