@@ -10,6 +10,7 @@ RDB format.
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator
 from typing import Final
@@ -20,6 +21,8 @@ from ironkv.state.rdb.formats.reader import ByteSource
 _LINE_MAX: Final = 1024
 _ARGUMENTS_MAX: Final = 1 << 25
 """Maximum arguments of a command, so that damaged data cannot use all memory."""
+_COMMAND_BEGINNING: Final = re.compile(rb"\*(\d{1,10}\r?)?|#[^\n]*")
+_ARGUMENT_BEGINNING: Final = re.compile(rb"(\$(\d{1,10}\r?)?)?")
 
 
 def parts(manifest: str) -> list[str]:
@@ -50,9 +53,9 @@ def parts(manifest: str) -> list[str]:
 
 
 def commands(source: ByteSource) -> Iterator[list[bytes]]:
-    """Yield the commands. Raises Truncated if the last one is incomplete, and Corrupt."""
+    """Yield the commands. Raises Truncated if the file ends with the beginning of one, and Corrupt."""
     while not source.is_at_end():
-        line = source.line(_LINE_MAX)
+        line = _line(source, _COMMAND_BEGINNING)
         if line.startswith(b"#"):
             continue
         count = _number(line, b"*")
@@ -60,10 +63,28 @@ def commands(source: ByteSource) -> Iterator[list[bytes]]:
             raise Corrupt(f"a command cannot have {count} arguments")
         arguments = []
         for _ in range(count):
-            arguments.append(source.take(_number(source.line(_LINE_MAX), b"$")))
-            if source.take(2) != b"\r\n":
+            arguments.append(source.take(_number(_line(source, _ARGUMENT_BEGINNING), b"$")))
+            if source.take(1) != b"\r" or source.take(1) != b"\n":
                 raise Corrupt("an argument is longer than its length")
         yield arguments
+
+
+def _line(source: ByteSource, beginning: re.Pattern[bytes]) -> bytes:
+    """Return the next line. Raises Truncated only if the rest of the file matches `beginning`.
+
+    The import ignores a truncated end, so it must not take the rest of a damaged file for one.
+    """
+    try:
+        line = source.line(_LINE_MAX)
+    except Truncated:
+        line = source.take(source.buffered)
+        if beginning.fullmatch(line):
+            raise
+        if b"\n" not in line:
+            raise Corrupt(f"{line[:40]!r} is not the beginning of a command or an argument") from None
+    if b"\n" in line:
+        raise Corrupt("a line ends with LF instead of CR LF")
+    return line
 
 
 def _number(line: bytes, mark: bytes) -> int:

@@ -163,6 +163,11 @@ def test_a_key_that_expired_before_the_import_keeps_its_history(tmp_path: Path) 
     [
         (_command(b"SET", b"a", b"1") + b"junk\r\n", r"at byte \d+: b'junk' must be \*"),
         (b"*1\r\n$9999999999\r\nx", "too long"),
+        (_command(b"SET", b"a", b"1").replace(b"\r", b""), "ends with LF instead of CR LF"),
+        (b"#TS:1\n" + _command(b"SET", b"a", b"1"), "ends with LF instead of CR LF"),
+        (_command(b"SET", b"a", b"1") + b"junk", "not the beginning of a command"),
+        (b"*2\r\n$3\r\nDEL\r\n*1", "not the beginning of a command or an argument"),
+        (b"*2\r\n$3\r\nDEL\r\n$1\r\nab", "longer than its length"),
         (b"*99999999\r\n", "cannot have 99999999 arguments"),
         (b"*1\r\n$4\r\nPINGPONG", "longer than its length"),
         (b"*" + b"1" * 5_000, "more than 1024 bytes"),
