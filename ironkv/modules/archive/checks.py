@@ -1,7 +1,7 @@
 """Health checks of `ironkv doctor` for the archives (continuous backups) of a cluster.
 
-They report an archive whose uploads fail or lag, one that has a gap or has lost objects, and a cluster
-without any backup.
+They report an archive whose uploads fail or lag, one whose snapshots or expiry fail, one that has a gap or
+has lost objects, and a cluster without any backup.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ class _ArchiveView(NamedTuple):
     node: NodeStatus
     mark: dict[str, str]
     problem: str
+    maintenance: str
 
     def number(self, name: str) -> float:
         """Return a field; 0 if the node's version lacks it."""
@@ -40,7 +41,8 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     for node in nodes:
         for field, text in node.info.items():
             if field.removeprefix("ironkv_archive").isdigit():
-                view = _ArchiveView(node, fields(text), node.info.get(f"{field}_problem", ""))
+                problem = node.info.get(f"{field}_problem", "")
+                view = _ArchiveView(node, fields(text), problem, node.info.get(f"{field}_maintenance", ""))
                 views.setdefault(view.mark["name"], []).append(view)
     for name, seen in sorted(views.items()):
         yield _progress(name, seen)
@@ -78,6 +80,8 @@ def _progress(name: str, seen: Sequence[_ArchiveView]) -> Finding:
             f"{worst.node.id}"
         )
         return trouble("archive", f"{text}. {_remedy(name, seen)}")
+    if maintenance := next((each.maintenance for each in seen if each.maintenance), ""):
+        return trouble("archive", f"{name} gets the new writes, but {maintenance}")
     if not uploaded:
         return fine("archive", f"{name} is waiting for the first snapshot to be uploaded")
     behind = f"is {lag_s:.1f} s behind" if lag_s else "has every write"

@@ -246,6 +246,22 @@ def test_failure_lasts_until_the_next_report_and_a_loss_beyond_it(cluster: Clust
         assert [level for level, _ in findings(node)] == [Level.FINE, Level.TROUBLE]
 
 
+def test_failing_maintenance_is_an_error_for_as_long_as_it_is_reported(
+    make: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(archive_marks, "SILENT_S", 2)
+    cluster = make(1).boot()
+    node = cluster.elect()
+    report(node)
+    node.client().call(b"IRONKV", b"ARCHIVED", b"s3://b/p", b"MAINTENANCE", b"merging fails: denied")
+    report(node)
+    assert findings(node) == [(Level.TROUBLE, "s3://b/p gets the new writes, but merging fails: denied")]
+    assert b'archive_maintenance_failing{archive="s3://b/p"} 1.0' in metrics.render(collect_stats(node))[0]
+    cluster.advance(2_100)
+    report(node)
+    assert [level for level, _ in findings(node)] == [Level.FINE]
+
+
 def test_origins_reach_the_other_nodes_and_end_with_the_journal(cluster: Cluster) -> None:
     def origins() -> list[int]:
         replies = (node.client().ask("IRONKV ARCHIVED a")[0][1] for node in cluster.nodes.values())

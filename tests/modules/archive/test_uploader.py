@@ -8,21 +8,24 @@ import secrets
 import shutil
 import signal
 import sys
+import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import closing, nullcontext
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 import pyrage
 import pytest
 import trustme
 
 from ironkv.admin.client.connection import Client, info
+from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.config import sources
 from ironkv.config.settings import ConfigError
+from ironkv.modules.archive import checks
 from ironkv.modules.archive.store import maintenance, source
-from ironkv.modules.archive.store.bucket import RETRIES, Bucket, Unavailable
+from ironkv.modules.archive.store.bucket import RETRIES, Bucket, Denied, Unavailable
 from ironkv.modules.archive.store.catalog import Catalog, Point, Segment, shown_time
 from ironkv.modules.archive.store.encryption import encrypting
 from ironkv.modules.archive.store.maintenance import DAY_MS, HOUR_MS, RetentionPolicy
@@ -339,6 +342,54 @@ def test_lack_of_temporary_space_is_named_and_stops_no_entry(
             (error,) = uploader.maintenance.do_chores(0)
             assert "TMPDIR" in str(error)
     assert_restores_the_node(url, node)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("fault", ["full", "unwritable", "refused", "hanging"])
+def test_snapshots_that_fail_or_hang_reach_the_doctor(
+    url: str, node: Server, client: Client, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    is_repaired = threading.Event()
+
+    def temporary_file(prefix: str) -> IO[bytes]:
+        if fault == "hanging":
+            is_repaired.wait()
+        if is_repaired.is_set() or fault == "refused":
+            return tempfile.TemporaryFile()
+        return open("/dev/full" if fault == "full" else "/no/such/folder", "wb")
+
+    def put(name: str, data: bytes) -> None:
+        if name.startswith("snapshots/") and not is_repaired.is_set():
+            raise Denied("the object is too large")
+        real_put(name, data)
+
+    def found() -> str:
+        with node.connect() as asking:
+            status = NodeStatus("node1", node.host, node.port, info(asking.call("INFO", "persistence")))
+        return next(checks.judge([status])).text
+
+    cause = {"full": "TMPDIR", "unwritable": "No such file", "refused": "too large", "hanging": "no progress"}
+    monkeypatch.setattr(maintenance, "EVERY_S", 0.05)
+    monkeypatch.setattr(maintenance, "RETRY_S", 0.05)
+    if fault == "hanging":
+        monkeypatch.setattr(maintenance, "HUNG_S", 0.2)
+    with closing(uploader_of(url, node, RetentionPolicy(0))) as uploader:
+        catch_up(uploader)
+        uploader.maintenance.wait_for_entries = uploader.maintenance._pause
+        real_put = uploader.archive.bucket.put
+        monkeypatch.setattr(uploader.archive.bucket, "put", put)
+        monkeypatch.setattr(source, "TemporaryFile", temporary_file)
+        client.call("INCR", "a")
+        running = threading.Thread(target=uploader.run, args=(0.05,))
+        running.start()
+        try:
+            wait_for(lambda: "snapshot" in found() and cause[fault] in found(), "the doctor names the cause")
+            is_repaired.set()
+            wait_for(lambda: "has every write" in found(), "the doctor is content")
+        finally:
+            is_repaired.set()
+            uploader.stopping.set()
+            running.join()
 
 
 @pytest.mark.system

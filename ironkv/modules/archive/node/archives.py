@@ -117,12 +117,11 @@ class Archives(Feature):
     def archived(self, client: Client, args: Args) -> Reply:
         """Record or return the state of the archive `name`. Changes are sent to all reachable nodes.
 
-        IRONKV ARCHIVED name [uploaded needed | FAILED reason | LOST reason | EVIDENCE [json] | SKIPS]
-
             IRONKV ARCHIVED name                   return [last uploaded index or 0, ancestry as JSON]
             IRONKV ARCHIVED name uploaded needed   set the last uploaded index, and the oldest index to keep
             IRONKV ARCHIVED name FAILED reason     record why uploads fail
             IRONKV ARCHIVED name LOST reason       record that objects have disappeared from the archive
+            IRONKV ARCHIVED name MAINTENANCE why   record on this node why a periodic task fails; "" if none
             IRONKV ARCHIVED name EVIDENCE [json]   set the evidence, or return it (nil if none)
             IRONKV ARCHIVED name SKIPS             return one line for each use of `ironkv skip` on this node
 
@@ -147,6 +146,8 @@ class Archives(Feature):
             marks.note_own_failure(_reason(args[4]))
         elif what == b"EVIDENCE":
             self._evidence.note(name, _evidence(args[4]))
+        elif what == b"MAINTENANCE":
+            marks.note_maintenance(name, _reason(args[4]) if args[4] else "")
         elif not marks.has_room_for(name):
             raise CommandError(
                 f"ERR the cluster already tracks the maximum of {MARKS_MAX} archives: remove one with "
@@ -178,6 +179,8 @@ class Archives(Feature):
             yield f"ironkv_archive{number}", f"name={each.name},{progress},{times},{configured}"
             if each.problem:
                 yield f"ironkv_archive{number}_problem", each.problem
+            if each.maintenance:
+                yield f"ironkv_archive{number}_maintenance", each.maintenance
 
 
 def _name(text: bytes) -> str:

@@ -30,6 +30,7 @@ from ironkv.replication.peers import messages
 from ironkv.state.machine import entry_codec
 from ironkv.storage.archive_marks import FILE, NOTHING, Mark, needed_entries, read_marks
 from ironkv.storage.snapshots.transfer import LATEST
+from ironkv.system import clock
 
 MARKS_MAX: Final = 8
 SAVE_EVERY_S: Final = 5.0
@@ -53,6 +54,8 @@ class ArchiveStatus(NamedTuple):
     """Reason why the archive is not being written; empty if it is."""
     is_configured: bool
     """Whether `archive.url` names it."""
+    maintenance: str
+    """Reason why snapshots, expiry or another periodic task of the uploader fail; empty if none does."""
 
 
 class ArchiveMarks:
@@ -64,6 +67,8 @@ class ArchiveMarks:
         self._configured_name = configured_name
         self._silent_s: dict[str, float] = {}
         """Seconds since each archive's last report, not counting times in which this node had no leader."""
+        self._maintenance: dict[str, tuple[str, float]] = {}
+        """Each archive's last reported failure of its maintenance, and the monotonic time of that report."""
         self._own_failure = ""
         self._is_own_failure_lasting = False
         self._file = group.persistence.directory.path / FILE
@@ -113,6 +118,15 @@ class ArchiveMarks:
         self._own_failure = reason
         self._is_own_failure_lasting = is_lasting
 
+    def note_maintenance(self, name: str, reason: str) -> None:
+        """Record why a periodic task of an archive's uploader fails, or with "", that none fails any more.
+
+        The uploader repeats its report, and this node forgets one that is older than `SILENT_S`. So the other
+        nodes need not be told, and no report outlives an uploader that has turned to another node.
+        """
+        if name in self.marks:
+            self._maintenance[name] = reason, clock.boot_s()
+
     def _tell_peers(self, message: messages.Message) -> None:
         group = self._group
         for peer in group.reachable():
@@ -152,6 +166,7 @@ class ArchiveMarks:
         count = len(self.marks)
         if not progress:
             self.marks.pop(name, None)
+            self._maintenance.pop(name, None)
         elif self.has_room_for(name):
             uploaded, needed = progress
             mark = self.marks.setdefault(name, Mark(uploaded, needed))
@@ -232,7 +247,10 @@ class ArchiveMarks:
         elif not problem and (silent_s := self._silent_s.get(name, 0.0)) > SILENT_S:
             problem = f"no uploader has reported for {silent_s:.0f} s"
         times = mark.gap_ms // 1000, mark.loss_ms // 1000
-        return ArchiveStatus(name, mark.uploaded, lag_s, *times, problem, is_configured)
+        maintenance, reported_s = self._maintenance.get(name, ("", 0.0))
+        if clock.boot_s() - reported_s > SILENT_S:
+            maintenance = ""
+        return ArchiveStatus(name, mark.uploaded, lag_s, *times, problem, is_configured, maintenance)
 
     def _first_stamp_after(self, index: int, now_ms: int) -> int:
         """Return the time in ms of the first write after log entry `index`, from which the lag is measured.

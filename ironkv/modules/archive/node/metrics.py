@@ -33,9 +33,15 @@ def metrics(stats: Stats) -> Iterator[Metric]:
             "problem",
             "1 if uploads fail, the archive refuses this cluster, or no uploader has reported for a minute.",
         ),
+        (
+            "maintenance_failing",
+            "maintenance",
+            "1 if snapshots, merges or the deletion of expired objects keep failing or hang. Only the node "
+            "from which the uploader reads reports this.",
+        ),
     ):
         values = {each["name"]: each[field] for each in stats["archives"]}
-        if field == "problem":
+        if field in ("problem", "maintenance"):
             values = {archive: int(bool(problem)) for archive, problem in values.items()}
         if values:
             yield labelled(GaugeMetricFamily, f"archive_{name}", what, "archive", values)

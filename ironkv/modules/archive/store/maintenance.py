@@ -2,7 +2,8 @@
 
 Once a minute, the thread lists the archive. It reports lost objects, merges small *segments* of log entries,
 uploads a snapshot if one is due, and deletes the objects that have expired. Each task is safe if the process
-is killed, or if another *uploader*, a process that writes the archive, does the same task.
+is killed, or if another *uploader*, a process that writes the archive, does the same task. A task that
+keeps failing or hangs is reported to the nodes (`ArchiveMaintenance.trouble`), although the uploads go on.
 
 The thread changes a folder of the archive only after the uploader has verified that the last entry archived
 there is also in this cluster's log. That check is called the *proof*. Without the proof, a clone of the
@@ -15,16 +16,18 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NamedTuple
 
 from ironkv.errors import FatalError
 from ironkv.modules.archive.store import mixtures
-from ironkv.modules.archive.store.bucket import BucketError, Missing
+from ironkv.modules.archive.store.bucket import BucketError, Missing, Unavailable
 from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Point, Segment, Snapshot
 from ironkv.modules.archive.store.objects import OBJECT_BYTES, Archive, Frame
 from ironkv.modules.archive.store.source import NodeError, Source
+from ironkv.system.units import duration
 
 log = logging.getLogger(__name__)
 
@@ -34,6 +37,8 @@ PROBE_EVERY_S: Final = 5.0
 RETRY_S: Final = 1.0
 COMPLAIN_EVERY: Final = 30
 """Failed attempts between two lines in the log."""
+HUNG_S: Final = 900.0
+"""Seconds without progress after which the tasks count as hanging. Every request has a shorter timeout."""
 MINUTE_MS: Final = 60_000
 HOUR_MS: Final = 60 * MINUTE_MS
 DAY_MS: Final = 24 * HOUR_MS
@@ -97,6 +102,12 @@ class ArchiveMaintenance:
         """Last snapshot that was read without a fault."""
         self._thread = threading.Thread(target=self._run, name="maintenance", daemon=True)
         self._error: BaseException | None = None
+        self._task = ""
+        """Task that is running, in words for the operator; empty between the tasks."""
+        self._progress_s = 0.0
+        """Monotonic time at which that task last made progress."""
+        self._failures: dict[str, str] = {}
+        """Reason for each task whose last attempt has failed; empty if it has only timed out once."""
 
     def start(self) -> None:
         """Start the thread, unless it was started before or has no folder yet."""
@@ -112,6 +123,36 @@ class ArchiveMaintenance:
         """Raise the exception that has stopped the thread, if any, so that the failure is not overlooked."""
         if self._error is not None:
             raise self._error
+
+    def trouble(self) -> str:
+        """Return which task keeps failing or hangs, and why; or "" if none does. Any thread may call this."""
+        task = self._task
+        idle_s = time.monotonic() - self._progress_s
+        if task and idle_s > HUNG_S:
+            return f"{task} has made no progress for {duration(idle_s)}"
+        failures = self._failures.copy()
+        return ". ".join(f"{task} fails: {reason}" for task, reason in failures.items() if reason)
+
+    @contextmanager
+    def _attempting(self, task: str) -> Iterator[None]:
+        """Record for `trouble` that a task runs, and whether it fails."""
+        self._note_progress()
+        outer_task = self._task
+        self._task = task
+        try:
+            yield
+        except (OSError, FatalError) as error:
+            is_passing = isinstance(error, Unavailable | NodeError) and task not in self._failures
+            self._failures[task] = "" if is_passing else str(error)
+            raise
+        else:
+            self._failures.pop(task, None)
+        finally:
+            self._note_progress()
+            self._task = outer_task
+
+    def _note_progress(self) -> None:
+        self._progress_s = time.monotonic()
 
     def _pause(self) -> None:
         if self._stopping.wait(0.1):
@@ -136,7 +177,7 @@ class ArchiveMaintenance:
         if (proof := self.proof) is None:
             return
         described = None
-        with suppress(BucketError):
+        with suppress(BucketError), self._attempting("reading archive.json"):
             described = proof.archive.read_description()
         if described is None or described.cluster_id != proof.archive.cluster_id:
             self.in_doubt.set()
@@ -155,8 +196,9 @@ class ArchiveMaintenance:
             return []
         archive, proven = proof
         try:
-            catalog = archive.catalog()
-            is_mixed = bool(mixtures.sides(archive, catalog))
+            with self._attempting("listing the objects"):
+                catalog = archive.catalog()
+                is_mixed = bool(mixtures.sides(archive, catalog))
         except BucketError as error:
             self.in_doubt.set()
             return [error]
@@ -175,13 +217,20 @@ class ArchiveMaintenance:
             return []
         if catalog.end.entry > (self.proof or proof).point.entry:
             self.in_doubt.set()  # another uploader has gone on, possibly that of a copy
-        if not self._wait_for_proof(archive, catalog.end.entry):
-            return []
+        with self._attempting("comparing the archive with the nodes' log"):
+            if not self._wait_for_proof(archive, catalog.end.entry):
+                return []
         errors: list[Exception] = []
-        for chore in (self._describe, self._join_segments, self._take_snapshot, self._delete_old):
+        for task, chore in (
+            ("writing archive.json", self._describe),
+            ("merging small objects", self._join_segments),
+            ("uploading a snapshot", self._take_snapshot),
+            ("deleting expired objects", self._delete_old),
+        ):
             try:
-                chore(archive, catalog, now_ms)
-            except (BucketError, NodeError) as error:  # a user that may not delete still needs snapshots
+                with self._attempting(task):
+                    chore(archive, catalog, now_ms)
+            except (OSError, FatalError) as error:  # a user that may not delete still needs snapshots
                 errors.append(error)
         return errors
 
@@ -218,6 +267,7 @@ class ArchiveMaintenance:
                     archive.put_joined(run, frames)
                 for segment in replaced:
                     archive.bucket.delete(segment.name)
+                    self._note_progress()
 
     def _runs(self, catalog: Catalog, now_ms: int) -> Iterator[list[Segment]]:
         for one in catalog.ranges:
@@ -245,6 +295,7 @@ class ArchiveMaintenance:
         frames: list[Frame] = []
         reached = 0
         for segment in run:
+            self._note_progress()
             try:
                 for frame in archive.segment_frames(segment):
                     if (last := int(frame.place[1])) > reached:
@@ -267,11 +318,11 @@ class ArchiveMaintenance:
         later = catalog.chain(newest.point.entry)
         is_old = end.time_ms - newest.point.time_ms >= 1000 * self._policy.snapshot_every_s
         is_long = sum(each.size for each in later) >= max(sum(newest.sizes.values()), LOG_BYTES_MIN)
-        if not later or not (is_old or is_long or self._damaged.intersection(later)):
+        if not later or not (is_old or is_long or self._damaged.intersection([newest, *later])):
             return
         for untried in reversed(range(len(self.source.nodes) + 1)):
             try:
-                point, file = self.source.snapshot()
+                point, file = self.source.snapshot(self._note_progress)
                 break
             except NodeError:
                 self.source.switch()
@@ -285,8 +336,12 @@ class ArchiveMaintenance:
             current = archive.catalog().ranges[-1:]
             if current and current[0].snapshots[-1].point.entry < point.entry <= current[0].end.entry:
                 for write in archive.snapshot_parts(point, file, is_start=False):
-                    persistently(write, self._stopping)
+                    persistently(partial(self._write_part, write), self._stopping)
                 log.info("uploaded a snapshot of %s", point)
+
+    def _write_part(self, write: Callable[[], None]) -> None:
+        with self._attempting("uploading a part of a snapshot"):
+            write()
 
     # -- retention
 
@@ -316,6 +371,7 @@ class ArchiveMaintenance:
         if names and self._is_whole(archive, old[-1]):
             for name in names:
                 archive.bucket.delete(name)
+                self._note_progress()
             log.info("deleted %d expired objects: the archive now begins with %s", len(names), old[-1].point)
 
     def _is_whole(self, archive: Archive, snapshot: Snapshot) -> bool:
@@ -325,6 +381,7 @@ class ArchiveMaintenance:
         try:
             for number in sorted(snapshot.sizes):
                 archive.part_frame(snapshot, number)
+                self._note_progress()
         except FatalError as fault:
             log.error(
                 "%s. Keeping the older objects, because this damaged snapshot cannot replace them", fault

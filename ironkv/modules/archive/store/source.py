@@ -308,7 +308,7 @@ class Source:
             raise self._failed(error) from None
 
     def tell(self, archive: str, what: str, reason: str) -> None:
-        """Tell the nodes that an archive has FAILED or LOST objects, if they can be reached."""
+        """Tell the nodes of trouble with an archive (FAILED, LOST or MAINTENANCE), if they can be reached."""
         with suppress(NodeError):
             self.call("IRONKV", "ARCHIVED", archive, what, reason)
 
@@ -369,7 +369,7 @@ class Source:
         self.close()
         raise error
 
-    def snapshot(self) -> tuple[Point, IO[bytes]]:
+    def snapshot(self, on_progress: Callable[[], None] = lambda: None) -> tuple[Point, IO[bytes]]:
         """Download a backup from the node to a temporary file. Return its log position and the open file.
 
         The caller must close the file. Uploading directly would force the node to keep the snapshot for as
@@ -378,17 +378,18 @@ class Source:
         """
         file = TemporaryFile(prefix="ironkv-archive-")  # noqa: SIM115
         try:
-            return self._write_snapshot(file), file
+            return self._write_snapshot(file, on_progress), file
         except BaseException:
             with suppress(OSError):  # it may still lack the space for its buffer
                 file.close()
             raise
 
-    def _write_snapshot(self, file: IO[bytes]) -> Point:
+    def _write_snapshot(self, file: IO[bytes], on_progress: Callable[[], None]) -> Point:
         logged_s = time.monotonic()
 
         def report(doing: str, done: float | None) -> None:
             nonlocal logged_s
+            on_progress()
             if time.monotonic() - logged_s >= LOG_EVERY_S:
                 logged_s = time.monotonic()
                 log.info("%s of %s, %.0f %%", doing, self.address, 100 * (done or 0.0))

@@ -55,6 +55,8 @@ RETRY_MAX_S: Final = 5.0
 COMPLAIN_EVERY_S: Final = 30.0
 TELL_AFTER_S: Final = 5.0
 """Seconds for which the bucket may be unavailable before the nodes report that as an error."""
+REPEAT_S: Final = 10.0
+"""Seconds between two reports of the same failure of the maintenance."""
 REPLACED_AFTER_S: Final = 30.0
 """Seconds after which the uploader accepts that another cluster has replaced the one that it knows.
 
@@ -103,6 +105,10 @@ class Uploader:
         """Monotonic time at which `TRUSTED_S` expires."""
         self._checked = 0
         """Value of `source.connections` when the node's log was last found to match the archive."""
+        self._trouble = ""
+        """Failure of the maintenance that the node was told last."""
+        self._repeat_at = 0.0
+        """Monotonic time at which `REPEAT_S` expires."""
 
     @property
     def _uploaded(self) -> int:
@@ -158,6 +164,7 @@ class Uploader:
                     self.archive.describe(self.position.entry)
                     return
                 self.maintenance.start()
+                self._report_maintenance()
                 pause_s = max(began + interval_s - time.monotonic(), 0.0) if is_complete else 0.0
         except Stopped:
             pass
@@ -421,6 +428,15 @@ class Uploader:
 
     def _report(self, needed: int) -> None:
         self.source.call("IRONKV", "ARCHIVED", self._name, self._uploaded, needed)
+
+    def _report_maintenance(self) -> None:
+        """Tell the node about failing maintenance, again and again, because the node soon forgets it."""
+        trouble = self.maintenance.trouble()
+        now_s = time.monotonic()
+        if trouble != self._trouble or (trouble and now_s >= self._repeat_at):
+            self._trouble = trouble
+            self._repeat_at = now_s + REPEAT_S
+            self.source.tell(self._name, "MAINTENANCE", trouble)
 
     def _begin(self) -> bool:
         """Begin the archive with a snapshot, or begin it again after a gap."""
