@@ -1175,6 +1175,20 @@ PLANTS: Final = (
         ("tests/replication/test_rollbacks.py",),
     ),
     Plant(
+        "archive: a jump of the clock expires a directory",
+        "modules/archive/store/maintenance.py",
+        "min(end_ms - time_ms, PAUSE_MAX_MS)",
+        "end_ms - time_ms",
+        ("tests/modules/archive/test_expiry.py",),
+    ),
+    Plant(
+        "archive: expiry does not ask the store's clock",
+        "modules/archive/store/maintenance.py",
+        "if archive.bucket.is_directory or not old:",
+        "if True:",
+        ("tests/modules/archive/test_expiry.py",),
+    ),
+    Plant(
         "the match with one leader is taken for the next's",
         "raft/follower.py",
         "        self._matched = self._log.commit\n        self._acked = 0",

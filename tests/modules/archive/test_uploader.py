@@ -142,6 +142,9 @@ def test_cluster_is_restored_from_s3_after_failures_of_leader_uploader_and_bucke
         restored = restore(url, tmp_path / "new", "--at", state.index).json
         assert restored["digest"] == state.digest.hex()
         assert ironkv("archive", "list", url, "--json").json["gaps"] == []
+        modified_ms = Bucket(url).modified_ms()
+        assert modified_ms.keys() == Bucket(url).sizes().keys()
+        assert abs(max(modified_ms.values()) - state.stamp_ms) < HOUR_MS
         assert ironkv("archive", "list", "s3://backups/other").status == 66
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
         denied = ironkv("archive", "list", url)

@@ -114,6 +114,16 @@ class Bucket:
                         found.append({"path": each.name, "size": each.stat().st_size})
             return {each["path"]: each["size"] for each in found}
 
+    @property
+    def is_directory(self) -> bool:
+        return self._directory is not None
+
+    def modified_ms(self) -> dict[str, int]:
+        """Return the Unix time at which each object was written, by the clock of the object store."""
+        with self._explained(""):
+            found = self._library.list(self._small).collect()
+        return {each["path"]: int(each["last_modified"].timestamp() * 1000) for each in found}
+
     def get(self, name: str, size: int = 0) -> bytes:
         """Return an object. `size` is its expected size, which decides how long that may take."""
         with self._explained(name):

@@ -42,6 +42,8 @@ HUNG_S: Final = 900.0
 MINUTE_MS: Final = 60_000
 HOUR_MS: Final = 60 * MINUTE_MS
 DAY_MS: Final = 24 * HOUR_MS
+PAUSE_MAX_MS: Final = 12 * HOUR_MS
+"""Longest time without writes that counts toward the age of the objects in a directory."""
 LOG_BYTES_MIN: Final = 64 << 20
 """Minimum bytes of segments after the last snapshot before their size alone causes a new snapshot."""
 
@@ -82,6 +84,24 @@ def persistently(request: Callable[[], None], stopping: threading.Event) -> None
                 log.warning("cannot upload a snapshot, retrying: %s", error)
             failures += 1
     raise Stopped
+
+
+def _bounded_horizon(catalog: Catalog, end_ms: int, keep_ms: int) -> int:
+    """Return the time that is `keep_ms` before `end_ms`, if a pause between two objects counts only in part.
+
+    A clock that has jumped ahead looks like a long pause. At most `PAUSE_MAX_MS` of each pause count, so a
+    jump of a year makes objects expire only that much too early.
+    """
+    times = {each.end.time_ms for each in catalog.segments} | {
+        each.point.time_ms for each in catalog.snapshots
+    }
+    for time_ms in sorted((each for each in times if each < end_ms), reverse=True):
+        counted_ms = min(end_ms - time_ms, PAUSE_MAX_MS)
+        if counted_ms >= keep_ms:
+            break
+        keep_ms -= counted_ms
+        end_ms = time_ms
+    return end_ms - keep_ms
 
 
 class ArchiveMaintenance:
@@ -348,17 +368,13 @@ class ArchiveMaintenance:
     def _delete_old(self, archive: Archive, catalog: Catalog, now_ms: int) -> None:
         """Delete the expired objects: all before the newest snapshot that is at least `keep_days` old.
 
-        A snapshot's age is measured at `now_ms`, or at the time of the newest archived entry if that is
-        earlier. So a clock that jumps ahead makes nothing expire.
-
         Nothing is deleted while the archive records that it has refused uploads from a second cluster with
         the same ID. The refused cluster may be the original and this one its clone, and the old objects may
         then be the original's only backup.
         """
         if not self._policy.keep_days or catalog.refusals:
             return
-        horizon_ms = min(now_ms, catalog.ranges[-1].end.time_ms) - self._policy.keep_days * DAY_MS
-        old = [each for one in catalog.ranges for each in one.snapshots if each.point.time_ms <= horizon_ms]
+        old = self._old_snapshots(archive, catalog, now_ms)
         old = [each for each in old if each not in self._damaged]
         base = old[-1].point.entry if old else 0
         names = [
@@ -373,6 +389,27 @@ class ArchiveMaintenance:
                 archive.bucket.delete(name)
                 self._note_progress()
             log.info("deleted %d expired objects: the archive now begins with %s", len(names), old[-1].point)
+
+    def _old_snapshots(self, archive: Archive, catalog: Catalog, now_ms: int) -> list[Snapshot]:
+        """Return the snapshots that are at least `keep_days` old, the oldest first.
+
+        The age is measured at `now_ms`, or at the newest archived write if that is earlier. But on a single
+        server, both times come from one clock, and a start with that clock a year ahead would expire
+        everything. So an object store must confirm the age by its own times of modification. A directory may
+        get those times from the same clock, so there the age is bounded by `_bounded_horizon` instead.
+        """
+        keep_ms = self._policy.keep_days * DAY_MS
+        end_ms = min(now_ms, catalog.ranges[-1].end.time_ms)
+        snapshots = [each for one in catalog.ranges for each in one.snapshots]
+        horizon_ms = end_ms - keep_ms
+        if archive.bucket.is_directory:
+            horizon_ms = _bounded_horizon(catalog, end_ms, keep_ms)
+        old = [each for each in snapshots if each.point.time_ms <= horizon_ms]
+        if archive.bucket.is_directory or not old:
+            return old
+        modified_ms = archive.bucket.modified_ms()
+        store_ms = max(modified_ms.values(), default=0)
+        return [each for each in old if modified_ms.get(each.part(1), UNLIMITED) <= store_ms - keep_ms]
 
     def _is_whole(self, archive: Archive, snapshot: Snapshot) -> bool:
         """Download a snapshot and return whether it is intact, before the older objects are deleted."""
