@@ -124,7 +124,6 @@ NOT_NEEDED: dict[str, Callable[[Sample], str]] = {
     "missing old segment": lambda sample: remove(sample.segment(1)),
     "damaged old segment": lambda sample: flip(sample.segment(1)),
     "old segment with another write": lambda sample: rewrite(sample, 1, key=b"invented") and "other data",
-    "missing old snapshot": lambda sample: remove(sample.part("start", -1)) and "the snapshot before log/",
     "missing part of the newest snapshot": lambda sample: remove(sample.part("periodic", 0)),
     "missing description": lambda sample: remove(sample.path / "archive.json"),
     "foreign file": lambda sample: shutil.copy(sample.segment(0), sample.path / "notes.txt").name,
@@ -154,6 +153,25 @@ def test_other_object_is_named_and_the_newest_point_is_right(sample: Sample, dam
     facts = verified._replace(status=0).json
     assert name in " ".join(facts["problems"])
     assert facts["digest"] == sample.newest.digest.hex()
+
+
+@pytest.mark.parametrize(("kind", "gaps"), [("start", 1), ("periodic", 0)])
+def test_archive_verifies_again_without_its_corrupt_snapshot(sample: Sample, kind: str, gaps: int) -> None:
+    part = sample.part(kind, 0)
+    flip(part)
+    assert ironkv("archive", "verify", sample.url, "-q").status == 70
+    shutil.rmtree(part.parent)
+    facts = ironkv("archive", "verify", sample.url, "-q", "--json").json
+    assert (len(facts["gaps"]), facts["digest"]) == (gaps, sample.newest.digest.hex())
+    shutil.rmtree(sample.path / "snapshots")
+    assert ironkv("archive", "verify", sample.url, "-q").status == 70
+
+
+def test_archive_without_recent_writes_fails_with_max_age(sample: Sample) -> None:
+    recent = ironkv("archive", "verify", sample.url, "-q", "--max-age", 86_400)
+    assert (recent.status, "age of the newest write: " in recent.out) == (0, True)
+    outdated = ironkv("archive", "verify", sample.url, "-q", "--max-age", 0.001)
+    assert (outdated.status, "has no write of the last" in outdated.out) == (70, True)
 
 
 def test_whole_archive_verifies(sample: Sample) -> None:

@@ -11,10 +11,12 @@ import argparse
 import logging
 import ssl
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
+from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -41,6 +43,7 @@ from ironkv.modules.archive.store.shards import ShardFinder, Uploaders, log_of
 from ironkv.modules.archive.store.source import OtherCluster, Source
 from ironkv.modules.archive.store.uploader import INTERVAL_S, on_termination
 from ironkv.system import log_format
+from ironkv.system.units import duration
 
 log = logging.getLogger(__name__)
 
@@ -120,6 +123,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="verify only from the second newest snapshot on, which is faster",
     )
+    verifying.add_argument(
+        "--max-age", type=arguments.seconds, metavar="SECONDS",
+        help="fail if the newest archived write is older than this, in any shard",
+    )  # fmt: skip
     for each in (listing, verifying, deleting, accepting):
         arguments.add_identities(each)
     arguments.add_quiet(verifying)
@@ -312,14 +319,36 @@ def _show(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> di
 
 
 def verify(options: argparse.Namespace) -> int:
+    options.listed_s = time.time()  # ages count from the listing, because the verification may take hours
     found = backups.listed(options.archive, backups.identities(options))
     if options.history:
         wanted = backups.named(found, options.history)
         found = [each for each in found if wanted in (each.archive, *(one.archive for one in each.shards))]
     facts = _each_history(options, found, partial(_verify_history, options))
+    for problem in _outdated(facts, options.max_age):
+        facts["problems"].append(problem)
+        if not options.json:
+            line(f"problem: {problem}")
     if options.json:
         output.as_json(facts)
     return exit_status.FATAL_ERROR if facts["problems"] else 0
+
+
+def _outdated(facts: dict[str, Any], max_age_s: float | None) -> Iterator[str]:
+    """Yield a message for each folder in use whose newest write is too old. `facts` are the newest history's.
+
+    Earlier histories and removed shards get no more writes, so their age does not matter.
+    """
+    if max_age_s is None:
+        return
+    in_use = facts.get("in_use", ())
+    for each in (facts, *(shard for shard in facts.get("shards", ()) if shard["url"] in in_use)):
+        age_s = each.get("write_age_seconds", inf)
+        if age_s > max_age_s:
+            yield (
+                f"{each['url']} has no write of the last {duration(max_age_s)} (--max-age). Unless the "
+                "cluster was idle, its uploads have stopped: run `ironkv doctor`"
+            )
 
 
 def _verify_history(options: argparse.Namespace, history: History) -> dict[str, Any]:
@@ -347,7 +376,7 @@ def _verify_together(
         with output.progress(options.quiet) as report:
             is_needed = first_is_shard or not restore_shards.has_given_up_shards(history, report)
             if is_needed:
-                facts["newest"] = restore_shards.check_newest(history, report)
+                facts["newest"], facts["in_use"] = restore_shards.check_newest(history, report)
     except (Refused, OutOfReach) as error:
         facts["problems"].append(str(error))
         if not options.json:
@@ -376,6 +405,11 @@ def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> 
             manifest = written.manifest
             is_shard = written.sharding is not None
     problems = verdict.problems + _divergence(archive, catalog)
+    ages = {}
+    if catalog.ranges:
+        last = catalog.ranges[-1]
+        for name, point in (("write", last.end), ("snapshot", last.snapshots[-1].point)):
+            ages[f"{name}_age_seconds"] = round(max(options.listed_s - point.time_ms / 1000, 0.0), 3)
     if not options.json:
         _print_flaws(catalog, problems)
         if problems or manifest is None:
@@ -386,10 +420,13 @@ def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> 
             )
             line(f"{url}: ok; {state_text}")
             line(f"snapshots whose digest was reproduced by replaying the log: {verdict.compared}")
+        if ages:
+            write_age, snapshot_age = map(duration, ages.values())
+            line(f"age of the newest write: {write_age}; of the newest snapshot: {snapshot_age}")
     state = (
         {"index": manifest.index, "keys": manifest.keys, "digest": manifest.digest.hex()} if manifest else {}
     )
-    return {**_facts(archive, catalog, problems), "compared": verdict.compared, **state}, is_shard
+    return {**_facts(archive, catalog, problems), "compared": verdict.compared, **state, **ages}, is_shard
 
 
 def _divergence(archive: Archive, catalog: Catalog) -> list[str]:
@@ -412,8 +449,8 @@ def _divergence(archive: Archive, catalog: Catalog) -> list[str]:
 def _print_flaws(catalog: Catalog, problems: list[str]) -> None:
     for before, after in catalog.gaps():
         line(
-            f"gap: the writes between {before} and {after} were not uploaded, so no time in between can be "
-            "restored"
+            f"gap: the writes between {before} and {after} were not uploaded, or have lost their snapshot, "
+            "so no time in between can be restored"
         )
     for problem in problems:
         line(f"problem: {arguments.one_line(problem)}")

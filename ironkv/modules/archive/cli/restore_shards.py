@@ -155,11 +155,11 @@ def run(options: argparse.Namespace, limit: Limit) -> int:
     return 0
 
 
-def check_newest(history: History, report: Report) -> dict[str, str]:
+def check_newest(history: History, report: Report) -> tuple[dict[str, str], list[str]]:
     """Check that the newest data of all shards can be restored together, without writing anything.
 
-    Return the URL of the folder that a restore would use for each shard, by the shard's name. Raises Refused
-    or OutOfReach if the restore would fail.
+    Return the URL of the folder that a restore would use for each shard, by the shard's name, and those of
+    the URLs whose shards still have slots. Raises Refused or OutOfReach if the restore would fail.
     """
     found = _first_pass(_of_archives(history, UNLIMITED), report)
     if replaced := _replaced(found, UNLIMITED):
@@ -167,7 +167,8 @@ def check_newest(history: History, report: Report) -> dict[str, str]:
     _choose(found, report)
     if absent := _absent(found):
         raise Refused(absent[0])
-    return {name: each.log.where for name, each in found.items()}
+    urls = {name: each.log.where for name, each in found.items()}
+    return urls, [urls[shard.name] for shard in _newest_map(found).shards if shard.slots]
 
 
 def has_given_up_shards(history: History, report: Report) -> bool:

@@ -276,7 +276,13 @@ class Catalog:
     # -- what is missing
 
     def gaps(self) -> Iterator[tuple[Point, Point]]:
-        """Yield the points before and after each gap, which is a part of the log that was never uploaded."""
+        """Yield the points before and after each gap, in which no point can be restored.
+
+        The entries of a gap were never uploaded. Or they are the oldest ones, and the snapshot before them
+        was removed, as an operator does with a corrupt one.
+        """
+        if self.ranges and self.segments and self.segments[0].end.entry <= self.ranges[0].begin.entry:
+            yield self.segments[0].end, self.ranges[0].begin
         for before, after in zip(self.ranges, self.ranges[1:], strict=False):
             if after.snapshots[0].is_start:
                 yield before.end, after.begin
@@ -290,8 +296,7 @@ class Catalog:
         for snapshot in self.snapshots:
             if snapshot.count in snapshot.sizes:  # otherwise it is being uploaded, or its uploader was killed
                 found += [f"{snapshot.part(number)} is missing" for number in snapshot.missing]
-        begin = self.ranges[0].begin.entry if self.ranges else UNLIMITED
-        if self.segments and self.segments[0].end.entry <= begin:
+        if self.segments and not self.ranges:
             found.append(
                 f"the snapshot before {self.segments[0].name} is missing, so the writes in that object "
                 "cannot be restored"
