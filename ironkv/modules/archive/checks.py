@@ -54,7 +54,9 @@ def advise(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
 
     def knows_backup(node: NodeStatus) -> bool:
         age_s = node.received_us / 1e6 - node.number("ironkv_last_backup_time")
-        return "ironkv_archive0" in node.info or age_s < BACKUP_COUNTS_S
+        # A shard that has returned with empty disks uploads nothing, but its archive still exists.
+        has_archive = "ironkv_archive0" in node.info or bool(node.config.get("archive.url"))
+        return has_archive or age_s < BACKUP_COUNTS_S
 
     if nodes and not any(map(knows_backup, nodes)):
         yield advice(

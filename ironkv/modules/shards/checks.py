@@ -228,7 +228,9 @@ def _machines(cluster: AllShards) -> Iterator[Finding]:
 
 def _archives(cluster: AllShards) -> Iterator[Finding]:
     has_archive = {
-        name: any("ironkv_archive0" in node.info for node in cluster.nodes[name]) for name in cluster.leaders
+        name: any("ironkv_archive0" in node.info for node in cluster.nodes[name])
+        for name, leader in cluster.leaders.items()
+        if leader.number("shard_map_version") >= 0  # nodes with empty disks have forgotten their archive
     }
     if any(has_archive.values()) and (missing := [name for name, has in has_archive.items() if not has]):
         yield trouble(

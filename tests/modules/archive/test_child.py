@@ -172,6 +172,42 @@ def test_each_shard_archives_itself_also_after_a_restore_of_all(url: str, tmp_pa
         assert state_in(into["shard2"]).database(0).find(b"a") == value
 
 
+def test_shard_that_is_lost_twice_rejoins_from_its_newest_folder(url: str, tmp_path: Path) -> None:
+    settings = {**archiving(url), "cluster": {"sharded": True}}
+    with ShardedCluster(2, 1, parent=tmp_path, settings=settings) as cluster:
+        first, second = cluster.nodes
+        rejoin = "--cluster=shard2", "--rejoin", f"--into=node1={second.data_dir}", "-p", first.port
+
+        def lose_disk() -> None:
+            second.kill()
+            shutil.rmtree(second.data_dir)
+            wait_for(lambda: not cluster.status().shards[1].up, "the first shard misses the second")
+
+        def write_and_lose(value: str) -> None:
+            at_owner(first.access, "SET", "a", value)
+            for node in cluster.nodes:
+                wait_until_uploaded(node)
+            lose_disk()
+
+        write_and_lose("first")
+        (superseded,) = (each["url"] for each in ironkv("archive", "list", url, "--json").json["shards"])
+        second.start()
+        wait_for(lambda: "lost all" in ironkv("doctor", "-p", first.port, "--json").out, "the doctor knows")
+        for node in cluster.nodes:
+            found = ironkv("doctor", "-p", node.port, "--json").out
+            assert "there is none for" not in found
+            assert "no backup is known" not in found
+        lose_disk()
+        assert ironkv("restore", superseded, *rejoin).status == 0
+        second.start()
+        cluster.wait_until_settled()
+        write_and_lose("second")
+        assert ironkv("archive", "verify", url, "-q", "--max-age", 3_600).status == 0
+        assert "was restored before" in ironkv("restore", superseded, *rejoin).err
+        assert ironkv("restore", url, *rejoin).status == 0
+        assert state_in(second.data_dir).database(0).find(b"a") == b"second"
+
+
 def test_node_without_the_extra_says_so(tmp_path: Path, url: str) -> None:
     (tmp_path / "sitecustomize.py").write_text("import sys\nsys.modules['obstore'] = None\n")
     with Server(settings=archiving(url), environment={"PYTHONPATH": str(tmp_path)}) as node:

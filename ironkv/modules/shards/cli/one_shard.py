@@ -76,7 +76,7 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
     if sharding.is_first and options.cluster != sharding.name:
         raise Refused(
             f"this is the first shard, {sharding.name}, and not {options.cluster}. Give the backup file of "
-            f"{options.cluster}, or its own URL from `ironkv archive list`. If the first shard is lost, "
+            f"{options.cluster}, or an archive that has it. If the first shard is lost, "
             f"{ALL_TOGETHER}"
         )
     if sharding.is_first:

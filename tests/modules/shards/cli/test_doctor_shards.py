@@ -101,6 +101,7 @@ def test_nothing_is_found(shards: AllShards) -> None:
         (cluster(s2={"used_memory": str(3 * GIB)}), Level.WARNING, "3.00 GiB of memory, and s1 only 1.00"),
         (cluster(("node1", "node2", "node1")), Level.ADVICE, "Give node3 of s3 the highest raft.priority"),
         (cluster(s1=ARCHIVE, s3=ARCHIVE), Level.TROUBLE, "there is none for s2,"),
+        (cluster(s1=ARCHIVE, s2={"shard_map_version": "-1"}, s3=ARCHIVE), Level.TROUBLE, "lost all"),
     ],
 )  # fmt: skip
 def test_one_problem_is_found(shards: AllShards, level: Level, said: str) -> None:
