@@ -24,7 +24,7 @@ from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.config import sources
 from ironkv.config.settings import ConfigError
 from ironkv.modules.archive import checks
-from ironkv.modules.archive.store import maintenance, source
+from ironkv.modules.archive.store import encryption, maintenance, source
 from ironkv.modules.archive.store.bucket import RETRIES, Bucket, Denied, Unavailable
 from ironkv.modules.archive.store.catalog import Catalog, Point, Segment, shown_time
 from ironkv.modules.archive.store.encryption import encrypting
@@ -499,6 +499,27 @@ def test_archive_and_backup_file_are_encrypted(
         assert ironkv("backup", file, "--verify", "-i", key).status == 70
     refused = once(url, node, "-r", identity)
     assert (refused.status, str(identity) in refused.err) == (64, False)
+
+
+@pytest.mark.system
+def test_change_of_the_key_starts_a_snapshot(url: str, node: Server, client: Client, tmp_path: Path) -> None:
+    assert once(url, node).status == 0
+    for snapshots in (2, 3):
+        identity = pyrage.x25519.Identity.generate()
+        for _ in range(2):
+            client.call("INCR", "a")
+            assert once(url, node, "-r", identity.to_public()).status == 0
+            assert len(catalog_of(url).snapshots) == snapshots
+        assert "the older ones in plain text" in ironkv("archive", "list", url).out
+    key = tmp_path / "key"
+    key.write_text(str(identity))
+    assert restore(url, tmp_path / "new", "-i", key).json["digest"] == state_of(node).digest.hex()
+
+
+def test_fingerprint_of_an_ssh_key_is_stable() -> None:
+    key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHsKLqeplhpW+uObz5dvMgjz1OxfM/XXUB+VHtZ6isGN"
+    one, other = encryption.recipients(f"{key}\n{key} with a comment")
+    assert encryption.fingerprint([one]) == encryption.fingerprint([other])
 
 
 def test_failure_of_the_destination_of_an_encrypted_backup_is_reported() -> None:

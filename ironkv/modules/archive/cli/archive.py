@@ -13,7 +13,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from math import inf
@@ -31,10 +31,11 @@ from ironkv.cli.failure import Refused, confirm
 from ironkv.cli.online import connection_options
 from ironkv.cli.output import counted, line, size
 from ironkv.config.archive_url import folder_of
+from ironkv.errors import FatalError
 from ironkv.modules.archive.cli import backups, restore_shards
 from ironkv.modules.archive.cli.restore_steps import NEWEST, NewShard, sections_of_archive, write_shards
 from ironkv.modules.archive.store import histories, verification
-from ironkv.modules.archive.store.bucket import Bucket
+from ironkv.modules.archive.store.bucket import Bucket, Missing
 from ironkv.modules.archive.store.catalog import Catalog, OutOfReach, Point, shown_time
 from ironkv.modules.archive.store.histories import History
 from ironkv.modules.archive.store.maintenance import RetentionPolicy
@@ -305,9 +306,12 @@ def show(options: argparse.Namespace) -> int:
 
 def _show(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> dict[str, Any]:
     problems = catalog.problems() + _divergence(archive, catalog)
-    is_encrypted = bool(archive.description and archive.description.encrypted)
+    encrypts = bool(archive.description and archive.description.encrypted)
+    is_encrypted = encrypts and not _begins_in_plain_text(archive, catalog)
     if not options.json:
-        contents = f"{counted(catalog.objects, 'object')}, {size(catalog.size)}{', encrypted' * is_encrypted}"
+        contents = f"{counted(catalog.objects, 'object')}, {size(catalog.size)}"
+        if encrypts:
+            contents += ", encrypted" if is_encrypted else ", the older ones in plain text"
         line(f"{archive.bucket.url}: cluster {archive.cluster_id or 'unknown'}, {contents}")
         rows = output.table("", "from", "to", ">first entry", ">last entry", ">snapshots")
         for one in catalog.ranges:
@@ -316,6 +320,14 @@ def _show(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> di
         output.report(rows) if catalog.ranges else line("nothing can be restored")
         _print_flaws(catalog, problems)
     return {**_facts(archive, catalog, problems), "encrypted": is_encrypted}
+
+
+def _begins_in_plain_text(archive: Archive, catalog: Catalog) -> bool:
+    """Return whether the oldest readable snapshot is from before the encryption was turned on."""
+    for snapshot in (each for one in catalog.ranges for each in one.snapshots):
+        with suppress(FatalError, Missing):  # it is corrupt, which `verify` reports, or has just expired
+            return not archive.is_encrypted(snapshot)
+    return False
 
 
 def verify(options: argparse.Namespace) -> int:

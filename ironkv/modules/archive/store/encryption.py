@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import hashlib
 import importlib
 import os
+import re
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -63,6 +65,16 @@ def identities(text: str) -> Keys:
 def encrypt(data: bytes, keys: Keys) -> bytes:
     encrypted: bytes = optional("pyrage").encrypt(data, list(keys))
     return encrypted
+
+
+def fingerprint(keys: Keys) -> str:
+    """Return a short text that changes if the set of public keys does; "" without keys."""
+    names = set()
+    for key in keys:
+        # The library cannot print an SSH key, but the header of an encrypted file has a hash of that key.
+        stanza = re.search(rb"\n-> (ssh-\S+ \S+)", encrypt(b"", [key]))
+        names.add(stanza[1] if stanza else str(key).encode())
+    return hashlib.sha256(b"\n".join(sorted(names))).hexdigest()[:16] if names else ""
 
 
 def decrypt(data: bytes, keys: Keys, name: str) -> bytes:

@@ -332,13 +332,23 @@ class ArchiveMaintenance:
     # -- snapshots
 
     def _take_snapshot(self, archive: Archive, catalog: Catalog, now_ms: int) -> None:
-        """Upload a snapshot if the newest one is old, or if a restore would have much to replay after it."""
+        """Upload a snapshot if the newest one is old, or if a restore would have much to replay after it.
+
+        A change of the encryption keys needs one too, or every restore would still need the old key.
+        """
         newest = catalog.ranges[-1].snapshots[-1]
         end = catalog.ranges[-1].end
         later = catalog.chain(newest.point.entry)
         is_old = end.time_ms - newest.point.time_ms >= 1000 * self._policy.snapshot_every_s
         is_long = sum(each.size for each in later) >= max(sum(newest.sizes.values()), LOG_BYTES_MIN)
-        if not later or not (is_old or is_long or self._damaged.intersection([newest, *later])):
+        is_damaged = bool(self._damaged.intersection([newest, *later]))
+        described = archive.description
+        has_other_keys = (
+            not archive.has_written_snapshot  # two uploaders with different keys must not take turns for ever
+            and described is not None
+            and described.snapshot_keys != archive.fingerprint
+        )
+        if not later or not (is_old or is_long or is_damaged or has_other_keys):
             return
         for untried in reversed(range(len(self.source.nodes) + 1)):
             try:
@@ -358,6 +368,7 @@ class ArchiveMaintenance:
                 for write in archive.snapshot_parts(point, file, is_start=False):
                     persistently(partial(self._write_part, write), self._stopping)
                 log.info("uploaded a snapshot of %s", point)
+                archive.describe(current[0].end.entry)
 
     def _write_part(self, write: Callable[[], None]) -> None:
         with self._attempting("uploading a part of a snapshot"):

@@ -73,6 +73,8 @@ class Description(msgspec.Struct):
     """The log positions from which this cluster and its predecessors were restored, the latest first."""
     seen: tuple[str, ...] = ()
     """IDs of the other clusters that had folders in this archive while this cluster was running."""
+    snapshot_keys: str = ""
+    """Fingerprint of the public keys for which the newest snapshot is encrypted; empty if none or unknown."""
 
 
 class Frame(msgspec.Struct, array_like=True):
@@ -118,6 +120,7 @@ class Archive:
         self.bucket = bucket
         """Folder with the objects."""
         self.recipients = recipients
+        self.fingerprint = encryption.fingerprint(recipients)
         self._identities = identities
         self._token = secrets.token_hex(4)
         """Random suffix of the object that `_claim` writes, so that no other uploader deletes it."""
@@ -131,6 +134,8 @@ class Archive:
         self.side: frozenset[str] | None = None
         """Names of the objects of one side of a mixture, to which `catalog` is limited; None for all."""
         self._side_number = 0
+        self.has_written_snapshot = False
+        """Whether the folder has a snapshot that this object has written, and so one for `recipients`."""
 
     def entered(self, folder: Bucket, cluster_id: str, origins: tuple[Origin, ...], branch: str) -> Archive:
         """Return a copy of this object that writes to `folder`, or to a `branch` of it if one is named.
@@ -145,6 +150,7 @@ class Archive:
         other.cluster_id = cluster_id
         other.origins = origins
         other.description = None
+        other.has_written_snapshot = False
         return other
 
     @property
@@ -222,8 +228,11 @@ class Archive:
         if (before := self.description) is not None:
             map_id = map_id or before.map_id
             seen = seen or before.seen
+        keys = before.snapshot_keys if before is not None else ""
+        if self.has_written_snapshot:
+            keys = self.fingerprint
         description = Description(
-            FORMAT, self.cluster_id, bool(self.recipients), has_entry, map_id, self.origins, tuple(seen)
+            FORMAT, self.cluster_id, bool(self.recipients), has_entry, map_id, self.origins, tuple(seen), keys
         )
         if description == before:
             return
@@ -325,6 +334,7 @@ class Archive:
                 file.seek((number - 1) * OBJECT_BYTES)
                 name = snapshot.part(number)
                 self._put(name, [self._frame(name, 0, file.read(OBJECT_BYTES))])
+                self.has_written_snapshot |= number == count
 
             return write
 
@@ -395,6 +405,9 @@ class Archive:
                 "object of the archive was renamed or overwritten"
             )
         return frames[0]
+
+    def is_encrypted(self, snapshot: Snapshot) -> bool:
+        return self.part_frame(snapshot, snapshot.count).encrypted  # the last part is the smallest
 
     # -- reading
 
