@@ -20,8 +20,9 @@ from random import uniform
 from typing import Final
 
 from ironkv.storage.async_write import AsyncWriter
-from ironkv.storage.disk_space import free_bytes
-from ironkv.storage.flush import flush_drive, sync_directory
+from ironkv.storage.disk_space import free_bytes, is_full
+from ironkv.storage.flush import flush, flush_drive, sync_directory
+from ironkv.storage.page_cache import drop_cached_pages
 from ironkv.storage.wal_format import (
     BLOCK_MAX,
     PAGE,
@@ -74,7 +75,13 @@ class WriteAheadLog:
         if found.damage is None:
             self.size = found.size
             if not readonly:
-                self._write_again(data, found.payloads)
+                try:
+                    self._write_again(data, found.payloads)
+                except OSError:
+                    # A copy-on-write file system needs free space even to overwrite a page. The node may
+                    # start without the rewrite, which the first checkpoint makes unnecessary anyway.
+                    if not is_full(self.path) or self._durable_payloads() != found.payloads:
+                        raise
         return found
 
     def _write_again(self, data: bytes, payloads: list[bytes]) -> None:
@@ -84,11 +91,19 @@ class WriteAheadLog:
         failed write of the previous process, they may have been only in the page cache.
         """
         numbered = enumerate(payloads, self._checkpoint + 1)
-        if blocks := b"".join([self._pages.block(number, payload) for number, payload in numbered]):
-            self._write(blocks, START)
+        blocks = b"".join([self._pages.block(number, payload) for number, payload in numbered])
         self._at = START + len(blocks)
+        if blocks:
+            self._write(blocks, START)
         for at in self._pages.unstamped(data, self._at, self.size):
             self._write(self._pages.free, at)
+
+    def _durable_payloads(self) -> list[bytes]:
+        """Return the records that the disk itself has, without those that are only in the page cache."""
+        with self.path.open("rb") as file:
+            flush(file.fileno())
+        drop_cached_pages(self.path.parent)
+        return self._pages.read(self._read(), self._checkpoint).payloads
 
     def is_intact(self, begin: int, length: int) -> bool:
         """Return whether the pages in `length` bytes from offset `begin` on are undamaged."""

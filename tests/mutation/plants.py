@@ -1189,6 +1189,13 @@ PLANTS: Final = (
         ("tests/modules/archive/test_expiry.py",),
     ),
     Plant(
+        "a full disk lets records in the page cache pass for durable",
+        "storage/wal.py",
+        " or self._durable_payloads() != found.payloads",
+        "",
+        ("tests/storage/test_wal.py",),
+    ),
+    Plant(
         "the match with one leader is taken for the next's",
         "raft/follower.py",
         "        self._matched = self._log.commit\n        self._acked = 0",

@@ -327,6 +327,29 @@ def test_recovery_writes_the_records_again(
     assert sent[0] == (data[START : START + 4 * PAGE], START)
 
 
+@pytest.mark.parametrize("is_on_disk", [True, False])
+def test_recovery_on_a_full_disk_accepts_only_records_that_the_disk_has(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_on_disk: bool
+) -> None:
+    """A full copy-on-write file system refuses even to overwrite the records."""
+    log = created(tmp_path)
+    before = log.path.read_bytes()
+    log.append(b"x")
+    log.close()
+
+    def refuse(fd: int, data: bytes, at: int) -> int:
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr("ironkv.storage.wal.os.pwrite", refuse)
+    monkeypatch.setattr(wal, "is_full", lambda path: True)
+    if is_on_disk:
+        assert recovered(tmp_path, readonly=False) == [b"x"]
+    else:
+        monkeypatch.setattr(wal, "drop_cached_pages", lambda path: log.path.write_bytes(before))
+        with pytest.raises(OSError, match="No space"):
+            recovered(tmp_path, readonly=False)
+
+
 def test_nodes_with_equal_records_move_them_at_different_times(tmp_path: Path) -> None:
     """Otherwise no majority could write while all nodes are busy with LMDB."""
     counts: list[int] = []
