@@ -14,7 +14,7 @@ RETRY_LIMIT: Final = ("tests/features/forwarding/test_retry_limit.py", "tests/pr
 REFUSALS: Final = ("tests/proxy/test_refusals.py",)
 GROUPED: Final = ("tests/features/forwarding/test_grouped_transactions.py", WHOLE)
 WITHHELD: Final = ("tests/features/sessions/test_withheld_replies.py",)
-STRANGERS: Final = ("tests/proxy/test_strangers.py",)
+BEFORE_LOGIN: Final = ("tests/proxy/test_strangers.py",)
 SESSION_LIMITS: Final = ("tests/features/sessions/test_limits.py",)
 READS: Final = ("tests/replication/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
 WRITES: Final = (
@@ -4794,21 +4794,21 @@ PLANTS: Final = (
         "server/read_ahead.py",
         "connection.authenticated and (connection.is_slow or connection.blocked)",
         "connection.is_slow or connection.blocked",
-        STRANGERS,
+        BEFORE_LOGIN,
     ),
     Plant(
         "strangers: unread replies pile up before a login",
         "server/connection.py",
         "one_by_one and self.transport.get_write_buffer_size() > STRANGER_BYTES",
         "False",
-        STRANGERS,
+        BEFORE_LOGIN,
     ),
     Plant(
         "strangers: requests are parsed while an earlier one waits",
         "server/connection.py",
         "if one_by_one and self._queue:",
         "if False:",
-        STRANGERS,
+        BEFORE_LOGIN,
         also=(("server/connection.py", "(self._queue or has_had_turn)", "has_had_turn"),),
     ),
     Plant(
