@@ -10,11 +10,12 @@ import re
 import sys
 import textwrap
 from collections.abc import Callable, Iterable, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, time, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
 
 from ironkv import exit_status
+from ironkv.config import archive_url
 from ironkv.system.redaction import without_secrets
 from ironkv.version import full_version
 
@@ -104,8 +105,15 @@ def commentary(options: argparse.Namespace) -> contextlib.AbstractContextManager
     return contextlib.redirect_stdout(sys.stderr if options.json else sys.stdout)
 
 
-def add_replay_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options that choose which commands of a directory's log are applied."""
+def add_replay_options(parser: argparse.ArgumentParser, *, of_directory: bool = True) -> None:
+    """Add the options that choose which commands in the log of an archive or a directory are applied."""
+    parser.add_argument(
+        "--history",
+        action="append",
+        default=[],
+        metavar="ID",
+        help="with the URL of an archive: the history to read, if several are possible",
+    )
     parser.add_argument(
         "--without",
         type=log_position,
@@ -121,21 +129,28 @@ def add_replay_options(parser: argparse.ArgumentParser) -> None:
         metavar="INDEX|TIME",
         help="use the data as it was after this log entry, or at this time",
     )
-    up_to.add_argument(
-        "--certain",
-        action="store_true",
-        help="use only log entries that are known to be committed; the last acknowledged writes may be "
-        "missing",
-    )
+    if of_directory:
+        up_to.add_argument(
+            "--certain",
+            action="store_true",
+            help="use only log entries that are known to be committed; the last acknowledged writes may be "
+            "missing",
+        )
 
 
 def add_quiet(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-q", "--quiet", action="store_true", help="do not show progress")
 
 
-def add_directory(parser: argparse.ArgumentParser, *, or_backup: bool = False) -> None:
-    what = "data directory of a stopped node" + (", or a backup file" if or_backup else "")
-    parser.add_argument("directory", type=path, metavar="DIR", help=f"{what}; --dir DIR works too")
+def add_directory(parser: argparse.ArgumentParser, *, or_copy: bool = False) -> None:
+    """Add the argument `directory`. With `or_copy`, it may be a backup file, or a URL, which is a str."""
+    what = "data directory of a stopped node" + (", backup file, or URL of an archive" if or_copy else "")
+    parser.add_argument(
+        "directory",
+        type=or_url(path) if or_copy else path,
+        metavar="DIR",
+        help=f"{what}; --dir DIR works too",
+    )
 
 
 def add_identities(parser: argparse.ArgumentParser) -> None:
@@ -184,17 +199,27 @@ def index_or_time(text: str) -> int:
     """Parse a log index such as `4711`, or a time such as `2026-11-23T10:15:00Z`.
 
     A time is returned as a `UnixMs`, the integer type for milliseconds since 1970. A number of 10^11 or more
-    is taken as such a time, too.
+    is taken as such a time, too. A time of day, such as `01:52` or `01:52:10Z`, is the last such moment.
     """
     if text.isdecimal() and text.isascii():
         return int(text) if int(text) < 10**11 else UnixMs(min(int(text), (1 << 62) - 1))
     try:
-        since_epoch = datetime.fromisoformat(text).astimezone(UTC) - datetime.fromtimestamp(0, UTC)
+        since_epoch = _moment(text).astimezone(UTC) - datetime.fromtimestamp(0, UTC)
     except (ValueError, OverflowError):
         raise argparse.ArgumentTypeError(
-            "must be a log index, or a time such as 2026-11-23T10:15:00Z"
+            "must be a log index, or a time such as 10:15 or 2026-11-23T10:15:00Z"
         ) from None
     return UnixMs(since_epoch // timedelta(milliseconds=1))  # a float could lose a millisecond
+
+
+def _moment(text: str) -> datetime:
+    """Parse a time, whose date may be missing. Raises ValueError."""
+    if not re.match("[0-9]{1,2}:", text):
+        return datetime.fromisoformat(text)
+    of_day = time.fromisoformat(f"0{text}" if text[1] == ":" else text)
+    now = datetime.now(of_day.tzinfo)
+    moment = datetime.combine(now.date(), of_day)
+    return moment if moment <= now else moment - timedelta(days=1)
 
 
 def log_position(text: str) -> tuple[int, int]:
@@ -230,6 +255,20 @@ def path(text: str) -> Path:
 def path_or_stream(text: str) -> Path | None:
     """Check the name of a file. None stands for `-`, so `./-` still names a file."""
     return None if text == STANDARD_STREAM else path(text)
+
+
+def or_url(other: Callable[[str], object]) -> Callable[[str], object]:
+    """Return the type of an argument that is the URL of an archive, or else has the type `other`."""
+
+    def checked(text: str) -> object:
+        if not archive_url.is_url(text):
+            return other(text)
+        try:
+            return archive_url.normalized(text)
+        except ValueError as error:
+            raise argparse.ArgumentTypeError(str(error)) from None
+
+    return checked
 
 
 class Once(argparse.Action):

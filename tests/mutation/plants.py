@@ -331,9 +331,9 @@ PLANTS: Final = (
     ),
     Plant(
         "undo: the import overwrites later writes unasked",
-        "modules/migration/cli/import_rdb.py",
-        "if last > index:",
-        "if False:",
+        "modules/migration/cli/later_writes.py",
+        "for line in lines if line.write",
+        "for line in lines if False",
         ("tests/guides/test_mistakes.py",),
     ),
     Plant(

@@ -10,7 +10,7 @@ with the same state machine. For example:
 Read `data_dir` first. docs/guides/offline-tools.md shows the tools from the outside.
 
     data_dir       opens and locks a directory, and rebuilds its state
-    data_source    what a directory and a backup have in common, for dump, verify and export
+    data_source    what a directory, a backup and an archive have in common
     dump           `ironkv dump`, with the helpers `key_listing`, `log_listing`, `state_listing` and `one_key`
     undo           the option `--without`: replays the log without a mistaken command, with `undo_report`
     verify         `ironkv verify`: checks directories, and compares them

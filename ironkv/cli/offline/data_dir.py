@@ -15,7 +15,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from itertools import groupby, islice
 from pathlib import Path
 from typing import Any
@@ -26,7 +26,7 @@ from ironkv.cli.files import disk_usage, must_exist
 from ironkv.cli.offline.data_source import DataSource, silent
 from ironkv.cli.offline.log_listing import lines_of
 from ironkv.cli.offline.one_key import NeedsAllKeys, apply_to_key
-from ironkv.cli.output import Report, note, warn
+from ironkv.cli.output import Report, note, utc_time, warn
 from ironkv.errors import FatalError
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry
@@ -56,6 +56,9 @@ class OfflineNode(DataSource):
     directory is damaged. A journal that has lost its latest writes counts as damaged, unless `accept_loss` is
     set. In that case the directory is opened anyway, and `loss` describes the problem.
     """
+
+    path: Path
+    has_log = True
 
     def __init__(self, path: Path, *, writable: bool = False, accept_loss: bool = False) -> None:
         self.path = path
@@ -232,6 +235,7 @@ class OfflineNode(DataSource):
                 "last term": self.last_term,
                 "committed up to": self.committed,
                 "states available": f"{self.reach[0]} to {self.reach[1]}",
+                "can undo": self._describe_undo(),
                 "bytes": int(view["bytes_used"]),
                 "bytes free": int(view["bytes_free"]),
                 "bytes of the write-ahead log": disk_usage(journal.path / WAL_FILE),
@@ -240,6 +244,15 @@ class OfflineNode(DataSource):
                 "bytes of the whole directory": disk_usage(self.path),
             },
         }
+
+    def _describe_undo(self) -> str:
+        """Return how far back `--without` reaches, such as `entry 4001 and later, since 2026-…`."""
+        first = self.reach[0] + 1
+        with suppress(FatalError):  # with --accept-loss, the entry may be damaged
+            times = (lines_of(entry)[0] for entry in self.entries(first))
+            if since_ms := next(filter(None, times), 0):
+                return f"entry {first} and later, since {utc_time(since_ms)}"
+        return "nothing"
 
     def must_be_owner(self) -> None:
         """Raise Refused if the tool runs as root, but the directory belongs to another user.

@@ -1,11 +1,13 @@
-"""The interface through which `dump`, `verify` and `export` read a data directory or a backup file.
+"""The interface through which the offline tools read a data directory, a backup file or an archive.
 
-A data directory has snapshots and a log (`data_dir`). A backup is one snapshot without a log. The code that
-reads backups is in IronKV's optional archive module, which registers it in `Module.backup_openers`.
+A data directory has snapshots and a log (`data_dir`), and so has an archive. A backup is one snapshot without
+a log. The code that reads backups and archives is in IronKV's optional archive module, which registers it in
+`Module.backup_openers` and `Module.archive_openers`.
 """
 
 from __future__ import annotations
 
+import argparse
 from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -13,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, Self, TypeAlias
 
 from ironkv.cli.arguments import UnixMs
-from ironkv.cli.failure import Refused
+from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.output import Report, utc_time
 from ironkv.modules.registry import provided
 from ironkv.raft.messages import BATCH, Entry
@@ -35,9 +37,11 @@ class DataSource(ABC):
     The methods that read raise FatalError if the data is damaged.
     """
 
-    path: Path
+    path: Path | str
+    """Name of the directory or the file, or URL of the archive."""
+    has_log = False
     identity: dict[str, Any]
-    """The name of the `cluster` and, unless this is a backup, the id of the `node`."""
+    """The name of the `cluster` and, for a data directory, the id of the `node`."""
 
     def __enter__(self) -> Self:
         return self
@@ -70,7 +74,7 @@ class DataSource(ABC):
     def describe(self, machine: StateMachine) -> dict[str, dict[str, Any]]:
         """Return the sections about the files for the overview of `ironkv dump`, by their titles."""
 
-    # -- A data directory overrides the following defaults, which describe a single snapshot.
+    # -- A source with a log overrides the following defaults, which describe a single snapshot.
 
     @property
     def first_entry(self) -> int:
@@ -166,3 +170,22 @@ def open_backup(path: Path, key_files: Sequence[Path]) -> DataSource | None:
     """
     openers: list[BackupOpener] = provided(lambda module: module.backup_openers)
     return next(filter(None, (opener(path, key_files) for opener in openers)), None)
+
+
+ArchiveOpener: TypeAlias = Callable[[str, argparse.Namespace], DataSource]
+"""Opens the archive at a URL, with the options `at`, `history` and `identity`."""
+
+
+def open_copy(location: Path | str, options: argparse.Namespace) -> DataSource | None:
+    """Open a backup file or the URL of an archive. Return None for what may be a data directory.
+
+    Raises Refused, WrongUsage, FatalError and OSError.
+    """
+    if isinstance(location, Path):
+        if options.history:
+            raise WrongUsage("--history works only with the URL of an archive")
+        return open_backup(location, options.identity)
+    openers: list[ArchiveOpener] = provided(lambda module: module.archive_openers)
+    if not openers:
+        raise Refused("this installation of IronKV cannot read archives")
+    return openers[0](location, options)

@@ -1,4 +1,4 @@
-"""`ironkv dump`: show the log or the keys in a stopped node's data directory, or the keys in a backup.
+"""`ironkv dump`: show the log or the keys of a stopped node or an archive, or the keys in a backup.
 
 `--log` only decodes the journal's entries. All other modes first rebuild the state as of one entry
 (`DataSource.state`), and then print an overview, a list of keys, one key, or commands that recreate the keys.
@@ -22,8 +22,8 @@ from ironkv.cli import arguments, output
 from ironkv.cli.arguments import UnixMs
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import key_listing
-from ironkv.cli.offline.data_dir import CannotApply, OfflineNode
-from ironkv.cli.offline.data_source import DataSource, open_backup
+from ironkv.cli.offline.data_dir import CannotApply
+from ironkv.cli.offline.data_source import DataSource, open_copy
 from ironkv.cli.offline.key_listing import Key
 from ironkv.cli.offline.log_listing import LISTINGS, KeyHistory, concerns_database, lines_of
 from ironkv.cli.offline.salvage import SalvagedNode, open_node
@@ -50,9 +50,10 @@ examples:
   ironkv dump data/node1 --keys 'user:*'        # keys with type, size and expiry time
   ironkv dump data/node1 --key user:7 --at 900  # the key as of entry 900
   ironkv dump monday.backup --key user:7        # the key in a backup
+  ironkv dump s3://backups/shop --log --key user:7 --from 10:15    # the writes of the key in an archive
   ironkv dump data/node1 --format resp | redis-cli -p 6390 --pipe    # copy everything into another server
 
-The node must be stopped, and the tool changes nothing. By default, the tool applies the whole log, so the
+A directory's node must be stopped. The tool changes nothing. By default, it applies the whole log, so the
 keys include every write that this node has acknowledged. In the output of --log, `?` marks an unconfirmed
 entry: this node has not recorded whether the entry was committed. If an entry has several commands, `4711:2`
 is the second command of entry 4711. A time without a time zone is local time."""
@@ -75,7 +76,7 @@ class _SelectedEntry(NamedTuple):
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
-    arguments.add_directory(parser, or_backup=True)
+    arguments.add_directory(parser, or_copy=True)
     parser.add_argument(
         "--accept-loss",
         action="store_true",
@@ -156,13 +157,15 @@ def run(options: argparse.Namespace) -> int:
     if type(options.first) is type(options.last) and options.first > options.last:
         raise WrongUsage("--from must not be greater than --to")
     path = options.directory
-    with open_backup(path, options.identity) or open_node(path, accept_loss=options.accept_loss) as source:
+    with open_copy(path, options) or open_node(path, accept_loss=options.accept_loss) as source:
         if not options.log:
             _state(source, options)
-        elif isinstance(source, OfflineNode):
+        elif source.has_log:
             _log(source, options)
         else:
-            raise Refused(f"{path} is a backup, which has keys but no log: --log needs a data directory")
+            raise Refused(
+                f"{path} is a backup, which has keys but no log: --log needs a directory or an archive"
+            )
     return 0
 
 
@@ -177,7 +180,7 @@ def _as_bytes(argument: str) -> bytes:
 # -- the log
 
 
-def _log(node: OfflineNode, options: argparse.Namespace) -> None:
+def _log(node: DataSource, options: argparse.Namespace) -> None:
     """Print the entries that the options select, with one line or record for each command."""
     first = options.first
     if isinstance(first, UnixMs):
@@ -400,7 +403,7 @@ def _overview(source: DataSource, machine: StateMachine, options: argparse.Names
     if options.format == "json":
         as_json(facts)
         return
-    for name in filter(facts.__contains__, ("node", "backup", "shard", "change feeds", "journal")):
+    for name in filter(facts.__contains__, ("node", "backup", "archive", "shard", "change feeds", "journal")):
         rows = table(name, "", "")
         for key, value in facts[name].items():
             output.row(rows, key, output.size(value) if key.startswith("bytes") else str(value))

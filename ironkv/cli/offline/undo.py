@@ -28,7 +28,7 @@ from typing import Any, NamedTuple
 
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.data_source import DataSource
-from ironkv.cli.offline.key_listing import KeyName
+from ironkv.cli.offline.key_listing import KeyName, print_names
 from ironkv.cli.offline.log_listing import LogLine, commands_in, is_flush, lines_of, written_keys
 from ironkv.cli.offline.undo_report import Fate, Lengths, Meeting, Outcome, length_of, print_fates
 from ironkv.cli.output import Report, counted, note, shown, warn
@@ -91,6 +91,12 @@ class Undone(NamedTuple):
                 f"--at {self.omissions[0].entry - 1} instead of --without, and import it last, without "
                 "--replace. That also brings back keys that clients have deleted since"
             )
+        if self.surplus:
+            note(
+                f"`ironkv import --replace` will delete {counted(len(self.surplus), 'key')} that would not "
+                "exist without the mistake:"
+            )
+            print_names(self.surplus)
         if self.omissions:
             print_fates(self.fates, self.omissions[0].entry - 1)
 

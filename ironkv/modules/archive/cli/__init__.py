@@ -4,6 +4,7 @@ Reading order
     backups         helpers for all these subcommands: URLs, encryption keys, and opening a backup file
     backup          `ironkv backup`: writes a backup file, or verifies one
     backup_source   lets dump, verify, export and import read a backup file
+    archive_source  lets dump, export and import read an archive
     archive         `ironkv archive`: backs up continuously, using the package `store`
     restore         `ironkv restore`: creates data directories from a backup file or an archive, with the
                     help of `restore_steps`, and of `restore_shards` for a sharded cluster

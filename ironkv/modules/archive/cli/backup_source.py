@@ -25,6 +25,12 @@ def open_backup(path: Path, key_files: Sequence[Path]) -> BackupSource | None:
         return None
     stream = path.open("rb")
     try:
+        if stream.peek().startswith((b"REDIS", b"VALKEY")):
+            raise Refused(
+                f"{path} is an RDB file, which only `ironkv import` can read. To see what `ironkv export` "
+                "has written, run `ironkv dump` on the same data directory or archive, with the same "
+                "--without or --at"
+            )
         return BackupSource(stream, path, key_files)
     except BaseException:
         stream.close()
@@ -48,6 +54,8 @@ class BackupSource(DataSource):
     A tool may read the backup several times. The file stays open, so it gets the same data each time, even if
     the file is replaced by a newer backup.
     """
+
+    path: Path
 
     def __init__(self, stream: BinaryIO, path: Path, key_files: Sequence[Path]) -> None:
         if not stream.seekable():

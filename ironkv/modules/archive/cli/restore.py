@@ -22,14 +22,14 @@ from ironkv.cli.offline import reset_time
 from ironkv.cli.offline.create import must_be_empty
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, counted, line
-from ironkv.config.archive_url import SHARDS, is_url
+from ironkv.config.archive_url import SHARDS
 from ironkv.modules.archive.cli import backups, restore_shards
 from ironkv.modules.archive.cli.restore_steps import (
-    NEWEST,
     Limit,
     NewShard,
     ReplaySection,
     end_migration,
+    limit_at,
     replay,
     sections_of_archive,
     with_journal,
@@ -72,7 +72,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
     parser.add_argument(
         "file",
-        type=lambda text: backups.url(text) if is_url(text) else arguments.path_or_stream(text),
+        type=arguments.or_url(arguments.path_or_stream),
         metavar="FILE|URL",
         help="a backup from `ironkv backup`, - for standard input, or the URL of an archive",
     )
@@ -97,7 +97,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--at",
-        type=_limit,
+        type=arguments.index_or_time,
         metavar="INDEX|TIME",
         help="with a URL or --journal: restore up to this log entry or time",
     )
@@ -132,7 +132,7 @@ def run(options: argparse.Namespace) -> int:
     if options.history and not is_archive:
         raise WrongUsage("--history works only with the URL of an archive")
     must_be_empty(options.into)
-    limit = options.at or NEWEST
+    limit = limit_at(options.at)
     if restore_shards.is_wanted(options):
         return restore_shards.run(options, limit)
     with ExitStack() as stack:
@@ -254,8 +254,3 @@ def _next_step(cluster: str, nodes: Mapping[str, Path], joinable: bool) -> str:
     ((name, path),) = nodes.items()
     words = ["ironkv", "serve", "--dir", str(path), "--node-id", name, "--cluster.name", cluster]
     return f"To start the server: {shlex.join(words)}"
-
-
-def _limit(at: str) -> Limit:
-    point = arguments.index_or_time(at)
-    return Limit(time_ms=int(point)) if isinstance(point, arguments.UnixMs) else Limit(entry=point)

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 
 from ironkv.cli import output
+from ironkv.cli.arguments import UnixMs
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.create import (
     founders,
@@ -53,6 +54,13 @@ class Limit(NamedTuple):
 
 
 NEWEST: Final = Limit()
+
+
+def limit_at(at: int | None) -> Limit:
+    """Return the limit for the option --at, which is a log index, a time or missing."""
+    if at is None:
+        return NEWEST
+    return Limit(time_ms=int(at)) if isinstance(at, UnixMs) else Limit(entry=at)
 
 
 # -- reading

@@ -4,7 +4,7 @@
   `scan_source`, `source_fence`, `source_replicas`, `migration_lock`, `redis_cluster`, `sentinel_source`,
   `comparison` and `transfer_estimate`.
 - `import_rdb` is `ironkv import`, which loads a Redis file or a backup into a cluster. It uses
-  `import_target`, `index_copy`, `append_only` and `backup_import`.
+  `import_target`, `index_copy`, `append_only`, `backup_import` and `later_writes`.
 - `export_rdb` is `ironkv export`, which writes an RDB file for Redis.
 """
 
@@ -21,7 +21,7 @@ SUBCOMMANDS = (
         Heading.MOVE,
         "export",
         f"{__name__}.export_rdb",
-        "Write a stopped node's data or a backup as an RDB file",
+        "Write a directory, a backup or an archive as an RDB file",
     ),
     Subcommand(
         Heading.MOVE,

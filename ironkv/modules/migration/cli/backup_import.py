@@ -1,23 +1,28 @@
-"""Lets `ironkv import` read an IronKV backup, and restore it into a running cluster with `--flush`.
+"""Lets `ironkv import` read a backup or an archive, and restore it into a running cluster with `--flush`.
 
 `--flush` deletes the cluster's keys, functions, search indexes and change feeds, and then imports those of
 the backup. The cluster's name, members, users and settings are left alone. All possible checks are made
 before anything is deleted. So the file is read twice: first to verify it and measure its size, and then to
-send the keys.
+send the keys. The state of an archive must be replayed, so all of it is in memory.
 """
 
 from __future__ import annotations
 
 import argparse
 from collections.abc import Iterator
+from itertools import chain
 from typing import Final
+
+import zstandard
 
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply, mapped
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
 from ironkv.cli.failure import Refused, confirm
+from ironkv.cli.offline.undo import replay_without
 from ironkv.cli.online.node_queries import read_status
 from ironkv.cli.output import Report, counted, note, shown, size, utc_time, warn
+from ironkv.modules.archive.cli.archive_source import ArchiveSource
 from ironkv.modules.archive.cli.backup_source import BackupSource
 from ironkv.modules.archive.store import backup_file, encryption
 from ironkv.modules.feeds.client import list_feeds
@@ -25,12 +30,13 @@ from ironkv.modules.feeds.state.change_feeds import FEEDS, FeedRule
 from ironkv.modules.json.state import size_limit
 from ironkv.modules.json.state.document import JsonDocument
 from ironkv.modules.migration.cli import index_copy
-from ironkv.modules.migration.cli.export_rdb import items
+from ironkv.modules.migration.cli.export_rdb import deletions_of, items, marks_of_undo
 from ironkv.modules.migration.cli.import_target import longest_argument, run_batch, run_command
 from ironkv.modules.search.state.indexes import INDEXES
 from ironkv.modules.shards.state.sharding import SHARDING
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.size_count import ACCESS_BYTES, EMPTY_BYTES
+from ironkv.state.rdb import payload
 from ironkv.state.rdb.file import RdbExtras, RdbKey
 from ironkv.state.slots import slot_of
 from ironkv.storage.disk_space import FRAGMENTATION, JOURNAL_SHARE
@@ -48,12 +54,16 @@ ARGUMENT_LIMITS: Final = ("proto-max-bulk-len", "client-query-buffer-limit")
 
 
 class BackupReading(RdbExtras):
-    """Contents of a backup."""
+    """Contents of a backup file or of an archive, which the subclasses provide as a series of keyspaces."""
 
-    def __init__(self, source: BackupSource, report: Report) -> None:
-        """Verify the whole file, and read all but the keys. Raises FatalError, Refused, OSError."""
+    origin: str
+    """End of a sentence about the keys: `that the cluster shop had at 2026-…`."""
+    stored_bytes: int
+    """Size of the data in a snapshot."""
+
+    def __init__(self, name: object) -> None:
         super().__init__()
-        self.source = source
+        self.name = name
         self.offset = 0
         """Number of bytes from which the keys were read so far."""
         self.keys = 0
@@ -63,10 +73,9 @@ class BackupReading(RdbExtras):
         """Bytes of the largest JSON document."""
         self.longest_argument = 0
         """Bytes of the longest argument for a key that counts at least `LARGE_BYTES`."""
-        with source.reader() as reader:
-            for keyspace in backup_file.load_in_parts(reader):
-                self._take(keyspace)
-                report("verifying the backup", reader.offset / source.size)
+
+    def _parts(self) -> Iterator[Keyspace]:
+        raise NotImplementedError
 
     def _take(self, part: Keyspace) -> None:
         """Measure the keys of a part, and copy its tables. Only the last part has any tables."""
@@ -84,19 +93,70 @@ class BackupReading(RdbExtras):
         self._ownership = part.slot_ownership
         if part.upstream is not None and part.upstream.lacks_keys:
             raise Refused(
-                f"when {self.source.path} was made, a migration was still copying the keys from Redis at "
+                f"in {self.name}, a migration was still copying the keys from Redis at "
                 f"{part.upstream.address}, so the data is incomplete: use another backup"
             )
 
     def __iter__(self) -> Iterator[RdbKey]:
         ownership = self._ownership
-        with self.source.reader() as reader:
+        for keyspace in self._parts():
+            for item in items(keyspace):
+                # A shard may still hold outdated keys of slots that have moved away.
+                if ownership is None or ownership.owned[slot_of(item.key)]:
+                    yield item
+
+
+class FileReading(BackupReading):
+    """Contents of a backup file, of which only a part is in memory at a time."""
+
+    def __init__(self, source: BackupSource, report: Report) -> None:
+        """Verify the whole file, and read all but the keys. Raises FatalError, Refused, OSError."""
+        super().__init__(source.path)
+        self._source = source
+        self.origin = f"that the cluster {source.header.cluster} had at {utc_time(source.header.made_ms)}"
+        self.stored_bytes = source.size
+        for keyspace in self._parts():
+            self._take(keyspace)
+            report("verifying the backup", self.offset / source.size)
+
+    def _parts(self) -> Iterator[Keyspace]:
+        with self._source.reader() as reader:
             for keyspace in backup_file.load_in_parts(reader):
                 self.offset = reader.offset
-                for item in items(keyspace):
-                    # A shard may still hold outdated keys of slots that have moved away.
-                    if ownership is None or ownership.owned[slot_of(item.key)]:
-                        yield item
+                yield keyspace
+
+
+class ArchiveReading(BackupReading):
+    """State of an archive, as the options --at and --without choose it."""
+
+    def __init__(self, url: str, options: argparse.Namespace, report: Report) -> None:
+        """Replay the archive. Raises FatalError, Refused, OSError."""
+        super().__init__(url)
+        with ArchiveSource(url, options) as source:
+            index = source.chosen_index(options.at, certain=True)
+            self._undone = undone = replay_without(source, options.without, index, report)
+        undone.explain()
+        keyspace = undone.machine.keyspace
+        self.origin = f"that {url} has for {utc_time(keyspace.stamp_ms)}"
+        self.aux = {name.encode(): text.encode() for name, text in marks_of_undo(source, undone).items()}
+        self._take(keyspace)
+        if options.flush:
+            self.stored_bytes = _compressed_bytes(keyspace)
+        elif options.without:  # the cluster's change feeds still run
+            self.feeds = []
+
+    def _parts(self) -> Iterator[Keyspace]:
+        yield self._undone.machine.keyspace
+
+    def __iter__(self) -> Iterator[RdbKey]:
+        return chain(super().__iter__(), deletions_of(self._undone))
+
+
+def _compressed_bytes(keyspace: Keyspace) -> int:
+    """Estimate the size of a snapshot. The archive's last one may be much smaller than the state after it."""
+    compressor = zstandard.ZstdCompressor(level=1).compressobj()
+    pieces = (item.key + payload.dump(item.value) for item in items(keyspace))
+    return sum(len(compressor.compress(piece)) for piece in pieces) + len(compressor.flush())
 
 
 def prepare_flush(cluster: ClusterClient, backup: BackupReading, options: argparse.Namespace) -> None:
@@ -120,13 +180,11 @@ def prepare_flush(cluster: ClusterClient, backup: BackupReading, options: argpar
     if backup.catalog.definitions:
         warn("the keys fit, but the search indexes need further memory, which the tool cannot estimate")
     keys = (leader_of(nodes) or max(nodes, key=lambda node: node.keys)).keys
-    header = backup.source.header
     note("the restore is not atomic: stop all clients first, or they will see and change incomplete data")
     confirm(
         options,
         f"Delete the {counted(keys, 'key')} of the cluster {cluster.name}, with its functions, search "
-        f"indexes and change feeds, and restore the {counted(backup.keys, 'key')} that the cluster "
-        f"{header.cluster} had at {utc_time(header.made_ms)}?",
+        f"indexes and change feeds, and restore the {counted(backup.keys, 'key')} {backup.origin}?",
     )
 
 
@@ -165,7 +223,7 @@ def _memory_shortage(node: NodeStatus, backup: BackupReading) -> str:
 
 def _disk_shortage(node: NodeStatus, backup: BackupReading) -> str:
     """Return why the keys would not fit on the disk of an emptied node, or an empty string."""
-    needed = int(DISK_FACTOR * backup.source.size)  # a backup is as large as a snapshot
+    needed = int(DISK_FACTOR * backup.stored_bytes)
     present = node.number("ironkv_snapshot_bytes") - node.number("ironkv_snapshot_bytes_free")
     available = node.number("ironkv_disk_bytes_spare") + int(DISK_FACTOR * present)
     if needed > available:

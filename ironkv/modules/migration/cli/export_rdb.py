@@ -1,4 +1,4 @@
-"""`ironkv export DIR dump.rdb`: writes the data of a stopped node, or of a backup, as an RDB file.
+"""`ironkv export DIR dump.rdb`: writes the data of a stopped node, a backup or an archive as RDB.
 
 A node saves its commit index only occasionally, so its last log entries may be committed without being marked
 as such. By default, the export therefore includes all entries in the log. That covers every write that the
@@ -20,9 +20,10 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import Destination
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.cli.offline.data_source import open_backup
-from ironkv.cli.offline.undo import replay_without
+from ironkv.cli.offline.data_source import DataSource, open_copy
+from ironkv.cli.offline.undo import Undone, replay_without
 from ironkv.cli.output import Report
+from ironkv.modules.archive.cli.archive_source import ArchiveSource
 from ironkv.modules.feeds.state.change_feeds import FEEDS
 from ironkv.modules.migration.state.migration import MIGRATION
 from ironkv.modules.search.state.indexes import INDEXES, IndexCatalog
@@ -43,15 +44,34 @@ def items(keyspace: Keyspace) -> Iterator[RdbKey]:
         yield RdbKey(key.database, key.name, key.value, key.deadline_ms)
 
 
+def marks_of_undo(source: DataSource, undone: Undone) -> dict[str, str]:
+    """Return the fields by which the import checks an undo for later writes (`later_writes`)."""
+    machine = undone.machine
+    if not undone.omissions or SHARDING.of(machine.keyspace) is not None:  # each shard has its own log
+        return {}
+    marks = {"ironkv-undo": "1", "ironkv-index": str(machine.applied)}
+    if isinstance(source, ArchiveSource):
+        marks["ironkv-cluster"] = source.cluster_id
+    return marks
+
+
+def deletions_of(undone: Undone) -> list[RdbKey]:
+    """Return the keys that exist only because of the mistake, as expired keys.
+
+    The import deletes a key whose expiry time has passed, and Redis does not load such a key.
+    """
+    return [RdbKey(database, name, b"", 1) for database, name in undone.surplus]
+
+
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Write the data of a stopped node or a backup as an RDB file that Redis or Valkey can load."
+        "Write the data of a stopped node, a backup or an archive as an RDB file for Redis or Valkey."
     )
     parser.epilog = (
         "The data directory is not changed. Export from the node that was the leader last, because a "
         "follower may be missing the latest writes."
     )
-    arguments.add_directory(parser, or_backup=True)
+    arguments.add_directory(parser, or_copy=True)
     parser.add_argument(
         "file",
         type=arguments.path_or_stream,
@@ -115,7 +135,7 @@ def run(options: argparse.Namespace) -> int:
     if options.file is not None and os.path.realpath(options.file) == os.path.realpath(options.directory):
         raise WrongUsage(f"{options.file} is the input of the export: give the RDB file another name")
     destination = Destination(options.file, force=options.force)
-    source = open_backup(options.directory, options.identity) or OfflineNode(options.directory)
+    source = open_copy(options.directory, options) or OfflineNode(options.directory)
     with source, output.progress(options.quiet) as report:
         source.must_be_complete()
         index = source.chosen_index(options.at, certain=options.certain)
@@ -129,8 +149,7 @@ def run(options: argparse.Namespace) -> int:
         version = _version(machine.keyspace, options)
         if (sharding := SHARDING.of(machine.keyspace)) is not None:
             print(f"warning: the file has only the keys of the shard {sharding.name}", file=sys.stderr)
-        elif options.without:  # the import compares `ironkv-index` with the log, but each shard has its own
-            aux["ironkv-undo"] = "1"
+        aux |= marks_of_undo(source, undone)
         if (migration := MIGRATION.of(machine.keyspace)) is not None and migration.lacks_keys:
             print(
                 f"warning: the migration from Redis at {migration.address} had not copied all keys yet, so "
@@ -147,16 +166,9 @@ def run(options: argparse.Namespace) -> int:
         catalog = INDEXES.of(machine.keyspace)
         _warn_of_indexes(catalog)
         with destination.open() as stream:
-            # The import deletes a key whose expiry time has passed, and Redis does not load such a key.
-            deletions = [RdbKey(database, name, b"", 1) for database, name in undone.surplus]
+            deletions = deletions_of(undone)
             keys = chain(_reported(machine.keyspace, report), deletions)
             count = file.write(stream, keys, aux=aux, libraries=libraries, version=version) - len(deletions)
-    if deletions:
-        output.note(
-            f"`ironkv import --replace` will delete {output.counted(len(deletions), 'key')} that would not "
-            "exist without the mistake:"
-        )
-        key_listing.print_names(undone.surplus)
     seconds = time.monotonic() - began
     with destination.report():
         output.result(

@@ -1,10 +1,10 @@
-"""`ironkv import dump.rdb`: loads a Redis or Valkey file, or an IronKV backup, into a cluster.
+"""`ironkv import dump.rdb`: loads a Redis or Valkey file, or a backup or an archive, into a cluster.
 
 The file can be an RDB file, or an append-only file or directory. The tool sends one RESTORE per key, in
 pipelined batches, and splits large values over several commands. It keeps only one batch in memory, except
 that an append-only file must be loaded completely. It finds the leader by itself, and continues after a
 failover (`import_target`). If it is interrupted, running the same command again resumes the import.
-`backup_import` has the code that is specific to backups.
+`backup_import` has the code that is specific to backups and archives.
 
 The definitions of search indexes cannot be read from an RDB file. The tool lists the indexes that it has left
 out, or copies their definitions from the running Redis server given by `--indexes-from`.
@@ -26,13 +26,12 @@ from typing import Final, TypeAlias
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.cli import arguments, output
-from ironkv.cli.failure import Refused, WrongUsage, confirm
+from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import reading
 from ironkv.cli.offline.create import build, founders, load_libraries
 from ironkv.cli.offline.key_listing import print_names
 from ironkv.cli.online import connection_options
 from ironkv.cli.online.connection_options import access_from, add_options
-from ironkv.cli.online.node_queries import read_status
 from ironkv.cli.output import Report
 from ironkv.errors import CommandError
 from ironkv.modules.archive.cli.backup_source import BackupSource, refuse_folder
@@ -40,9 +39,10 @@ from ironkv.modules.feeds.client import list_feeds
 from ironkv.modules.json.state.large_documents import LargeDocuments
 from ironkv.modules.migration.cli import backup_import, index_copy
 from ironkv.modules.migration.cli.append_only import AppendOnlyReading, is_append_only
-from ironkv.modules.migration.cli.backup_import import MAGICS, BackupReading
+from ironkv.modules.migration.cli.backup_import import MAGICS, ArchiveReading, BackupReading, FileReading
 from ironkv.modules.migration.cli.evictions import EvictionWatch
 from ironkv.modules.migration.cli.import_target import BATCH_KEYS, Import, check_is_node, client_for_import
+from ironkv.modules.migration.cli.later_writes import confirm_undo
 from ironkv.modules.migration.cli.migrate import PASSWORD, interruptible_by_signals, source_login
 from ironkv.modules.search.state.indexes import INDEXES, IndexCatalog
 from ironkv.resp.quoting import quoted
@@ -65,7 +65,8 @@ Contents: TypeAlias = file.RdbReader | AppendOnlyReading | BackupReading
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Load an RDB file or an append-only file of Redis (up to 8.10) or Valkey (up to 9.1) into a running "
-        "cluster, or into new data directories. With --flush, restore a backup into a running cluster."
+        "cluster, or into new data directories. With --flush, restore a backup or an archive into a running "
+        "cluster. With the URL of an archive, --without and --replace, undo a mistaken command."
     )
     parser.epilog = (
         "The import finds the leader, and continues after a failover. If the import is interrupted, run the "
@@ -74,9 +75,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "file",
-        type=arguments.path_or_stream,
+        type=arguments.or_url(arguments.path_or_stream),
         metavar="FILE",
-        help="backup, RDB file, append-only file or directory; - for an RDB file on standard input",
+        help="backup, URL of an archive, RDB file, append-only file or directory; - for an RDB file on "
+        "standard input",
     )
     parser.add_argument(
         "--into",
@@ -95,7 +97,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--flush",
         action="store_true",
-        help="with a backup: first delete the cluster's keys, functions, search indexes and change feeds",
+        help="with a backup or an archive: first delete the cluster's keys, functions, search indexes and "
+        "change feeds",
     )
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     parser.add_argument(
@@ -123,6 +126,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="also copy the search index definitions from this running Redis server, because they cannot be "
         f"read from an RDB file. {PASSWORD} may hold the server's password",
     )
+    arguments.add_replay_options(parser, of_directory=False)
     arguments.add_identities(parser)
     arguments.add_json(parser)
     arguments.add_quiet(parser)
@@ -152,6 +156,9 @@ def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> It
     --skip-unknown, keys of unsupported types are added to `skipped`. Raises Corrupt, or FatalError for a
     damaged backup.
     """
+    if isinstance(options.file, str):
+        yield ArchiveReading(options.file, options, report)
+        return
     on_unsupported = skipped.add if options.skip_unknown else None
     path: Path | None = options.file
     if path is not None and path.is_dir():
@@ -164,7 +171,7 @@ def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> It
             if options.into:
                 raise WrongUsage("--into needs a file of Redis: use `ironkv restore` for a backup")
             backup = BackupSource(stream, path or Path("standard input"), options.identity)
-            yield BackupReading(backup, report)
+            yield FileReading(backup, report)
             return
         if path is not None and path.is_file():
             report("checking the file", None)
@@ -194,7 +201,7 @@ def _selected(
     keys: Callable[[], int],
 ) -> Iterator[file.RdbKey]:
     """Yield the keys that the options select, and show the progress. `keys` returns how many are in."""
-    size = 0 if options.file is None else options.file.stat().st_size
+    size = options.file.stat().st_size if isinstance(options.file, Path) else 0
     matches = None if options.keys is None else matcher(options.keys.encode("utf-8", "surrogateescape"))
     has_match = False
     for number, item in enumerate(items):
@@ -260,8 +267,8 @@ def _into_cluster(options: argparse.Namespace) -> int:
             backup_import.prepare_flush(cluster, contents, options)
         elif isinstance(contents, BackupReading) and contents.sharding is not None:
             output.warn(f"the backup has only the keys of the shard {contents.sharding.name}")
-        if options.replace and b"ironkv-undo" in contents.aux:
-            _confirm_later_entries(cluster, int(contents.aux[b"ironkv-index"]), options)
+        if (options.replace or options.flush) and b"ironkv-undo" in contents.aux:
+            confirm_undo(cluster.access, contents.aux, options)
         began = time.monotonic()
         todo = Import(cluster, replace=options.replace or options.flush)
         try:
@@ -288,23 +295,6 @@ def _into_cluster(options: argparse.Namespace) -> int:
     for problem in problems:
         print(problem, file=sys.stderr)
     return 1 if todo.different or problems else 0
-
-
-def _confirm_later_entries(cluster: ClusterClient, index: int, options: argparse.Namespace) -> None:
-    """Ask for confirmation before importing an undo file, if the cluster's log has grown since the export.
-
-    An *undo file* reverts a mistaken command. `ironkv export --without` makes it by replaying the log up to
-    entry `index` without that command. Importing the file would overwrite any writes after `index`. Raises
-    Refused if the user declines.
-    """
-    last = max(node.number("ironkv_journal_last_index") for node in read_status(cluster.access))
-    if last > index:
-        output.warn(
-            f"the file ends at log entry {index:,}, but the cluster is at entry {last:,}. A restart or an "
-            "election adds a few entries. But if clients have written since the exported node was stopped, "
-            "the import overwrites their writes: stop the clients, and export again"
-        )
-        confirm(options, "Import the file?")
 
 
 def _without_feed_streams(cluster: ClusterClient, items: Iterable[file.RdbKey]) -> Iterator[file.RdbKey]:
@@ -520,6 +510,14 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage("--flush deletes all keys, so it cannot be combined with --keys or --db")
     if options.flush and options.into:
         raise WrongUsage("--flush empties a running cluster, so it cannot be combined with --into")
+    is_archive = isinstance(options.file, str)
+    if is_archive and options.into:
+        raise WrongUsage("--into needs a file of Redis: use `ironkv restore` for an archive")
+    if not is_archive and (options.at is not None or options.without or options.history):
+        raise WrongUsage(
+            "--at, --without and --history need the URL of an archive: for a data directory, give them to "
+            "`ironkv export`, and import its file"
+        )
     try:
         return _into_directories(options) if options.into else _into_cluster(options)
     except Unsupported as error:
