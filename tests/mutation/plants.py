@@ -351,6 +351,13 @@ PLANTS: Final = (
         ("tests/guides/test_mistakes.py",),
     ),
     Plant(
+        "a restore fails on a value that takes too long for one RESTORE",
+        "modules/migration/cli/import_target.py",
+        "elif _is_too_costly(reply) and",
+        "elif False and",
+        ("tests/state/rdb/test_import_target.py",),
+    ),
+    Plant(
         "a failed import leaves a part of a large key",
         "modules/migration/cli/import_target.py",
         "self._delete_parts(item)",

@@ -156,12 +156,14 @@ class ClusterClient:
         *,
         db: int = 0,
         repeatable: bool = True,
+        in_order: bool = False,
         attempts: CommandAttempts | None = None,
     ) -> list[Reply]:
         """Run commands in database `db`, retry them through failovers, and return one reply for each command.
 
         An error that a retry cannot cure, such as WRONGTYPE, is returned as that command's reply. After other
-        errors, only the failed commands are sent again, so no command may depend on an earlier one.
+        errors, only the failed commands are sent again, so no command may depend on an earlier one. With
+        `in_order`, it may: if a later command has overtaken a failed one, an UNKNOWN error is raised.
 
         If a connection breaks, nobody knows whether the commands have run. `repeatable` commands are then
         sent again, and may run twice. Without `repeatable`, the connection's error is raised (`outcome_of`
@@ -191,6 +193,8 @@ class ClusterClient:
                 attempts.count_loss(self._term)
                 if not repeatable:
                     raise unknown[0]
+            if in_order and [*failures] != waiting[-len(failures) :]:
+                raise ErrorReply(f"UNKNOWN a later command has run before one that failed with {errors[0]}")
             if search.is_over:
                 raise self._no_leader(search)
             self._pause_after_round(search)

@@ -125,6 +125,16 @@ def test_only_refused_commands_are_sent_again(nodes: Nodes) -> None:
     assert len(nodes.received) == 4
 
 
+def test_commands_that_must_run_in_order_do_not_overtake_each_other_unnoticed(nodes: Nodes) -> None:
+    client = ClusterClient(Access(port=3))
+    nodes.failures = [ErrorReply("TRYAGAIN later")] * 2
+    assert client.pipeline([["A"], ["B"]], repeatable=False, in_order=True) == [3, 3]
+    nodes.failures = [ErrorReply("TRYAGAIN later")]
+    with pytest.raises(ErrorReply) as raised:
+        client.pipeline([["A"], ["B"]], repeatable=False, in_order=True)
+    assert outcome_of(raised.value) is Outcome.UNKNOWN
+
+
 @pytest.mark.parametrize("failure", [ConnectionResetError(), ErrorReply(errors.UNKNOWN)], ids=repr)
 def test_an_unknown_outcome_is_repeated_only_if_that_is_safe(nodes: Nodes, failure: Exception) -> None:
     client = ClusterClient(Access(port=3))

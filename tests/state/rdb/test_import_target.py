@@ -31,8 +31,11 @@ class Nodes:
         self.connections = 0
         self.writes = 0
         self.term = 1
+        self.aborts_restore = False
 
     def execute(self, command: Sequence[bytes]) -> Any:
+        if self.aborts_restore and command[0] == b"RESTORE":
+            return ErrorReply("ERR write aborted after 500 ms, the limit set by limits.max_write_work_ms")
         reply = self.local.reply([bytes(word) for word in command])
         self.writes += command[0] == b"RESTORE"
         if isinstance(reply, CommandError):
@@ -233,3 +236,30 @@ def test_values_of_equal_content_are_the_same_in_any_order() -> None:
     source.do("SADD s c a b")
     source.do("HSET h g 2 f 1")
     assert _import(nodes, list(items(source.keyspace))).there_already == 2
+
+
+@pytest.mark.parametrize(
+    "removal", ["XLEN s", "XDEL s 2 5", "XTRIM s MAXLEN 4", "XTRIM s MAXLEN 0", "XSETID s 99 ENTRIESADDED 50"]
+)
+def test_a_stream_that_is_too_costly_to_restore_is_built_with_its_groups(removal: str) -> None:
+    source = Local(now_ms=1_700_000_000_000)
+    commands = [
+        *(f"XADD s {number} field {number}" for number in range(1, 7)),
+        "XGROUP CREATE s busy 0",
+        "XGROUP CREATE s idle $",
+        "XGROUP CREATECONSUMER s idle nobody",
+        "XREADGROUP GROUP busy ann COUNT 3 STREAMS s >",
+        "XREADGROUP GROUP busy bob COUNT 2 STREAMS s >",
+        "XCLAIM s busy bob 0 2 TIME 1000 RETRYCOUNT 7",
+        "XACK s busy 3",
+        removal,
+    ]
+    for command in commands:
+        source.ask(command.encode().split())
+    keys = [RdbKey(0, b"s", source.db.find(b"s"), None)]
+    nodes = Nodes()
+    nodes.aborts_restore = True
+    assert _import(nodes, keys).written == 1
+    for question in ("XRANGE s - +", "XINFO GROUPS s", "XPENDING s busy - + 9", "KEYS *"):
+        assert nodes.local.ask(question.encode().split()) == source.ask(question.encode().split())
+    assert _import(nodes, keys).there_already == 1

@@ -82,10 +82,12 @@ def run_command(cluster: ClusterClient, *words: bytes, db: int = 0) -> Reply:
     return reply
 
 
-def _run_once(cluster: ClusterClient, db: int, command: Command, attempts: CommandAttempts) -> Reply:
-    """Run a command that must not run twice, and return its reply. Raises Interrupted, Refused."""
+def _run_once(
+    cluster: ClusterClient, db: int, commands: Sequence[Command], attempts: CommandAttempts
+) -> list[Reply]:
+    """Run commands in order that must not run twice, and return the replies. Raises Interrupted, Refused."""
     try:
-        return cluster.pipeline([command], db=db, repeatable=False, attempts=attempts)[0]
+        return cluster.pipeline(commands, db=db, repeatable=False, in_order=True, attempts=attempts)
     except (OSError, ErrorReply, InvalidReply) as error:
         if outcome_of(error) is Outcome.UNKNOWN:
             raise Interrupted from error
@@ -189,6 +191,8 @@ class Import:
             elif is_too_large(reply):
                 item = each[0]
                 self.too_large.add(item.db, item.key, type_of(item.value).length(item.value))
+            elif _is_too_costly(reply) and parts(each[0].key, each[0].value) is not None:
+                self._add_in_parts(each[0])
             elif isinstance(reply, ErrorReply):
                 raise Refused(f"key {each[0].key!r} in database {self._db}: {reply}")
             elif each[0].deadline_ms is not None and each[0].deadline_ms <= 1000 * time.time():
@@ -260,9 +264,10 @@ class Import:
             end.insert(0, [b"PEXPIREAT", name, b"%d" % item.deadline_ms])
         building = parts(name, item.value)
         assert building is not None
-        for command in chain([[b"DEL", name]], building, end):
-            reply = _run_once(self._cluster, item.db, command, attempts)
-            if not isinstance(reply, ErrorReply):
+        # The key is renamed only after all its parts have succeeded.
+        for batch in chain([[[b"DEL", name]]], _in_batches(building), ([command] for command in end)):
+            replies = _run_once(self._cluster, item.db, batch, attempts)
+            if (reply := next((each for each in replies if isinstance(each, ErrorReply)), None)) is None:
                 continue
             if item.deadline_ms is None or str(reply) != "ERR no such key":
                 raise Refused(f"key {item.key!r} in database {item.db}: {reply}")
@@ -270,6 +275,34 @@ class Import:
                 run_batch(self._cluster, item.db, [[b"DEL", item.key]])
             return False
         return True
+
+
+def _is_too_costly(reply: Reply) -> bool:
+    """Return whether the leader has refused a RESTORE because loading the value at once takes too long.
+
+    No size can predict that. It depends on the type of the value, on the leader's CPU and on its settings.
+    """
+    return isinstance(reply, ErrorReply) and str(reply).startswith(
+        ("ERR write aborted", "ERR a node of this")
+    )
+
+
+def _in_batches(commands: Iterable[Command]) -> Iterator[list[Command]]:
+    """Yield pipelines of about the size of one part. A stream needs a command for each of its entries."""
+    batch: list[Command] = []
+    words = 0
+    size = 0
+    for command in commands:
+        batch.append(command)
+        words += len(command)
+        size += sum(map(len, command))
+        if words >= PART_ITEMS or size >= PART_BYTES:
+            yield batch
+            batch = []
+            words = 0
+            size = 0
+    if batch:
+        yield batch
 
 
 def temporary_name(key: bytes) -> bytes:
