@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
 
 from ironkv import exit_status
-from ironkv.config import archive_url
 from ironkv.system.redaction import without_secrets
 from ironkv.version import full_version
 
@@ -261,6 +260,8 @@ def or_url(other: Callable[[str], object]) -> Callable[[str], object]:
     """Return the type of an argument that is the URL of an archive, or else has the type `other`."""
 
     def checked(text: str) -> object:
+        from ironkv.config import archive_url  # `ironkv --help` must not pay for this import
+
         if not archive_url.is_url(text):
             return other(text)
         try:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from ironkv.cli.__main__ import main
+from ironkv.cli.arguments import index_or_time
 from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.rdb import file
 from tests.cli.conftest import Builder, fill
@@ -211,3 +213,21 @@ def test_a_place_without_a_command_is_refused(
     fill(builder)
     assert main(["dump", str(builder.stop()), "--without", place]) == status
     assert text in capsys.readouterr().err
+
+
+def test_the_overview_says_how_far_back_a_directory_can_undo(builder: Builder, capsys: Capture) -> None:
+    fill(builder)
+    assert main(["dump", str(builder.stop()), "--json"]) == 0
+    journal = json.loads(capsys.readouterr().out)["journal"]
+    assert journal["can undo"] == "entry 34 and later, since 2027-01-15T08:00:00.034Z"
+
+
+@pytest.mark.parametrize("text", ["1:52", "01:52", "23:59:59", "00:00:01.5Z"])
+def test_a_time_of_day_is_the_last_such_moment(text: str) -> None:
+    assert 0 <= time.time() - index_or_time(text) / 1000 < 25 * 3_600
+
+
+def test_a_restore_without_new_directories_points_to_the_import(builder: Builder, capsys: Capture) -> None:
+    for options in ([], ["--cluster", "new", "--into", f"n1={builder.stop()}"]):
+        assert main(["restore", "monday.backup", *options]) != 0
+        assert "ironkv import FILE --flush" in capsys.readouterr().err

@@ -10,6 +10,7 @@ from tests.guides.sections import sections_of
 
 WITHOUT_COMMANDS = {
     "Copy a cluster",
+    "Read the report",
     "Keep a standby in another region",
     "Read from a standby",
     "Users from a file",
@@ -21,7 +22,7 @@ WITHOUT_COMMANDS = {
 """Sections that only explain or introduce, or whose tests take their commands from other sections."""
 
 
-@pytest.mark.parametrize("page", ["repair.md", "members.md", "security.md"])
+@pytest.mark.parametrize("page", ["repair.md", "undo.md", "members.md", "security.md"])
 def test_each_section_is_named_by_a_test(page: str) -> None:
     this = Path(__file__)
     code = "".join(file.read_text() for file in this.parent.glob("*.py") if file != this)

@@ -1,4 +1,4 @@
-"""The sections of docs/guides/repair.md on a mistaken flush, replicas that differ, slowness and memory."""
+"""The sections of undo.md and repair.md on a mistaken flush, replicas that differ, slowness and memory."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def test_undo_a_flush(cluster: Cluster, state: str) -> None:
     assert re.fullmatch(rf"{flush}(:\d+)?", place)
     assert "without loss" in section.run("ironkv export", {**directory, "4711": place})
     follower.start()
-    section.run("ironkv import", options=f"--port {leader.port} --yes")
+    section.run("ironkv import", options=f"--port {leader.port}")
     cluster.start()
     assert_has_all_data(cluster)
     assert cluster.write("MGET", "rewritten", "deleted") == [b"new", None]

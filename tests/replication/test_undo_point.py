@@ -197,8 +197,8 @@ def test_the_health_checks_mention_the_flush_once_and_as_advice(make_cluster: Ma
     (finding,) = findings_about_flushes(node)
     assert finding.level is Level.ADVICE
     assert f"entry {index} has deleted 3 keys" in finding.text
-    assert "stays on node1, node2, node3 until {since}" in finding.text
-    assert finding.since == pytest.approx(flushed_s + 3_600, abs=2)
+    assert "stays on node1, node2, node3 for up to 60 min" in finding.text
+    assert finding.since == pytest.approx(flushed_s, abs=2)
 
 
 @pytest.mark.parametrize("mode", ["replication", "scan"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from math import ceil
 from typing import Final
 
 from ironkv.admin.diagnosis.findings import SINCE, WARM_UP, Finding, Level, fine, trouble, warning
@@ -53,12 +54,15 @@ def judge_flushes(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     index = last.number("ironkv_undo_flush_index")
     keys = last.number("ironkv_undo_flush_keys")
     names = ", ".join(node.id for node in keepers if node.number("ironkv_undo_flush_index") == index)
+    until_s = last.number("ironkv_undo_flush_until")
+    flushed_s = last.number("ironkv_undo_flush_time") or until_s - 3_600  # version 0.8 does not report it
     text = (
-        f"a FLUSHALL or FLUSHDB in log entry {index} has deleted {keys:,} {'key' if keys == 1 else 'keys'}. "
-        f"The old data stays on {names} until {SINCE}, or for a shorter time if clients write much. If the "
-        "flush was a mistake that you have not undone yet, see docs/guides/undo.md"
+        f"at {SINCE}, a FLUSHALL or FLUSHDB in log entry {index} has deleted {keys:,} "
+        f"{'key' if keys == 1 else 'keys'}. If that was a mistake, see docs/guides/undo.md. The old data "
+        f"stays on {names} for up to {ceil((until_s - flushed_s) / 60)} min after the flush, and for less if "
+        "clients write much. This note stays as long as the old data, even after an undo"
     )
-    yield Finding(Level.ADVICE, "flush", text, last.number("ironkv_undo_flush_until"))
+    yield Finding(Level.ADVICE, "flush", text, flushed_s)
 
 
 def _difference(node: NodeStatus) -> str:

@@ -157,6 +157,7 @@ class Snapshots(Feature):
         if (flush := persistence.undo_point.flush) is not None:
             yield "ironkv_undo_flush_index", flush.index
             yield "ironkv_undo_flush_keys", flush.keys
+            yield "ironkv_undo_flush_time", flush.time_ms // 1000
             yield "ironkv_undo_flush_until", persistence.undo_point.until_s
         yield "ironkv_last_scrub_time", snapshot.scrubbed_s
         yield "ironkv_damage_found", snapshot.damage_count

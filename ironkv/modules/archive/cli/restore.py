@@ -44,6 +44,7 @@ from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.views import NO_EXPIRY_MS
 from ironkv.storage.snapshots.store import Manifest
 
+IN_PLACE = "To restore into a running cluster, use `ironkv import FILE --flush`"
 EPILOG = """\
 examples:
   ironkv restore monday.backup --cluster shop2 --into a=data/a --into b=data/b --into c=data/c
@@ -52,7 +53,7 @@ examples:
 
 A restore creates the data directories of a new cluster. That cluster needs a new name, so that no node of the
 old cluster can join it. Start the nodes with this `cluster.name`, and with the ids that you gave to --into.
-With a single --into, the node runs alone.
+With a single --into, the node runs alone. To restore into a running cluster, use `ironkv import --flush`.
 
 An archive is restored up to its newest write, or up to the log entry or time in --at. To go beyond a backup
 file, give the data directory of a stopped node as --journal. The node's later log entries are then replayed,
@@ -77,11 +78,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="a backup from `ironkv backup`, - for standard input, or the URL of an archive",
     )
     parser.add_argument(
-        "--into", action=arguments.NodeDirectories, required=True, metavar="ID=DIR",
-        help="a node and the data directory to create; repeat it for each node",
+        "--into", action=arguments.NodeDirectories, metavar="ID=DIR",
+        help="a node and the data directory to create; required, and repeated for each node",
     )  # fmt: skip
     parser.add_argument(
-        "--cluster", type=arguments.name, required=True, metavar="NAME", help="name of the new cluster"
+        "--cluster", type=arguments.name, metavar="NAME", help="name of the new cluster; required"
     )
     parser.add_argument(
         "--same-name", action="store_true", help="allow the new cluster to have the same name as the old one"
@@ -122,6 +123,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
+    if not (options.into and options.cluster):
+        raise WrongUsage(f"--into and --cluster are required, because this creates a new cluster. {IN_PLACE}")
     is_archive = isinstance(options.file, str)
     if is_archive and options.journal:
         raise WrongUsage("--journal works only with a backup file: an archive already contains the log")
@@ -131,7 +134,10 @@ def run(options: argparse.Namespace) -> int:
         )
     if options.history and not is_archive:
         raise WrongUsage("--history works only with the URL of an archive")
-    must_be_empty(options.into)
+    try:
+        must_be_empty(options.into)
+    except FileExistsError as error:
+        raise FileExistsError(f"{error}. {IN_PLACE}") from None
     limit = limit_at(options.at)
     if restore_shards.is_wanted(options):
         return restore_shards.run(options, limit)

@@ -20,6 +20,7 @@ from ironkv.admin.client.connection import ErrorReply, mapped
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
 from ironkv.cli.failure import Refused, confirm
 from ironkv.cli.offline.undo import replay_without
+from ironkv.cli.offline.undo_report import Outcome
 from ironkv.cli.online.node_queries import read_status
 from ironkv.cli.output import Report, counted, note, shown, size, utc_time, warn
 from ironkv.modules.archive.cli.archive_source import ArchiveSource
@@ -136,6 +137,8 @@ class ArchiveReading(BackupReading):
             index = source.chosen_index(options.at, certain=True)
             self._undone = undone = replay_without(source, options.without, index, report)
         undone.explain()
+        self.drops_writes = any(fate.outcome is Outcome.DROPPED for fate in undone.fates.values())
+        """Whether a write that has followed the mistake has no effect without the mistake."""
         keyspace = undone.machine.keyspace
         self.origin = f"that {url} has for {utc_time(keyspace.stamp_ms)}"
         self.aux = {name.encode(): text.encode() for name, text in marks_of_undo(source, undone).items()}

@@ -51,7 +51,7 @@ def marks_of_undo(source: DataSource, undone: Undone) -> dict[str, str]:
         return {}
     marks = {"ironkv-undo": "1", "ironkv-index": str(machine.applied)}
     if isinstance(source, ArchiveSource):
-        marks["ironkv-cluster"] = source.cluster_id
+        marks["ironkv-log-id"] = source.cluster_id
     return marks
 
 

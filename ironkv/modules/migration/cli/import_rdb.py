@@ -26,7 +26,7 @@ from typing import Final, TypeAlias
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.cli import arguments, output
-from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.failure import Refused, WrongUsage, confirm
 from ironkv.cli.files import reading
 from ironkv.cli.offline.create import build, founders, load_libraries
 from ironkv.cli.offline.key_listing import print_names
@@ -269,6 +269,8 @@ def _into_cluster(options: argparse.Namespace) -> int:
             output.warn(f"the backup has only the keys of the shard {contents.sharding.name}")
         if (options.replace or options.flush) and b"ironkv-undo" in contents.aux:
             confirm_undo(cluster.access, contents.aux, options)
+        if isinstance(contents, ArchiveReading) and contents.drops_writes:
+            confirm(options, "Keep the rescued data instead of the later writes that are listed above?")
         began = time.monotonic()
         todo = Import(cluster, replace=options.replace or options.flush)
         try:

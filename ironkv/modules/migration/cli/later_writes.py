@@ -23,9 +23,9 @@ from ironkv.modules.archive.store.source import NodeError, Source
 def confirm_undo(access: Access, aux: Mapping[bytes, bytes], options: argparse.Namespace) -> None:
     """Ask for a confirmation unless the undo has the cluster's last write. Raises Refused.
 
-    `aux` has the undo's last entry as `ironkv-index`, and for an archive the id of its `ironkv-cluster`.
+    `aux` has the undo's last entry as `ironkv-index`, and for an archive the cluster's id as `ironkv-log-id`.
     """
-    if doubt := _find_doubt(access, int(aux[b"ironkv-index"]), aux.get(b"ironkv-cluster", b"").decode()):
+    if doubt := _find_doubt(access, int(aux[b"ironkv-index"]), aux.get(b"ironkv-log-id", b"").decode()):
         warn(
             f"{doubt}. If clients have written since then, the import overwrites their writes: stop the "
             "clients, let the node or the archive catch up, and begin again"
