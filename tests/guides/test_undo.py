@@ -17,7 +17,8 @@ import pytest
 
 from ironkv import exit_status
 from ironkv.admin.client.connection import Argument
-from ironkv.testing import TIMEOUT, Server, wait_for
+from ironkv.modules.archive.store.bucket import Bucket
+from ironkv.testing import TIMEOUT, Server, ShardedCluster, wait_for
 from tests.applications.catalog import NODE_PATH
 from tests.guides.sections import Section
 from tests.modules.archive.helpers import ironkv
@@ -128,6 +129,38 @@ def test_an_undo_stops_if_the_archive_lacks_a_write_of_the_cluster(shop: Shop, t
     shop.call("SET", "balance", 7)
     assert "the cluster has got SET" in shop.undo(place, exit_status.USAGE)
     assert shop.call("GET", "balance") == b"7"
+
+
+@pytest.mark.extended
+def test_only_the_needed_objects_are_downloaded(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    for number in range(3):
+        shop.call("SET", "key", number)
+        wait_until_uploaded(shop.server)
+    _, middle, _ = ironkv("dump", shop.url, "--log", "--key", "key").out.splitlines()
+    index, _, time = middle.split()[:3]
+    names: list[str] = []
+    get = Bucket.get
+
+    def recording_get(bucket: Bucket, name: str, size: int = 0) -> bytes:
+        names.append(name)
+        return get(bucket, name, size)
+
+    monkeypatch.setattr(Bucket, "get", recording_get)
+    assert ironkv("dump", shop.url, "--log", "--from", time, "--to", index).out.startswith(middle)
+    for name in {*names} - {"archive.json"}:
+        first, last = name.removeprefix("log/").split("-")[:2]
+        assert int(first) <= int(index) <= int(last)
+
+
+@pytest.mark.slow
+def test_the_archive_of_a_sharded_cluster_is_refused(tmp_path: Path) -> None:
+    url = (tmp_path / "archive").as_uri()
+    with ShardedCluster(
+        2, 1, parent=tmp_path, settings={"archive": {"url": url, "interval_ms": 50}}
+    ) as sharded:
+        for node in sharded.nodes:
+            wait_until_uploaded(node)
+        assert "is the archive of a sharded cluster" in ironkv("dump", url).err
 
 
 @pytest.mark.extended
