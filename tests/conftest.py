@@ -142,6 +142,13 @@ def fresh_process_state() -> None:
     process_state.reset()
 
 
+@pytest.fixture
+def timeouts_without_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the failover timeout run in an outage, as it does if other nodes name an unreachable leader."""
+    monkeypatch.setattr("ironkv.replication.group.Group.waits_in_outage", False)
+    monkeypatch.setattr("ironkv.proxy.cluster.shard.ProxyShard.is_overdue", lambda shard, _: shard.is_lost)
+
+
 @pytest.fixture(autouse=True)
 def recount(request: pytest.FixtureRequest) -> Iterator[None]:
     """Check the counted size of the keyspaces in the tests of all value types, commands and modules."""

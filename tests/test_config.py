@@ -140,6 +140,12 @@ def test_precedence_is_flags_environment_file_default(write: Write) -> None:
     assert settings.server.timeout == 7, "a layer replaces settings, not whole sections"
 
 
+def test_a_removed_setting_is_ignored_with_a_warning(write: Write) -> None:
+    settings = load([write('[server]\non_unknown_outcome = "close"\n')], {})
+    assert settings.ignored == ("server.on_unknown_outcome",)
+    assert load([], {"IRONKV_SERVER_ON_UNKNOWN_OUTCOME": "close"}).ignored == settings.ignored
+
+
 def test_all_flags_are_applied() -> None:
     node = ["--cluster", "--node-id", "node2", "--data-dir", "d", "--log-level", "debug"]
     secret = {"IRONKV_CLUSTER_SECRET": "long enough for one"}

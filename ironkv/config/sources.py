@@ -52,6 +52,8 @@ REDIS_DEFAULTS: Final = {"server.bind": "* -::*", "node.data_dir": "."}
 
 All other defaults are the same as with a TOML file.
 """
+REMOVED: Final = ("server.on_unknown_outcome",)
+"""Settings of earlier versions. They cause a warning instead of an error, so that an upgraded node starts."""
 FILE_MAX: Final = 1 << 20
 """Maximum bytes of a settings file. The stock redis.conf has a tenth of that."""
 _SERVICE_LINK: Final = re.compile(
@@ -99,6 +101,7 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     tree: Tree = {}
     for layer in reversed(layers):
         merge(tree, layer.tree)
+    removed = _take_removed(tree)
     _complete(tree, well_known=not file)
     try:
         settings = validate(tree, layers)
@@ -111,9 +114,20 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     settings.has_default_maxmemory = "limits.maxmemory" not in settings.sources
     settings.has_password_variable = bool(environ.get("IRONKV_PASSWORD"))
     settings.config_file = "" if file == "-" else file
-    settings.ignored = tuple(translation.ignored)
+    settings.ignored = (*translation.ignored, *removed)
     settings.redis_files = translation.data_files()
     return settings
+
+
+def _take_removed(tree: Tree) -> list[str]:
+    """Delete the `REMOVED` settings from `tree`, and return the names of those that it had."""
+    found = []
+    for key in REMOVED:
+        section, _, name = key.partition(".")
+        values = tree.get(section)
+        if isinstance(values, dict) and values.pop(name, None) is not None:
+            found.append(key)
+    return found
 
 
 def _file(name: str) -> tuple[list[Directive], Layer]:

@@ -54,6 +54,7 @@ from ironkv.features.limits.timeouts import Timeouts
 from ironkv.features.memory.memory import NodeMemory
 from ironkv.features.monitor import Monitors
 from ironkv.features.notifications import Notifications
+from ironkv.features.outages import Outages
 from ironkv.features.pause import (
     AllPaused,
     Pause,
@@ -143,6 +144,7 @@ class Features:
         self.memory = NodeMemory(server)
         self.rate_limits = RateLimits(server)
         self.timeouts = Timeouts(server)
+        self.outages = Outages(server)
         self.client_memory = ClientMemory(server)
         self.hot_keys = HotKeys(server)
         self.monitors = Monitors(server)

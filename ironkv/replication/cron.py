@@ -39,6 +39,8 @@ class Cron:
         """Monotonic time of the last turn in seconds. It is cheaper to read than the clock."""
         self.delay_s = 0.0
         """Seconds by which the last turn was late."""
+        self.elapsed_s = 0.0
+        """Seconds between the last two turns, without a pause of the event loop."""
         self._pause_min_ms = pause_min_ms
         self._due_s = 0.0
         self._wait_s = 0.05
@@ -56,7 +58,8 @@ class Cron:
         self._jobs_due_s.append(0.0)
 
     def start(self) -> None:
-        self._due_s = clock.boot_s()
+        self.now_s = clock.boot_s()
+        self._due_s = self.now_s
         self._timer()
 
     def _timer(self) -> None:
@@ -79,10 +82,11 @@ class Cron:
         self._scheduler.call_later(self._wait_s, self._timer)
 
     def _run_due(self, now_s: float, delay_s: float) -> None:
+        pause_s = delay_s if 1000 * delay_s > self._pause_min_ms else 0.0
+        self.elapsed_s = now_s - self.now_s - pause_s
         self.now_s = now_s
         self.delay_s = delay_s
-        pause_ms = 1000 * delay_s
-        wait_ms = self._run_raft_timer(pause_ms if pause_ms > self._pause_min_ms else 0.0)
+        wait_ms = self._run_raft_timer(1000 * pause_s)
         self._wait_s = wait_ms / 1000.0
         due_s = self._jobs_due_s
         for number, (interval_s, job) in enumerate(self._jobs):

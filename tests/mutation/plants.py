@@ -15,6 +15,8 @@ REFUSALS: Final = ("tests/proxy/test_refusals.py",)
 GROUPED: Final = ("tests/features/forwarding/test_grouped_transactions.py", WHOLE)
 WITHHELD: Final = ("tests/features/sessions/test_withheld_replies.py",)
 BEFORE_LOGIN: Final = ("tests/proxy/test_strangers.py",)
+STRANGERS: Final = ("tests/proxy/test_strangers.py",)
+OUTAGES: Final = ("tests/proxy/test_outages.py",)
 SESSION_LIMITS: Final = ("tests/features/sessions/test_limits.py",)
 READS: Final = ("tests/replication/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
 WRITES: Final = (
@@ -1725,8 +1727,8 @@ PLANTS: Final = (
     Plant(
         "the handshakes of blocked clients delay a request",
         "proxy/client/dispatcher.py",
-        "urgency = Urgency.BLOCKED",
-        "urgency = Urgency.REQUEST",
+        "Urgency.BLOCKED if self._is_blocked_for_long() else Urgency.REQUEST",
+        "Urgency.REQUEST",
         ("tests/proxy/test_restoring.py",),
     ),
     Plant(
@@ -1737,10 +1739,10 @@ PLANTS: Final = (
         ("tests/proxy/test_restoring.py",),
     ),
     Plant(
-        "a blocked client gets an error while its link advances in the queue",
+        "the time in the proxy's own queue counts towards the failover timeout",
         "proxy/client/dispatcher.py",
-        "if backend.is_getting_link:",
-        "if False:",
+        "if queue.stuck_at is None or backend.is_getting_link:",
+        "if queue.stuck_at is None:",
         ("tests/proxy/test_restoring.py",),
     ),
     Plant(
@@ -1773,16 +1775,16 @@ PLANTS: Final = (
     ),
     Plant(
         "a request fails while its link advances in the proxy's own queue",
-        "proxy/client/dispatcher.py",
-        "self._backends.current.is_overdue(",
-        "self._backends.current.shard.is_overdue(",
+        "proxy/client/backend.py",
+        "return not self.link.is_unconnected or self._proxy.now - self.link.progress_at < STALLED_S",
+        "return not self.link.is_unconnected",
         ("tests/proxy/test_restoring.py",),
     ),
     Plant(
         "the failover timeout cuts off a restoration that makes progress",
         "proxy/client/backend.py",
-        "if self._part_restored_at is not None:",
-        "if False:",
+        "self._forget_refusals()  # each part is progress, also under a rate limit",
+        "pass",
         ("tests/proxy/test_restoring.py",),
     ),
     Plant(
@@ -2178,8 +2180,7 @@ PLANTS: Final = (
     Plant(
         "writes in flight are forgotten at step-down",
         "replication/driver.py",
-        "            self.proposals.in_flight.orphan("
-        "lambda proposed_ms: self._failover_deadline(proposed_ms, now))\n",
+        "            self.proposals.in_flight.orphan(self._start_timeout())\n",
         "",
         WRITES,
     ),
@@ -2498,32 +2499,60 @@ PLANTS: Final = (
         AT_REST,
     ),
     Plant(
-        "outage: the proxy closes a client with a write in flight",
+        "outage: the failover timeout runs although no leader is named",
+        "replication/leadership/leader_watch.py",
+        "if waits_in_outage:",
+        "if False:",
+        OUTAGES,
+    ),
+    Plant(
+        "outage: the time without a leader counts against the next leader",
+        "request_rules/outage.py",
+        "if term != self._term or self.is_outage(now_s):",
+        "if False:",
+        OUTAGES,
+    ),
+    Plant(
+        "outage: a node that is cut off from the leader waits for ever",
+        "replication/leadership/leader_watch.py",
+        "if term >= own_term and own_leader is None:",
+        "if False:",
+        OUTAGES,
+    ),
+    Plant(
+        "outage: a node runs the requests of a client that has hung up",
+        "features/outages.py",
+        "if self._is_waiting(client):",
+        "if False:",
+        OUTAGES,
+    ),
+    Plant(
+        "outage: the proxy runs the requests of a client that has hung up",
+        "proxy/client/client.py",
+        "if any(shard.is_in_outage for shard in self._awaited_shards()):",
+        "if False:",
+        OUTAGES,
+    ),
+    Plant(
+        "outage: a half-closed client loses its requests in an ordinary failover",
+        "request_rules/outage.py",
+        "now_s - self._named_at_s >= FAILOVER_S",
+        "now_s - self._named_at_s >= 0.2",
+        OUTAGES,
+    ),
+    Plant(
+        "outage: the proxy refuses a connection from before the outage",
         "proxy/client/dispatcher.py",
-        "return not (backend.is_busy or backend.has_answered_write)",
-        "return not backend.has_answered_write",
+        "if not self._client.id and self._is_late:",
+        "if not self._client.id:",
         OUTAGES,
     ),
     Plant(
-        "outage: the proxy closes a client in the middle of a pipeline",
-        "proxy/client/dispatcher.py",
-        "return not (backend.is_busy or backend.has_answered_write)",
-        "return not backend.is_busy",
-        OUTAGES,
-    ),
-    Plant(
-        "outage: a write outlasts the advised timeout of its client",
-        "request_rules/client_timeout.py",
-        "return arrived + LATEST_REPLY_FACTOR * failover_timeout",
-        "return inf",
-        OUTAGES,
-    ),
-    Plant(
-        "outage: a former leader renews the deadline of a write that it has held",
-        "features/forwarding/forwarder.py",
-        "min(request_group.began_ms, 1000 * client.last_active)",
-        "request_group.began_ms",
-        OUTAGES,
+        "outage: a request for a lost shard fails although it holds up nothing",
+        "proxy/client/request_queue.py",
+        "if any(shards and shards.issubset(healthy) for shards in needed):",
+        "if True:",
+        ("tests/proxy/test_shards.py",),
     ),
     Plant(
         "the proxy reconnects a killed client",
@@ -2531,34 +2560,6 @@ PLANTS: Final = (
         "if digest in self._killed_at:",
         "if False:",
         ("tests/proxy/test_dead_links.py",),
-    ),
-    Plant(
-        "outage: the proxy closes the client of a poison request",
-        "proxy/client/dispatcher.py",
-        "if backend.has_suspect_request:",
-        "if False:",
-        OUTAGES,
-    ),
-    Plant(
-        "outage: a node closes a client in the middle of a pipeline",
-        "server/client.py",
-        "if self in clients.recent_writers and not clients.closes_if_unknown:",
-        "if False:",
-        OUTAGES,
-    ),
-    Plant(
-        "outage: a node closes a client that is blocked behind a write",
-        "server/client.py",
-        " and self.pipelined - self.queued == 1",
-        "",
-        OUTAGES,
-    ),
-    Plant(
-        "outage: a pipeline ends although its reads go on",
-        "request_rules/planned_close.py",
-        "if mark is not None and mark == before:",
-        "if mark is not None and before is not None:",
-        OUTAGES,
     ),
     Plant(
         "the proxy keeps a link that delivers nothing",

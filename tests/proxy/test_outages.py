@@ -1,6 +1,6 @@
-"""Without a leader, a client's connection is closed in place of an error, but only if a retry is safe.
+"""While there is no leader, a request waits for as long as its client stays connected.
 
-Each test runs through the proxy, at a follower, and at the leader, whose two peers then crash.
+Most tests run through the proxy, at a follower, and at the leader, whose two peers then crash.
 """
 
 from __future__ import annotations
@@ -10,16 +10,17 @@ from typing import Any
 
 import pytest
 
-from ironkv.proxy.client.backend import Backend
-from ironkv.proxy.client.responder import Responder
-from ironkv.replication.writes.proposals import Proposals
+from ironkv.request_rules.outage import FAILOVER_S
 from tests.node.virtual import Client, Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
 
 pytestmark = pytest.mark.extended
 
 TIMEOUT_MS = 2_000
+LONG_MS = 1000 * FAILOVER_S + TIMEOUT_MS + 1_000
+"""Length of an outage in which every timeout would expire."""
 WAYS = ("proxy", "follower", "leader")
+SCRIPT = "EVAL return(redis.call('INCR','n')) 0"
 
 
 class Outage:
@@ -27,7 +28,7 @@ class Outage:
 
     def __init__(self, make_cluster: Maker, way: str, timeout_ms: int = TIMEOUT_MS, **server: str) -> None:
         settings = {"on_follower_write": "forward", "failover_timeout_ms": timeout_ms, **server}
-        self.cluster: Cluster = make_cluster(server=settings, max_kept_reply=1_024).boot()
+        self.cluster: Cluster = make_cluster(server=settings).boot()
         self.cluster.elect("node1")
         self.survivor = self.cluster.nodes["node1" if way == "leader" else "node2"]
         self.proxy = None
@@ -40,17 +41,37 @@ class Outage:
         self.cluster.advance(1_000)
         assert self.client.take() == [b"OK"]
 
+    def kill(self, name: str) -> None:
+        (self.cluster.crash if self.proxy is None else self.proxy.kill)(name)
+
     def begin(self) -> None:
         for name in self.cluster.names:
             if name != self.survivor.id:
-                (self.cluster.crash if self.proxy is None else self.proxy.kill)(name)
+                self.kill(name)
 
-    def codes(self, *requests: str) -> list[Any]:
-        """Send requests, and return their replies after the timeout. An error is reduced to its code."""
+    def end(self) -> list[Any]:
+        """Start the crashed nodes again, and return the replies that the client gets."""
+        self.cluster.boot(*(name for name in self.cluster.names if name not in self.cluster.nodes))
+        self.cluster.elect()
+        return self.codes(ms=1_000)
+
+    def codes(self, *requests: str, ms: float = LONG_MS) -> list[Any]:
+        """Send requests, and return the replies after `ms`. An error is reduced to its code."""
         if requests:
             self.client.send(*requests)
-        self.cluster.advance(2 * TIMEOUT_MS + 1_500)
+        self.cluster.advance(ms)
         return [each.split()[0] if isinstance(each, str) else each for each in self.client.take()]
+
+    def half_close(self) -> None:
+        if isinstance(self.client, Application):
+            self.client.end.write_eof()
+        else:
+            self.client.half_close()
+
+    def read(self, request: str) -> Any:
+        """Return the leader's reply to a request of another client."""
+        [reply] = self.cluster.leader().client().ask(request)
+        return reply
 
     @property
     def is_closed(self) -> bool:
@@ -64,195 +85,253 @@ def outage(make_cluster: Maker, request: pytest.FixtureRequest) -> Outage:
     return Outage(make_cluster, request.param)
 
 
-@pytest.mark.parametrize("requests", ["INCR n", "GET k", "BLPOP jobs 0", "MULTI, INCR n, EXEC"])
-def test_a_request_that_finds_no_leader_gets_a_close(outage: Outage, requests: str) -> None:
+# -- a request waits
+
+
+@pytest.mark.parametrize("delay_ms", [0, 1_000], ids=["in flight", "later"])
+def test_requests_wait_and_take_effect_once(outage: Outage, delay_ms: int) -> None:
+    pipelines = {
+        ("INCR a", "GET a", "INCR a"): [1, b"1", 2],
+        ("GET k",): [b"v"],
+        ("MULTI", "INCR b", "EXEC"): [b"OK", b"QUEUED", [1]],
+        (SCRIPT,): [1],
+        ("RPUSH jobs j", "BLPOP jobs 0"): [1, [b"jobs", b"j"]],
+    }
+    clients = [outage.connect() for _ in pipelines]
     outage.begin()
-    outage.cluster.advance(1_000)
-    outage.client.send(*requests.split(", "))
-    outage.cluster.advance(TIMEOUT_MS / 4)
-    assert not outage.is_closed
-    assert {*outage.codes()} <= {b"OK", b"QUEUED"}
-    assert outage.is_closed
+    outage.cluster.advance(delay_ms)
+    for client, pipeline in zip(clients, pipelines, strict=True):
+        client.send(*pipeline)
+    outage.cluster.advance(LONG_MS)
+    outage.end()
+    assert [client.take() for client in clients] == [*pipelines.values()]
+    assert outage.read("MGET a b n") == [b"2", b"1", b"1"]
 
 
-@pytest.mark.parametrize("is_blocked", [True, False], ids=["blocked", "on its way"])
-def test_a_worker_that_asks_for_a_job_right_after_a_write_gets_a_close(
-    outage: Outage, is_blocked: bool
-) -> None:
-    assert outage.client.ask("RPUSH jobs a", "SET result " + "x" * 7_000) == [1, b"OK"]
-    assert outage.client.ask("SET heartbeat now") == [b"OK"]
-    if is_blocked:
-        outage.client.ask("BLPOP" + " other" * 200 + " 0")
-        outage.begin()
-    else:  # the leader logs a pop that it cannot commit
-        outage.begin()
-        outage.client.send("BLPOP jobs 0")
-    assert outage.codes() == []
-    assert outage.is_closed
-
-
-def test_a_worker_that_asks_for_a_job_right_after_a_large_read_gets_a_close(outage: Outage) -> None:
-    assert outage.client.ask("EXISTS " + "x" * 2_000) == [0]
-    outage.client.ask("BLPOP jobs 0")
-    outage.begin()
-    assert outage.codes() == []
-    assert outage.is_closed
-
-
-def test_a_blocking_command_behind_a_write_gets_an_error(outage: Outage) -> None:
+def test_a_blocked_worker_gets_the_first_job_after_the_outage(outage: Outage) -> None:
     assert outage.client.ask("INCR n", "BLPOP jobs 0") == [1]
     outage.begin()
-    assert outage.codes() in (["-UNKNOWN"], ["-CLUSTERDOWN"])
-    assert not outage.is_closed
+    assert outage.codes() == []
+    assert outage.end() == []
+    outage.read("RPUSH jobs j")
+    assert outage.codes(ms=100) == [[b"jobs", b"j"]]
 
 
-@pytest.mark.parametrize("write", ["INCR n", "EVAL return(redis.call('INCR','n')) 0", "PUBLISH news hello"])
-def test_a_later_piece_of_a_pipeline_gets_an_error(outage: Outage, write: str) -> None:
-    """The write is answered, and further pieces with reads follow. After a close, it would be sent again."""
-    assert outage.client.ask(write) in ([0], [1])
+def test_a_read_of_an_expired_key_waits_for_the_next_leader(make_cluster: Maker) -> None:
+    """The follower has its ReadIndex round, but the leader is lost before it logs the time."""
+    outage = Outage(make_cluster, "follower")
+    assert outage.client.ask("SET soon 1 PX 1") == [b"OK"]
+    outage.cluster.advance(5)
+    outage.cluster.automatic_disk = False
+    outage.cluster.advance(100)
+    assert outage.client.ask("GET soon") == []
+    assert outage.survivor.server.ticks.waiting
     outage.begin()
-    for _ in range(6):
-        outage.cluster.advance(150)
-        outage.client.send("ECHO piece")
-    assert outage.codes("INCR m")[-1] == "-CLUSTERDOWN"
-    assert not outage.is_closed
-
-
-@pytest.mark.parametrize("way", ["follower", "leader"])
-def test_a_request_behind_a_publishing_transaction_gets_an_error(make_cluster: Maker, way: str) -> None:
-    outage = Outage(make_cluster, way)
-    outage.begin()
-    outage.cluster.advance(1_000)
-    assert outage.codes("MULTI", "PUBLISH news hello", "EXEC", "GET k")[-2:] == [[0], "-CLUSTERDOWN"]
-
-
-def test_a_ping_behind_a_write_gets_no_error_at_which_libraries_retry(make_cluster: Maker) -> None:
-    outage = Outage(make_cluster, "proxy")
-    assert outage.client.ask("INCR n") == [1]
-    outage.begin()
-    assert outage.codes("PING") == ["-CLUSTERDOWN"]
-
-
-def test_a_blocking_command_right_after_a_large_write_gets_an_error(outage: Outage) -> None:
-    """redis-py sends such a pipeline in two pieces, and the first may be answered in between."""
-    assert outage.client.ask("RPUSH calls " + "x" * 7_000) == [1]
-    outage.client.ask("BLPOP results 0")
-    outage.cluster.advance(3_000)
-    outage.begin()
-    assert outage.codes() in (["-UNKNOWN"], ["-CLUSTERDOWN"])
-    assert not outage.is_closed
+    outage.cluster.automatic_disk = True
+    assert outage.codes() == []
+    assert outage.end() == [None]
 
 
 @pytest.mark.parametrize("way", ["proxy", "leader"])
-def test_a_write_in_flight_gets_unknown(make_cluster: Maker, way: str) -> None:
+def test_a_pop_that_may_be_in_the_log_gets_no_nil_at_its_own_timeout(make_cluster: Maker, way: str) -> None:
     outage = Outage(make_cluster, way)
-    outage.cluster.isolate("node1")
-    outage.client.ask("INCR n")
+    outage.survivor = outage.cluster.nodes["node1"]
+    assert outage.client.ask("RPUSH jobs j") == [1]
     outage.begin()
-    assert outage.codes() == ["-UNKNOWN"]
-    assert not outage.is_closed
+    assert outage.codes("BLPOP jobs 1") == []
+    outage.cluster.boot("node2").elect()  # only node1 can win, so its log decides
+    assert outage.codes(ms=1_000) == [[b"jobs", b"j"]]
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_write_on_stalled_disks_fails_before_its_client_gives_up(make_cluster: Maker, way: str) -> None:
-    """The leader steps down only after 9 s. At 15 s, the library would send the write again."""
-    outage = Outage(make_cluster, way, timeout_ms=10_000)
+def test_a_write_waits_while_all_disks_hang(make_cluster: Maker, way: str) -> None:
+    outage = Outage(make_cluster, way)
+    if way == "follower":  # this node must first open its session, which needs the disks, too
+        outage.client = outage.cluster.nodes["node3"].client()
     outage.cluster.automatic_disk = False
-    outage.client.send("INCR n")
-    outage.cluster.advance(13_500)
-    assert outage.client.take() == []
-    outage.cluster.advance(1_000)
-    assert [reply.split()[0] for reply in outage.client.take()] == ["-UNKNOWN"]
-
-
-def test_a_write_that_a_former_leader_has_held_fails_before_its_client_gives_up(make_cluster: Maker) -> None:
-    """The script is never proposed, but learns that only after the timeout of the write in front of it."""
-    outage = Outage(make_cluster, "leader", timeout_ms=10_000)
-    outage.begin()
-    outage.connect().ask("INCR first")
-    outage.client.ask("EVAL return(redis.call('INCR','n')) 0")
-    outage.cluster.advance(13_500)
-    assert not outage.is_closed
-    outage.cluster.advance(1_000)
-    assert (outage.client.take(), outage.is_closed) == ([], True)
+    assert outage.codes("INCR n", ms=16_000) == []
+    outage.cluster.automatic_disk = True
+    outage.cluster.elect()
+    assert outage.codes(ms=1_000) == [1]
+    assert outage.read("GET n") == b"1"
 
 
 @pytest.mark.parametrize("way", ["proxy", "follower"])
-def test_a_write_that_meets_two_outages_fails_before_its_client_gives_up(
-    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, way: str
+def test_a_request_that_a_leader_has_held_for_long_outlasts_the_outage(make_cluster: Maker, way: str) -> None:
+    outage = Outage(make_cluster, way)
+    assert outage.read("CLIENT PAUSE 60000 WRITE") == b"OK"
+    assert outage.codes("INCR n") == []
+    outage.begin()
+    assert outage.codes() == []
+    assert outage.end() == [1]
+
+
+def test_each_new_leader_gets_the_whole_failover_timeout(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "proxy")
+    assert outage.proxy is not None
+    outage.begin()
+    assert outage.codes("INCR n") == []
+    outage.proxy.connect_s = 0.7
+    assert outage.end() + outage.codes() == [1]
+
+
+def test_the_proxy_waits_while_all_nodes_are_down(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "proxy")
+    for name in outage.cluster.names:
+        outage.kill(name)
+    assert outage.codes("PING", "INCR n") == []
+    assert outage.end() == [b"PONG", 1]
+
+
+@pytest.mark.parametrize("way", ["proxy", "follower"])
+def test_a_write_whose_reply_has_expired_gets_unknown_and_is_not_repeated(
+    make_cluster: Maker, way: str
 ) -> None:
-    """The write waits 6 s for a leader, which holds it for some seconds and is then lost, too."""
-    outage = Outage(make_cluster, way, timeout_ms=10_000)
+    """The write is committed, and its reply is lost. The nodes return an hour later by their clocks."""
+    outage = Outage(make_cluster, way)
     cluster = outage.cluster
+    worker = outage.connect()
+    worker.ask("BLPOP jobs 0")
+    if outage.proxy is None:
+        cluster.cut.add(("node1", "node2"))
+    else:
+        outage.proxy.mute("node1")
+    assert outage.client.ask("INCR n") == []
+    assert outage.read("GET n") == b"1"
     outage.begin()
-    cluster.advance(200)
-    sent_at_ms = cluster.now
+    cluster.heal(lose=True)
+    assert outage.codes() == []
+    cluster.now += 3_600_000
+    assert outage.end() + outage.codes() in ([1], ["-UNKNOWN"])
+    assert outage.read("GET n") == b"1"
+    outage.read("RPUSH jobs j")
+    cluster.advance(100)
+    assert worker.take() == [[b"jobs", b"j"]]
+
+
+def test_a_blocked_worker_outlasts_a_long_isolation_of_its_proxy(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "proxy")
+    assert outage.proxy is not None
+    outage.client.ask("BLPOP jobs 0")
+    for name in outage.cluster.names:
+        outage.proxy.mute(name)
+    for _, end in outage.proxy.ends:
+        end.peer.vanish()
+    outage.proxy.connect_error = OSError("No route to host")
+    assert outage.codes(ms=80_000) == []
+    outage.proxy.connect_error = None
+    outage.proxy.muted.clear()
+    outage.read("RPUSH jobs j")
+    assert outage.codes() == [[b"jobs", b"j"]]
+
+
+# -- a client that hangs up
+
+
+@pytest.mark.parametrize("requests", ["INCR n", "GET k, INCR n", "MULTI, INCR n, EXEC", SCRIPT])
+@pytest.mark.parametrize("waited_ms", [0, LONG_MS], ids=["at once", "later"])
+def test_the_requests_of_a_client_that_hangs_up_are_dropped(
+    outage: Outage, requests: str, waited_ms: int
+) -> None:
+    outage.begin()
+    outage.cluster.advance(1_000)
+    outage.codes(*requests.split(", "), "INCR later", ms=waited_ms)
+    outage.half_close()
+    outage.cluster.advance(100 if waited_ms else 1000 * FAILOVER_S)
+    assert outage.is_closed
+    outage.end()
+    assert outage.read("EXISTS n later") == 0
+
+
+@pytest.mark.parametrize("way", ["proxy", "follower"])
+def test_a_write_that_a_lost_leader_had_is_not_sent_again_after_a_hang_up(
+    make_cluster: Maker, way: str
+) -> None:
+    outage = Outage(make_cluster, way)
+    outage.cluster.nodes["node1"].pause()
+    outage.kill("node3")
     outage.client.send("INCR n")
-    cluster.advance(6_000)
-    monkeypatch.setattr(Proposals, "propose", lambda *_: None)
-    cluster.boot("node1").boot("node3").elect()
-    cluster.advance(2_500)
-    outage.begin()
-    cluster.advance(sent_at_ms + 13_500 - cluster.now)
-    assert outage.client.take() == []
-    cluster.advance(1_000)
-    assert [reply.split()[0] for reply in outage.client.take()] == ["-UNKNOWN"]
+    outage.half_close()
+    outage.cluster.advance(1000 * FAILOVER_S + 1_500)
+    assert outage.is_closed
+    outage.kill("node1")
+    outage.end()
+    assert outage.read("GET n") is None
 
 
-def test_an_earlier_wait_does_not_shorten_that_of_the_next_write(make_cluster: Maker) -> None:
-    """A listener's link is restored although the client has no request."""
+def test_a_retry_on_a_new_connection_leaves_no_copy_at_the_proxy(make_cluster: Maker) -> None:
     outage = Outage(make_cluster, "proxy", timeout_ms=10_000)
-    assert outage.proxy is not None
-    cluster = outage.cluster
-    assert outage.client.ask("CLIENT TRACKING ON") == [b"OK"]
-    lost_at_ms = cluster.now
-    outage.proxy.fail_over()
-    cluster.advance(lost_at_ms + 13_500 - cluster.now)
-    outage.proxy.mute(cluster.leader().id)
-    outage.client.send("INCR n")
-    outage.proxy.kill(cluster.leader().id)
-    cluster.advance(3_000)
-    assert outage.client.take() == []
+    outage.begin()
+    for _ in range(2):
+        outage.codes("INCR n", ms=3_500)
+        outage.half_close()
+        outage.client = outage.connect()
+    outage.codes("INCR n", ms=100)
+    assert outage.end() == [1]
+    assert outage.read("GET n") == b"1"
 
 
 @pytest.mark.parametrize("way", ["proxy", "follower"])
-@pytest.mark.parametrize(
-    ("request_", "held_ms", "reply"), [("INCR n", 16_000, 1), ("BLPOP jobs 20", 13_900, None)]
-)
-def test_a_patient_client_gets_the_whole_failover_timeout(
-    make_cluster: Maker, way: str, request_: str, held_ms: int, reply: int | None
-) -> None:
-    outage = Outage(make_cluster, way, timeout_ms=10_000)
-    cluster = outage.cluster
-    if request_ == "INCR n":
-        assert cluster.leader().client().ask("CLIENT PAUSE 60000 WRITE") == [b"OK"]
-    outage.client.send(request_)
-    cluster.advance(held_ms)
-    (cluster.crash if outage.proxy is None else outage.proxy.kill)("node1")
-    cluster.advance(9_000)
-    assert (outage.client.take(), outage.is_closed) == ([reply], False)
+@pytest.mark.parametrize("is_frozen", [False, True], ids=["killed", "frozen"])
+def test_a_half_closed_client_outlasts_a_failover(make_cluster: Maker, way: str, is_frozen: bool) -> None:
+    outage = Outage(make_cluster, way)
+    if is_frozen:
+        outage.cluster.nodes["node1"].pause()
+    else:
+        outage.kill("node1")
+    outage.client.send("INCR n", "INCR n")
+    outage.half_close()
+    assert outage.codes() == [1, 2]
 
 
-@pytest.mark.parametrize("way", WAYS)
-def test_a_busy_client_gets_a_close_if_the_setting_asks_for_it(make_cluster: Maker, way: str) -> None:
-    outage = Outage(make_cluster, way, on_unknown_outcome="close")
-    assert outage.client.ask("INCR n") == [1]
-    outage.cluster.isolate("node1")
-    outage.client.ask("INCR n")
-    outage.begin()
-    assert outage.codes() == []
-    assert outage.is_closed
+def test_the_requests_of_a_closed_connection_run_while_there_is_a_leader(outage: Outage) -> None:
+    assert outage.read(f"CLIENT PAUSE {LONG_MS:.0f} WRITE") == b"OK"
+    outage.client.send("INCR n")
+    outage.half_close()
+    assert outage.codes(ms=LONG_MS + 500) == [1]
 
 
-def test_the_proxy_closes_in_place_of_a_reply_that_was_not_kept(make_cluster: Maker) -> None:
-    outage = Outage(make_cluster, "proxy", on_unknown_outcome="close")
+# -- with a leader, the failover timeout ends the wait
+
+
+def test_a_node_that_is_cut_off_from_the_leader_names_the_cause(make_cluster: Maker) -> None:
+    """Only node3 can tell node2 that the cluster has a leader."""
+    outage = Outage(make_cluster, "follower")
+    outage.cluster.cut |= {("node1", "node2"), ("node2", "node1")}
+    outage.cluster.advance(1_000)
+    assert outage.survivor.group.leader() is None
+    reader = outage.connect()
+    reader.send("GET k")
+    outage.client.send("INCR n")
+    outage.cluster.advance(TIMEOUT_MS - 200)
+    assert outage.client.take() == []
+    outage.cluster.advance(1_000)
+    [write_error] = outage.client.take()
+    [read_error] = reader.take()
+    assert write_error == read_error
+    assert write_error.startswith("-CLUSTERDOWN the leader is node1, but this node ")
+
+
+def test_a_proxy_that_is_cut_off_from_the_leader_gives_an_error(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "proxy")
     assert outage.proxy is not None
-    assert outage.client.ask("SET k " + "x" * 2_000) == [b"OK"]
     outage.proxy.mute("node1")
-    outage.client.send("GETDEL k")
-    outage.proxy.fail_over()
-    assert outage.codes() == []
-    assert outage.is_closed
+    assert outage.codes("GET k") == ["-CLUSTERDOWN"]
+
+
+@pytest.mark.parametrize("is_advancing", [True, False], ids=["slow", "stuck"])
+def test_a_read_waits_behind_a_large_message_while_that_advances(
+    make_cluster: Maker, is_advancing: bool
+) -> None:
+    outage = Outage(make_cluster, "follower")
+    outage.survivor.links.is_transferring = is_advancing
+    outage.cluster.cut.add(("node2", "node1"))
+    assert outage.codes("GET k", ms=12_000) == ([] if is_advancing else ["-CLUSTERDOWN"])
+    outage.cluster.heal()
+    assert outage.codes(ms=500) == ([b"v"] if is_advancing else [])
+
+
+# -- who still gets an error, and how a person learns the reason
 
 
 def test_an_administrative_command_gets_the_error(outage: Outage) -> None:
@@ -260,23 +339,6 @@ def test_an_administrative_command_gets_the_error(outage: Outage) -> None:
     outage.cluster.advance(1_000)
     assert outage.codes("ACL SETUSER app") == ["-CLUSTERDOWN"]
     assert not outage.is_closed
-
-
-def test_the_proxy_names_the_reason_in_an_error_at_which_libraries_wait(make_cluster: Maker) -> None:
-    outage = Outage(make_cluster, "proxy")
-    outage.begin()
-    outage.codes()
-    for error in [*outage.client.ask("PING", "INFO"), *outage.connect().take()]:
-        assert error.startswith("-LOADING the proxy finds no leader")
-    assert not outage.is_closed
-
-
-def test_a_node_names_the_reason_in_info(make_cluster: Maker) -> None:
-    outage = Outage(make_cluster, "follower")
-    assert b"raft_no_leader_reason" not in outage.client.ask("INFO raft")[0]
-    outage.begin()
-    outage.cluster.advance(1_000)
-    assert b"raft_no_leader_reason:CLUSTERDOWN no leader is known" in outage.client.ask("INFO raft")[0]
 
 
 def test_clients_that_look_for_the_leader_themselves_get_the_error(make_cluster: Maker) -> None:
@@ -287,21 +349,58 @@ def test_clients_that_look_for_the_leader_themselves_get_the_error(make_cluster:
     assert not outage.is_closed
 
 
-@pytest.mark.parametrize("request_", ["GET k", "BLPOP k 0"])
-def test_a_request_that_two_lost_leaders_were_running_gets_an_error(
-    make_cluster: Maker, request_: str
-) -> None:
-    """After a close, the library would send it to further leaders as soon as the nodes are back."""
+def test_the_proxy_refuses_new_connections_with_the_reason(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "proxy")
+    outage.begin()
+    outage.codes()
+    outage.client = outage.connect()
+    [error] = outage.client.take()
+    assert error.startswith("-LOADING the proxy finds no leader")
+    assert outage.is_closed
+
+
+def test_a_connection_from_the_beginning_of_an_outage_waits(make_cluster: Maker) -> None:
+    """RQ has just taken a job from the queue, and opens a new connection in order to run it."""
+    outage = Outage(make_cluster, "proxy")
+    outage.begin()
+    outage.cluster.advance(100)
+    outage.client = outage.connect()
+    assert outage.codes("INCR n") == []
+    assert outage.end() == [1]
+
+
+def test_a_node_names_the_reason_in_info(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "follower")
+    assert b"raft_no_leader_reason" not in outage.client.ask("INFO raft")[0]
+    outage.begin()
+    outage.cluster.advance(1_000)
+    assert b"raft_no_leader_reason:CLUSTERDOWN no leader is known" in outage.client.ask("INFO raft")[0]
+
+
+def test_waiting_clients_are_counted(outage: Outage) -> None:
+    reader = outage.connect()
+    outage.connect()  # an idle client does not count
+    outage.begin()
+    outage.client.send("INCR n")
+    outage.cluster.advance(1_000)
+    reader.send("GET k")
+    outage.cluster.advance(LONG_MS)
+    [info] = outage.survivor.client().ask("INFO clients health")
+    if outage.proxy is None:
+        assert b"ironkv_clients_waiting_for_leader:2\r\n" in info
+    else:
+        assert b",waiting=2," in info
+    outage.end()
+    [info] = outage.survivor.client().ask("INFO clients health")
+    assert b"ironkv_clients_waiting_for_leader:0\r\n" in info
+    assert b",waiting=" not in info
+
+
+def test_a_waiting_client_cannot_fill_the_memory_of_the_proxy(make_cluster: Maker) -> None:
     outage = Outage(make_cluster, "proxy")
     assert outage.proxy is not None
-    cluster = outage.cluster
-    outage.proxy.mute("node1")
-    outage.client.send(request_)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Backend, "on_reply", lambda backend, wire: None)
-        patch.setattr(Backend, "take_chunk", lambda backend, data: False)
-        patch.setattr(Responder, "on_kept", lambda responder, kept: None)
-        outage.proxy.fail_over()
-        outage.proxy.kill(cluster.leader().id)
-    assert outage.codes() in (["-CLUSTERDOWN"], ["-UNKNOWN"])
-    assert not outage.is_closed
+    outage.begin()
+    for _ in range(40):
+        outage.codes("SET k " + "x" * 100_000, ms=100)
+    assert outage.proxy.proxy.memory < 1 << 20
+    assert outage.end() + outage.codes() == [b"OK"] * 40

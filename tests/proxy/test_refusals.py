@@ -354,13 +354,13 @@ def test_the_reasons_of_redis_have_the_consequences_of_redis(way: Way) -> None:
     assert caller.ask("MULTI", "INCR a", "EXEC", ms=50) == [OK, QUEUED, [1]]
 
 
+@pytest.mark.usefixtures("timeouts_without_a_leader")
 def test_a_transaction_does_not_run_behind_a_watch_without_a_majority(way: Way) -> None:
     caller = way.caller()
     for name in way.cluster.names:
         way.cluster.isolate(name)
     way.cluster.advance(250)  # the lease has ended, and the leader has not stepped down yet
-    # Behind a PUBLISH, the connection is not closed in place of the error.
-    _, reply = caller.ask("PUBLISH news hello", "WATCH a", ms=22_000)
+    [reply] = caller.ask("WATCH a", ms=22_000)
     assert reply == OK if way.proxy else reply.startswith("-CLUSTERDOWN")
     way.cluster.heal(lose=True)
     way.cluster.elect()
@@ -369,6 +369,7 @@ def test_a_transaction_does_not_run_behind_a_watch_without_a_majority(way: Way) 
 
 
 @pytest.mark.sweep
+@pytest.mark.usefixtures("timeouts_without_a_leader")
 def test_nothing_runs_behind_a_transaction_with_a_setting_and_no_outcome(way: Way) -> None:
     caller = way.caller()
     assert caller.ask("MULTI", "SELECT 0", "INCR a", ms=50) == [OK, QUEUED, QUEUED]

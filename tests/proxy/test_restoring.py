@@ -15,6 +15,7 @@ from ironkv.features.connection_restore import ConnectionRestore, Restoring
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.proxy.client import link_setup
+from ironkv.proxy.client.backend import STALLED_S
 from ironkv.proxy.cluster import link_queue
 from ironkv.server.client import Client
 from ironkv.state.commands.table import TABLE, Args
@@ -266,14 +267,13 @@ def test_idle_links_without_tls_take_turns_until_the_node_answers(
     assert subscription_link_count(cluster) == 2 * len(crowd)
 
 
-def writers_in_a_failover(proxy: VirtualProxy, count: int, *, frozen_ms: int = 0) -> list[Application]:
+def writers_in_a_failover(proxy: VirtualProxy, count: int) -> list[Application]:
     """Return clients whose INCR is in flight while the leader is replaced."""
     writers = [proxy.client().send("INCR n") for _ in range(count)]
     proxy.mute("node2")
     for writer in writers:
         writer.take()
         writer.send("INCR n")
-    proxy.cluster.advance(frozen_ms)
     proxy.connect_s = 0.5
     proxy.fail_over()
     return writers
@@ -300,21 +300,24 @@ def test_waiting_in_the_link_queue_is_no_error(
     cluster: Cluster, proxy: VirtualProxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(link_queue, "URGENT_MAX", 1)
-    writers = writers_in_a_failover(proxy, 25)
-    cluster.advance(13_000)
-    assert [reply for writer in writers for reply in writer.take()] == [*range(26, 51)]
+    writers = writers_in_a_failover(proxy, 40)
+    cluster.advance(21_000)
+    assert [reply for writer in writers for reply in writer.take()] == [*range(41, 81)]
 
 
-@pytest.mark.parametrize("frozen_ms", [0, 1_800])
-def test_the_link_queue_ends_before_the_advised_timeout_of_clients(
-    cluster: Cluster, proxy: VirtualProxy, monkeypatch: pytest.MonkeyPatch, frozen_ms: int
+def test_the_time_in_the_link_queue_does_not_count_towards_the_failover_timeout(
+    cluster: Cluster, proxy: VirtualProxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The links that are still queued after 12 s fail once, and are opened again."""
     monkeypatch.setattr(link_queue, "URGENT_MAX", 1)
-    sent_at_ms = cluster.now
-    writers = writers_in_a_failover(proxy, 32, frozen_ms=frozen_ms)
-    cluster.advance(sent_at_ms + 14_500 - cluster.now)
-    assert all(len(writer.take()) == 1 for writer in writers[:-1])
-    assert writers[-1].take()[0].startswith("-UNKNOWN")
+    writers = writers_in_a_failover(proxy, 30)
+    cluster.advance(12_000)
+    proxy.connect_s = 0.0
+    proxy.connect_error = OSError("Connection refused")
+    cluster.advance(1_000)
+    proxy.connect_error = None
+    cluster.advance(1_000)
+    assert sorted(reply for writer in writers for reply in writer.take()) == [*range(31, 61)]
 
 
 def test_a_link_queue_that_stands_still_gives_no_more_time(
@@ -323,7 +326,7 @@ def test_a_link_queue_that_stands_still_gives_no_more_time(
     monkeypatch.setattr(link_queue, "URGENT_MAX", 1)
     writers = writers_in_a_failover(proxy, 3)
     proxy.connect_s = 60.0
-    cluster.advance(10_500)
+    cluster.advance(10_500 + 1000 * STALLED_S)
     assert writers[-1].take()[0].startswith("-UNKNOWN")
 
 
@@ -439,19 +442,21 @@ def test_a_blocked_client_waits_little_longer_than_its_own_timeout(
     cluster: Cluster, proxy: VirtualProxy
 ) -> None:
     sent_at_ms = cluster.now
-    workers = workers_in_a_failover(proxy, "BLPOP jobs 20", count=100)
-    cluster.advance(sent_at_ms + 25_000 - cluster.now)
-    assert all(len(worker.take()) == 1 or worker.is_closed for worker in workers)
+    for _ in range(60):
+        proxy.client().send("BLPOP other 0")
+    [worker] = workers_in_a_failover(proxy, "BLPOP jobs 20", count=1)
+    cluster.advance(sent_at_ms + 21_000 - cluster.now)
+    assert worker.take() == [None]
 
 
 @pytest.mark.usefixtures("single_slots")
-def test_blocked_clients_are_closed_if_the_link_queue_stands_still(
+def test_blocked_clients_get_an_error_if_the_link_queue_stands_still(
     cluster: Cluster, proxy: VirtualProxy
 ) -> None:
     workers = workers_in_a_failover(proxy, "XREAD BLOCK 0 STREAMS events 0")
     proxy.connect_s = 60.0
     cluster.advance(15_000)
-    assert workers[-1].is_closed
+    assert workers[-1].take()[0].startswith("-CLUSTERDOWN")
 
 
 @pytest.mark.usefixtures("single_slots")

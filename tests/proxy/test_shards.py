@@ -14,6 +14,7 @@ from ironkv.modules.shards.machine.effects import SharedUpdate
 from ironkv.modules.shards.node.messages import Envelope, MapNews, PartOffer
 from ironkv.proxy.client.routing.router import route
 from ironkv.proxy.cluster.link_queue import QueuedLink
+from ironkv.request_rules.outage import FAILOVER_S
 from ironkv.request_rules.retry_limit import NOT_REPEATED
 from ironkv.server.client import Client
 from ironkv.state.commands.table import Args, Command
@@ -276,20 +277,92 @@ def test_a_split_request_gets_the_error_of_a_part(made: Shards) -> None:
     app.send("DEL b a")
     for name in [*stage.second.nodes]:
         stage.proxy.crash(stage.second, name)
-    assert stage.ask(app=app, ms=1_500)[0].startswith("-UNKNOWN")
+    assert stage.ask("GET b", app=app, ms=1_500)[0].startswith("-UNKNOWN")
 
 
-def test_only_the_requests_of_a_lost_shard_fail_and_then_at_once(made: Shards) -> None:
+def lose(stage: Stage, shard: Shard) -> None:
+    """Crash all nodes of a shard, and wait until the proxy counts that as an outage."""
+    for name in [*shard.nodes]:
+        stage.proxy.crash(shard, name)
+    stage.shards.advance(1000 * FAILOVER_S + 200)
+
+
+def codes(replies: list[Any]) -> list[Any]:
+    return [each.split()[0] if type(each) is str else each for each in replies]
+
+
+def test_requests_for_a_lost_shard_fail_at_once_if_they_hold_up_others(made: Shards) -> None:
     stage = Stage(made, failover_timeout_s=1.0)
     stage.ask("MSET a 1 b 2")
-    for name in [*stage.first.nodes]:
-        stage.proxy.crash(stage.first, name)
-    made.advance(1_200)
+    lose(stage, stage.first)
     for app in (stage.app, stage.proxy.client()):
         replies = stage.ask("GET b", "INCR a", "SET b 1", "PING", "GET b", "PING", "DECR a", app=app, ms=50)
-        assert [str(each)[:12] if type(each) is str else each for each in replies] == [
-            "-CLUSTERDOWN", 2, "-CLUSTERDOWN", b"PONG", "-CLUSTERDOWN", b"PONG", 1,
-        ]  # fmt: skip
+        assert codes(replies) == ["-CLUSTERDOWN", 2, "-CLUSTERDOWN", b"PONG", "-CLUSTERDOWN", b"PONG", 1]
+
+
+@pytest.mark.parametrize(
+    ("requests", "replies"),
+    [
+        (["INCR a", "PING"], [1, b"PONG"]),
+        (["INCR b", "INCR a"], [1, 1]),
+        (["MULTI", "INCR a", "EXEC"], [OK, b"QUEUED", [1]]),
+        (["BLPOP a 1"], [None]),
+        (["MGET a b"], [[None, None]]),
+        (["DBSIZE"], [0]),
+    ],
+)
+def test_requests_wait_for_their_lost_shard(made: Shards, requests: list[str], replies: list[Any]) -> None:
+    stage = Stage(made, failover_timeout_s=1.0)
+    lose(stage, stage.second)
+    early = stage.ask(*requests, ms=2_000)
+    stage.second.boot()
+    assert early + stage.ask(ms=2_000) == replies
+
+
+@pytest.mark.parametrize("first", ["INCR a", "BLPOP a 0", "MGET a b"])
+def test_a_waiting_request_fails_once_a_later_one_is_for_a_healthy_shard(made: Shards, first: str) -> None:
+    """Several threads share the connection, so the later request arrives by itself."""
+    stage = Stage(made, failover_timeout_s=1.0)
+    lose(stage, stage.second)
+    assert stage.ask(first, ms=1_000) == []
+    assert codes(stage.ask("INCR b")) == ["-CLUSTERDOWN", 1]
+
+
+def test_a_write_that_holds_up_others_gets_unknown_only_after_the_timeout(made: Shards) -> None:
+    stage = Stage(made, failover_timeout_s=1.0)
+    assert stage.ask("INCR a") == [1]
+    stage.proxy.hold(stage.second)
+    stage.app.send("INCR a")
+    stage.proxy.crash(stage.second, stage.second.names[0])
+    assert stage.ask("INCR b", ms=800) == []
+    assert codes(stage.ask(ms=500)) == ["-UNKNOWN", 1]
+
+
+def test_the_requests_of_a_client_that_hangs_up_are_dropped_with_all_later_ones(made: Shards) -> None:
+    stage = Stage(made)
+    lose(stage, stage.second)
+    stage.ask("MSET a 1 b 1", "PUBLISH c m", "INCR {b}later")
+    stage.app.end.write_eof()
+    made.advance(100)
+    assert stage.app.is_closed
+    stage.second.boot()
+    assert stage.ask("EXISTS a {b}later", app=stage.proxy.client(), ms=2_000) == [0]
+
+
+@pytest.mark.parametrize("lost", [0, 1], ids=["first", "second"])
+def test_a_script_is_loaded_and_run_on_a_healthy_shard_while_another_is_lost(made: Shards, lost: int) -> None:
+    stage = Stage(made)
+    lose(stage, made.all[lost])
+    [sha] = stage.ask("SCRIPT LOAD return(7)")
+    key = b"ab"[lost : lost + 1]
+    assert stage.ask(b"SCRIPT EXISTS " + sha, b"EVALSHA %b 1 %b" % (sha, key)) == [[1], 7]
+
+
+def test_a_script_reaches_a_shard_that_is_only_electing_a_leader(made: Shards) -> None:
+    stage = Stage(made, (1, 3))
+    stage.proxy.crash(stage.second, stage.second.leader().id)
+    [sha] = stage.ask("SCRIPT LOAD return(7)", ms=2_000)
+    assert stage.ask(b"EVALSHA %b 1 a" % sha) == [7]
 
 
 @pytest.mark.parametrize("requests", [["ECHO harm"], ["PING", "GET b"]])

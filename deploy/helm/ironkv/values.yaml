@@ -93,7 +93,8 @@ priorityClassName: ""
 podAnnotations: {}
 
 service:
-  # The service for clients. It connects them to any ready node.
+  # The service for clients. It connects them to any ready node. Give these clients a timeout without retries, so that they
+  # leave a node that is cut off from the others (docs/guides/connect.md#when-the-leader-fails).
   type: ClusterIP
   annotations: {}
 
@@ -103,7 +104,7 @@ proxy:
   # for <fullname>-proxy.<namespace>.svc.
   enabled: false
   replicas: 2
-  # More options, such as --failover-timeout=30.
+  # More options, such as --maxclients=20000.
   extraArgs: []
   resources:
     # The limit allows for 512 MB of client buffers (--maxmemory-clients).

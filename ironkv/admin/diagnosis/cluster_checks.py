@@ -14,6 +14,7 @@ from typing import Final
 from ironkv.admin.diagnosis.credential_checks import certificate_rejection
 from ironkv.admin.diagnosis.findings import SINCE, Finding, advice, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import RECENTLY, NodeStatus, by_value, fields, leader_of
+from ironkv.admin.diagnosis.proxy_checks import proxies_of
 from ironkv.system.clock import FAR_AHEAD_MS, seconds_to_lose
 from ironkv.system.failures import DEAD_LINK, HANDSHAKES
 from ironkv.system.tls import is_loopback
@@ -218,7 +219,12 @@ def _leader(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[F
             why = f"The nodes cannot connect, because the certificates of {', '.join(rejected)} are rejected"
         if full := [node.id for node in up if node.journal_waits]:
             why = f"Nodes must write their votes to disk, but the disk is full on {', '.join(full)}"
-        yield trouble("leader", f"there is no leader, so nothing can be written. {why}")
+        waiting = sum(node.number("ironkv_clients_waiting_for_leader") for node in up)
+        waiting += sum(proxy.waiting_clients for proxy in proxies_of(up) if proxy.state != "silent")
+        effect = "nothing can be written"
+        if waiting:
+            effect += " (1 client is waiting)" if waiting == 1 else f" ({waiting:,} clients are waiting)"
+        yield trouble("leader", f"there is no leader, so {effect}. {why}")
     elif astray := [node.id for node in up if node.info.get("raft_leader") != leader.id]:
         yield trouble(
             "leader",

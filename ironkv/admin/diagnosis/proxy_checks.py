@@ -52,6 +52,8 @@ class ProxyStatus(NamedTuple):
     """Average share of one core in the last five minutes; 0 if it is not known."""
     subscribers_at_risk: int
     """Subscribers that are connected to only one node so far, and would be closed if that node stopped."""
+    waiting_clients: int = 0
+    """Clients that wait because the proxy knows no leader."""
 
     @property
     def state(self) -> str:
@@ -98,6 +100,7 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
             int(recent["cpu"]) if recent else None,
             int(recent.get("cpu_sustained", 0)),
             int(recent.get("subscribers_at_risk", 0)),
+            int(recent.get("waiting", 0)),
         )
 
     # A stranger can report thousands of proxies, so comparing each with all others would take seconds.
@@ -123,8 +126,8 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
                 f"clients have disconnected from the proxy {name} with a write in flight "
                 f"({proxy.abandoning_clients:,} since the proxy started, the last one "
                 f"{duration(proxy.abandoned_ago_s)} ago). The write may still take effect, so a retry can "
-                "apply it twice. Unless these clients were killed, their timeout is too short: make it "
-                "longer than the proxy's --failover-timeout, for example 15 s",
+                "apply it twice. Unless these clients were killed, they have timed out: remove the timeout "
+                "of workers, and turn off the retries of clients that need a timeout",
             )
         if proxy.is_log_failing and proxy.state != "silent":
             yield warning(

@@ -68,7 +68,7 @@ class Roles(Feature):
         yield "raft_feature_level", raft.feature_level
         yield "raft_cluster_id", f"{raft.cluster_id:x}"
         yield "raft_leader", raft.leader or ""
-        if not (raft.leader or self.group.loading):  # most clients get a close in place of this error
+        if not (raft.leader or self.group.loading):  # most clients wait, and never see this error
             yield "raft_no_leader_reason", str(self.group.redirects.no_quorum())
         yield "raft_commit_index", raft.commit
         yield "raft_applied_index", raft.applied

@@ -41,12 +41,16 @@ class OwnSession:
         self._without_until_ms = 0.0
         group.events.peer_lost.subscribe(self._on_peer_lost)
 
+    def is_opening_at(self, leader: str) -> bool:
+        """Return whether this leader has been asked for a session, and has not answered yet."""
+        return self._asked == (leader, self._group.driver.core.term)
+
     def is_ready(self, leader: str) -> bool:
         """Return whether a request group that writes may be sent now. If not, request a session."""
         group = self._group
         if self._id or group.scheduler.monotonic_ms() < self._without_until_ms:
             return True
-        if self._asked != (leader, group.driver.core.term):
+        if not self.is_opening_at(leader):
             self._asked = leader, group.driver.core.term
             group.channel.send(leader, [messages.OPEN, 0])
         return False

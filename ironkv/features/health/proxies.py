@@ -21,6 +21,7 @@ REPORT: Final = re.compile(
     rb"(,cpu=\d{1,5},cpu_sustained=\d{1,5})?"
     rb"(,subscribers_at_risk=\d{1,9})?"
     rb"(,failed_node=[\w.:-]{0,100},failure=[\w .:;'()/\[\]-]{1,300})?"
+    rb"(,waiting=\d{1,9})?"
 )
 """Beginning of a report. A later version may append fields, which this one ignores."""
 KEPT_S: Final = 600.0

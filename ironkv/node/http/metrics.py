@@ -331,7 +331,7 @@ def _forwarded(forwarded: Stats) -> Iterator[Metric]:
     )
     yield gauge(
         "forwarding_clients_waiting",
-        "Clients whose requests cannot be forwarded until there is a leader.",
+        "Clients whose requests wait because this node knows no leader.",
         forwarded["waiting"],
     )
     yield counter(

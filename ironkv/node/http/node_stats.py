@@ -183,7 +183,7 @@ def forwarded(node: Node) -> dict[str, int]:
         return {"sessions": 0, "waiting": 0, "requests": 0, "unknown": 0, "sessions_here": here}
     return {
         "sessions": len(forwarding.forwarder.connections),
-        "waiting": len(forwarding.forwarder.waiting),
+        "waiting": node.features.outages.waiting_clients(),
         "requests": forwarding.forwarder.requests,
         "unknown": forwarding.forwarder.unknown,
         "sessions_here": here,

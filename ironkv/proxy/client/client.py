@@ -27,6 +27,7 @@ from ironkv.proxy.client.invalidations import Invalidations
 from ironkv.proxy.client.link_keeper import LinkKeeper
 from ironkv.proxy.client.request_queue import RequestQueue
 from ironkv.proxy.client.responder import Responder
+from ironkv.proxy.cluster.shard import ProxyShard
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.requests import is_write
 
@@ -88,6 +89,18 @@ class ProxyClient(ClientPart):
     @property
     def is_blocked(self) -> bool:
         return self._queue.is_blocked
+
+    @property
+    def awaits_leader(self) -> bool:
+        return any(shard.tracker.leader is None for shard in self._awaited_shards())
+
+    def _awaited_shards(self) -> list[ProxyShard]:
+        """Return the shards from which the reply to the client's first request must come."""
+        if self._client.wave is not None:
+            return self._client.wave.first_shards()
+        if self._requests or (self._socket.has_input and not self._client.id):
+            return [self._backends.current.shard]
+        return []
 
     @property
     def memory(self) -> int:
@@ -179,6 +192,11 @@ class ProxyClient(ClientPart):
     def on_tick(self) -> None:
         self._socket.check_progress()
         self.advance()
+        if self._socket.has_hung_up and not self._socket.closing:
+            if any(shard.is_in_outage for shard in self._awaited_shards()):
+                self._socket.close()  # with all its requests (`request_rules.outage`)
+            else:
+                self._proxy.wait_for_slow_tick(self)
 
     def _has_only_blocked(self) -> bool:
         """Return whether the client is blocked in the first request of its pipeline, so a retry is safe."""

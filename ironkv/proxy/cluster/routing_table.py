@@ -31,6 +31,13 @@ class RoutingTable:
                 return shard
         return self.shards[0]
 
+    def owners_of(self, args: Args) -> set[ProxyShard]:
+        """Return the shards that own the keys of a request. The set is empty for a request without keys."""
+        command = command_of(args)
+        if command is None:
+            return set()
+        return {self.owners[slot_of(key)] for key in keys_of(command, args)}
+
     def move_of(self, args: Args, bound_slot: int | None = None) -> Move | None:
         """Return a move that has the slot of one of a request's keys, or else `bound_slot`; or None."""
         for move in self.moves:

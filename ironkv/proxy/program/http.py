@@ -28,7 +28,7 @@ COUNTERS: Final = {
     "leader_changes": "Times that the proxy has found a new leader.",
     "outcome_queries": "Times that the proxy lost a node connection and asked for the outcome of its writes.",
     "unknown_replies": "Requests answered with UNKNOWN by the proxy.",
-    "refused_requests": "Requests that found no leader in time, and got an error or a closed connection.",
+    "refused_requests": "Requests that no leader served within --failover-timeout, and that got an error.",
 }
 """Help text of each counter, by its field in `ProxyStatistics`."""
 
@@ -52,6 +52,7 @@ class _ProxyMetrics(Collector):
         for name, text, value in (
             ("log_failing", "1 while the log cannot be written.", bool(log.error)),
             ("connected_clients", "Open client connections.", len(proxy.clients)),
+            ("clients_waiting_for_leader", "Clients that wait in an outage.", proxy.waiting_clients()),
             ("client_memory_bytes", "Bytes in the buffers of all clients.", proxy.memory),
             (
                 "has_leader",

@@ -388,7 +388,7 @@ class _ProxyProcess:
         transports = self._connections.transports
         limit_s = DRAIN_S
         if self._has_successor:
-            limit_s = max(DRAIN_S, proxy.options.failover_timeout_s + 1)  # each request has a reply by then
+            limit_s = max(DRAIN_S, proxy.options.failover_timeout_s + 1)  # enough for one failover
             if self._stop_http is not None:
                 self._stop_http()
             await asyncio.sleep(SETTLE_S)

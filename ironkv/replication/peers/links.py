@@ -48,7 +48,7 @@ from ironkv.replication.peers.secret import (
 from ironkv.state.tables.feature_level import OLDEST_PEER
 from ironkv.system import clock
 from ironkv.system.failures import DEAD_LINK, REFUSED, FailureLog, reason_of
-from ironkv.system.hangup import is_delivering
+from ironkv.system.hangup import in_send_buffer, is_delivering
 from ironkv.system.open_files import (
     CLIENT_PORT_LEAVES,
     PEER_PORT_LEAVES,
@@ -78,6 +78,8 @@ PROBES_MISSED_MAX: Final = 10
 """Checks without an answer after which the connection for probes is replaced. The peer may just be busy."""
 LARGE_PROBE_FRAMES: Final = 1_000
 """Probes in one write that test a link with full packets. Their 11 kB exceed even a jumbo frame."""
+TRANSFER_BYTES: Final = 16 << 10
+"""Undelivered bytes from which a link counts as busy with large messages. Heartbeats are far smaller."""
 RETRY_FIRST_S: Final = 0.05
 RETRY_MAX_S: Final = 0.5
 STALE_INCARNATION_S: Final = 10.0
@@ -212,6 +214,8 @@ class Links:
         self._dialers: dict[tuple[type[_Dialled], str, str, int], asyncio.Task[None]] = {}
         self._checker: asyncio.Task[None] | None = None
         """Task of `_check_links`; None until this node dials."""
+        self.is_transferring = False
+        """Whether a large message from or to a peer was on its way, and advancing, at the last check."""
         self._first_connect_until = 0.0
         self._logged_rejections: set[str] = set()
         self._incarnations: dict[str, int] = {}
@@ -340,6 +344,10 @@ class Links:
         answers would make a leader count it as alive, and so stay in office, although the leader cannot send
         it any entries.
         """
+        advancing = [
+            link.measure_transfer() for link in (*self._dialled.values(), *self._accepted) if link.peer
+        ]
+        self.is_transferring = any(advancing)
         for peer, link in self._dialled.items():
             probing = self._probing.get(peer)
             inbound = self._sending_link(peer)
@@ -751,6 +759,8 @@ class PeerLink(asyncio.Protocol):
         """Number of checks since the last bytes arrived, at which the peer should have sent some."""
         self.error = ""
         """Why the connection was closed; empty while it is open, and after an orderly close."""
+        self._undelivered = 0
+        """Bytes that the other machine had not acknowledged at the last check of the links."""
         self._has_hung_up = False
         self._frames = wire.Frames(links.frame_max)
         self._hello_timer: asyncio.TimerHandle | None = None
@@ -791,6 +801,13 @@ class PeerLink(asyncio.Protocol):
 
     def can_send(self) -> bool:
         return self.transport.get_write_buffer_size() < QUEUED_MAX
+
+    def measure_transfer(self) -> bool:
+        """Return whether a large message has advanced since the last check, and is still on its way."""
+        before = self._undelivered
+        self._undelivered = self.transport.get_write_buffer_size() + in_send_buffer(self.transport)
+        is_sending = TRANSFER_BYTES <= self._undelivered < before
+        return is_sending or (self.has_received and self._frames.is_amid_frame)
 
     def count_silence(self, *, is_data_due: bool) -> None:
         """Update `missed` at a check of the links."""

@@ -50,6 +50,9 @@ The messages are:
         SUBSCRIBERS  number, all, [change, …]   The sender's subscriptions: all, or the latest changes.
         COUNTED      number           Reply: the subscriptions count on this node.
         RECOUNT      number           Reply after a missing message, or 0 at any time: send all subscriptions.
+    between any two nodes (`leader_watch`)
+        ASK_LEADER                    The sender knows no leader.
+        LEADER  term, id              Reply, only from a node that knows one.
     between any two nodes (`transferred_terms`)
         TRANSFERRED  term             The leader of this term has handed over to the sender.
     between any two nodes (`archive_marks`)
@@ -123,6 +126,8 @@ OFFER: Final = 32
 CHOSEN: Final = 33
 TRANSFERRED: Final = 34
 FREE_MEMORY: Final = 35
+ASK_LEADER: Final = 40
+LEADER: Final = 41
 OFFERS_WANTED: Final = 44
 ROLLED_BACK: Final = 45
 AUDIT: Final = 48

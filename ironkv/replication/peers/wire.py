@@ -398,6 +398,11 @@ class Frames:
         """Allow frames of full size, because the peer has identified itself."""
         self.frame_max = self._later_max
 
+    @property
+    def is_amid_frame(self) -> bool:
+        """Whether only the beginning of a frame has arrived."""
+        return bool(self._buffer)
+
     def feed(self, data: bytes) -> list[bytes]:
         """Add `data` and return the completed bodies. Raises WireError on an invalid length or checksum."""
         if not self._buffer and HEAD.size <= len(data) <= self.frame_max:

@@ -5,7 +5,7 @@ index. Once this node has applied that index, its state has every write that was
 began. All readers that are waiting when a round starts share that round.
 
 Both steps can hang: the leader may never get the request, and a follower with a full disk never reaches the
-index. So a round fails after a timeout.
+index. So a round fails after a timeout, which does not run while a slow link is making progress.
 """
 
 from __future__ import annotations
@@ -58,6 +58,8 @@ class ReadIndexQueue:
         self._timeout_ms = timeout_ms
         self._paused_ms = 0.0
         """Total time for which the event loop was blocked. Deadlines are monotonic times without it."""
+        self._postponed_until = 0.0
+        """Deadline of all rounds whose own deadline is earlier (`postpone`)."""
         self._next_id = 1
         self.waiting: list[Reader] = []
         """Readers that the next round is for."""
@@ -97,10 +99,16 @@ class ReadIndexQueue:
         """Return whether a reader waits, or has waited in vain, for an index above `applied`."""
         return bool(self.granted) or applied < self._missed_index
 
+    def postpone(self, now: float) -> None:
+        """Let the timeout of all rounds begin anew, because their messages may wait behind a large one."""
+        self._postponed_until = now - self._paused_ms + self._timeout_ms
+
     def expire(self, core: RaftCore, now: float, paused_ms: float) -> None:
         """Fail the rounds that have timed out. `paused_ms` is how long the event loop was just blocked."""
         self._paused_ms += paused_ms
         now -= self._paused_ms
+        if now < self._postponed_until:
+            return
         if self._asked and next(iter(self._asked.values()))[0] <= now:
             core.fail_reads()  # the later rounds wait for the same leader
         overdue = [granted for granted in self.granted if granted[1] <= now]

@@ -15,14 +15,12 @@ from typing import NamedTuple
 
 from ironkv.replication.group import Group
 from ironkv.replication.peers import messages
-from ironkv.state.expiry import BUCKET_MS
 
 
 class _TickWait(NamedTuple):
     time_ms: int
     """Cluster time of the read."""
-    gives_up_ms: float
-    """Time of the monotonic clock at which the read fails."""
+    gives_up: Callable[[], bool]
     done: Callable[[bool], None]
 
 
@@ -44,12 +42,9 @@ class Ticks:
         """Return whether every expiry up to this cluster time is certainly logged."""
         return time_ms <= self._keyspace.stamp_ms or not self._keyspace.may_have_unlogged_expiry(time_ms)
 
-    def wait(self, time_ms: int, done: Callable[[bool], None]) -> None:
-        """Call `done` with True once `is_logged(time_ms)` holds, or with False after a timeout."""
-        group = self._group
-        self.waiting.append(
-            _TickWait(time_ms, group.scheduler.monotonic_ms() + group.patience_ms + BUCKET_MS, done)
-        )
+    def wait(self, time_ms: int, done: Callable[[bool], None], gives_up: Callable[[], bool]) -> None:
+        """Call `done` with True once `is_logged(time_ms)` holds, or with False once `gives_up` says so."""
+        self.waiting.append(_TickWait(time_ms, gives_up, done))
         if time_ms != self._asked_ms:
             self.ask(time_ms)
 
@@ -71,9 +66,8 @@ class Ticks:
     def _check(self) -> None:
         """Repeat the request, which may be lost, and fail reads that have waited too long or in vain."""
         if self.waiting:
-            now = self._group.scheduler.monotonic_ms()
             is_in_vain = self._group.full_disks.cannot_commit
-            self._end(lambda wait: is_in_vain or now >= wait.gives_up_ms, is_logged=False)
+            self._end(lambda wait: is_in_vain or wait.gives_up(), is_logged=False)
         if self.waiting:
             self.ask(max(wait.time_ms for wait in self.waiting))
 

@@ -1,6 +1,6 @@
 """Stuck writes: refuses new writes on a leader that cannot commit, and that no node can replace.
 
-A leader that cannot commit normally steps down, and its waiting clients then get errors (`raft.delivery`).
+A leader that cannot commit normally steps down, so that another node can serve the clients (`raft.delivery`).
 But on a single server with a full disk, or if the disks of a majority are full, no leader could be elected
 afterwards, and reads would stop as well. Such a leader therefore stays in office.
 

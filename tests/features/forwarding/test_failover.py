@@ -362,13 +362,14 @@ def test_reply_of_a_megabyte_is_kept_and_continued(cluster: Cluster) -> None:
     assert client.take() == [bytes(1_999_999) + b"x"]
 
 
-def test_outcome_is_unknown_if_no_leader_appears(cluster: Cluster) -> None:
+@pytest.mark.usefixtures("timeouts_without_a_leader")
+def test_outcome_is_unknown_after_the_failover_timeout(cluster: Cluster) -> None:
     client = cluster.nodes["node2"].confirmed_client().send("INCR n", "GET n")
     _commit_without_reply(cluster)
     _kill(cluster, "node3")
-    cluster.advance(9_900)
+    cluster.advance(9_800)
     assert client.take() == []
-    cluster.advance(200)
+    cluster.advance(400)
     assert client.take() == [
         f"-{LINK_LOST}",
         "-CLUSTERDOWN the leader was lost before it answered this read: retry it",
@@ -380,7 +381,7 @@ def test_ended_session_never_repeats_a_write(cluster: Cluster, monkeypatch: pyte
     cluster.cut.add(("node1", "node2"))
     cluster.settle().wires["node1", "node2"].clear()
     cluster.isolate("node2")
-    monkeypatch.setattr(sessions, "IDLE_MS", -9_000)
+    monkeypatch.setattr(sessions, "IDLE_MS", 1_000)
     cluster.elect("node3")
     cluster.advance(4_000).wires["node1", "node2"].clear()
     assert not cluster.leader().group.keyspace.tables.sessions.reply_limits
@@ -446,12 +447,13 @@ def test_lost_watch_fails_only_its_own_transaction(cluster: Cluster) -> None:
     assert client.ask("MULTI", "INCR n", "EXEC")[-1] == [2]
 
 
+@pytest.mark.usefixtures("timeouts_without_a_leader")
 def test_transaction_that_a_follower_refuses_ends_its_watch_at_the_leader(cluster: Cluster) -> None:
     client = cluster.nodes["node2"].confirmed_client()
     client.ask("WATCH n")
     cluster.isolate("node2")
     cluster.advance(1_000)
-    client.send("PUBLISH news hello", "MULTI", "INCR n", "EXEC")  # without the PUBLISH, it would be closed
+    client.send("MULTI", "INCR n", "EXEC")
     cluster.advance(10_500).heal()
     assert "CLUSTERDOWN" in client.take()[-1]
     cluster.advance(500).nodes["node1"].client().ask("INCR n")
@@ -532,5 +534,5 @@ def test_a_node_that_has_missed_its_removal_does_not_wait_for_ever(
     monkeypatch.setattr(leader.group, "is_member", lambda node: node != "node2")
     removed.peer_events.on_disconnect("node1")
     removed.peer_events.on_connect("node1")
-    cluster.advance(removed.group.patience_ms + 1_000)
+    cluster.advance(removed.group.settings.server.failover_timeout_ms + 1_000)
     assert client.take() == [f"-{LINK_LOST}"]

@@ -473,7 +473,8 @@ def test_a_reply_that_is_not_kept_concerns_only_its_transaction(make_cluster: Ma
     assert _codes(client.take()) == [OK, QUEUED, [1], OK, QUEUED, "-UNKNOWN", OK, QUEUED, [2]]
 
 
-def test_each_exec_gets_its_error_if_no_leader_appears(cluster: Cluster) -> None:
+@pytest.mark.usefixtures("timeouts_without_a_leader")
+def test_each_exec_gets_its_error_after_the_failover_timeout(cluster: Cluster) -> None:
     client = _client(cluster).send("INCR n", *ADD, "MULTI", "GET n", "EXEC")
     _commit_and_kill(cluster)
     _kill(cluster, "node3")

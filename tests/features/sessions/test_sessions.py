@@ -189,7 +189,7 @@ def test_id_of_a_session_is_not_shown_to_others(cluster: Cluster) -> None:
 def test_idle_session_ends_but_not_one_with_a_blocked_run(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sessions, "IDLE_MS", -9_000)
+    monkeypatch.setattr(sessions, "IDLE_MS", 1_000)
     idle = Sender(cluster)
     blocked = Sender(cluster)
     blocked.client().ask(blocked.head(1, 1), "BLPOP l 0")

@@ -118,8 +118,10 @@ def test_a_slow_link_is_not_dead() -> None:
             relay.pause_s = CHECK_S / 5
             entry = Entry(1, 1, EntryKind.BATCH, bytes(80_000))
             a.links.send([Append("a", "b", 1, 0, 0, 0, 1, (entry,))], 0.0)
+            await until(lambda: b.links.is_transferring, "the receiver sees that the entry advances")
             await until(lambda: b.mail or a.downs, "the entry arrives")
             assert not a.downs
+            await until(lambda: not (a.links.is_transferring or b.links.is_transferring), "both are idle")
 
     run(test)
 

@@ -188,6 +188,10 @@ class RelayedClient:
     # -- the rest of `SocketOwner` and `ServedClient`
 
     @property
+    def awaits_leader(self) -> bool:
+        return False
+
+    @property
     def address(self) -> str:
         return self.socket.address
 

@@ -443,7 +443,7 @@ class SubscriptionLinks:
         timeout_s = self._proxy.options.failover_timeout_s
         reachable = tracker.nodes()
         # Do not wait again for a shard that is known to be lost, because other clients' writes wait, too.
-        is_lost = not reachable and self._shard.silent_s >= timeout_s
+        is_lost = not reachable and self._shard.is_lost
         is_overdue = is_lost or now - self._changed_at > timeout_s
         if self._subscribing and is_overdue and not any(map(self._has_accepted, self._links.values())):
             self._socket.give_up("no node has accepted the subscriptions within --failover-timeout")

@@ -1,0 +1,87 @@
+"""Leader watch: tells an outage of the cluster from a fault of this node, and runs the failover timeout.
+
+A node that hears from no leader cannot tell by itself whether the cluster has none. If a firewall only
+separates it from the leader, its clients should get an error, and should not wait for ever
+(`request_rules.outage`). So a node without a leader keeps asking its peers which leader they know.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from ironkv.replication.peers import messages
+from ironkv.replication.peers.channel import Channel
+from ironkv.replication.peers.links import Links
+from ironkv.request_rules.outage import FailoverTimer
+
+ASK_EVERY_S: Final = 0.5
+"""Seconds between two questions to the peers."""
+
+
+class LeaderWatch:
+    """The leader according to this node and its peers, and the node's failover timeout."""
+
+    def __init__(
+        self, links: Links, channel: Channel, known: Callable[[], tuple[int, str | None]], timeout_s: float
+    ) -> None:
+        """`known` returns this node's term, and the leader that it knows or None."""
+        self._links = links
+        self._channel = channel
+        self._known = known
+        self._timeout_s = timeout_s
+        self._timer = FailoverTimer(timeout_s)
+        self.now_s = 0.0
+        """Seconds for which this node has run, without the times in which its event loop was blocked."""
+        self._asked_at_s = 0.0
+        self._named_by_peer = ""
+        channel.on((messages.ASK_LEADER,), self._on_question)
+        channel.on((messages.LEADER,), self._on_answer)
+
+    def advance(self, elapsed_s: float) -> None:
+        """Let `elapsed_s` seconds pass. The node calls this in each turn of its periodic timer."""
+        self.now_s += elapsed_s
+        if self._links.is_transferring:  # the answer for a request may be stuck behind a large message
+            self._timer.restart(self.now_s)
+        term, leader = self._known()
+        if leader is not None:
+            self._timer.note_leader(term, self.now_s)
+            self._named_by_peer = ""
+        elif self.now_s - self._asked_at_s >= ASK_EVERY_S:
+            self._asked_at_s = self.now_s
+            for peer in filter(self._links.online, sorted(self._links.peers)):
+                self._channel.send(peer, [messages.ASK_LEADER])
+
+    def _on_question(self, peer: str, message: messages.Message) -> None:
+        term, leader = self._known()
+        if leader not in (None, peer):  # if `peer` has just stepped down, this node has yet to notice
+            self._channel.send(peer, [messages.LEADER, term, leader])
+
+    def _on_answer(self, peer: str, message: messages.Message) -> None:
+        _, term, leader, *_ = message
+        if type(leader) is not str or not leader.isprintable():
+            raise TypeError("the id of a leader must be one line of text")
+        own_term, own_leader = self._known()
+        if term >= own_term and own_leader is None:
+            self._timer.note_leader(term, self.now_s)
+            self._named_by_peer = leader
+
+    @property
+    def is_outage(self) -> bool:
+        """Whether neither this node nor a peer has known a leader for longer than a failover takes."""
+        return self._timer.is_outage(self.now_s)
+
+    @property
+    def leader_of_peers(self) -> str:
+        """The leader that the peers keep naming although this node has not heard from it; else empty."""
+        has_lasted = self._timer.has_expired(0.0) and not self.is_outage
+        return self._named_by_peer if has_lasted else ""
+
+    def is_overdue(self, waits_since_s: float, *, waits_in_outage: bool) -> bool:
+        """Return whether a request must fail that has waited for a leader since this time of `now_s`.
+
+        With `waits_in_outage`, only the time in which a leader is named counts.
+        """
+        if waits_in_outage:
+            return self._timer.has_expired(waits_since_s)
+        return self.now_s - waits_since_s >= self._timeout_s
