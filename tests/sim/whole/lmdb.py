@@ -282,6 +282,8 @@ class Lmdb:
 
     def open(self, path: str, **options: Any) -> Environment:
         where = Path(path)
+        if (where / "data.mdb").is_symlink():  # the directory with the lock file in memory
+            where = (where / "data.mdb").readlink().parent
         where.mkdir(parents=True, exist_ok=True)
         (where / "data.mdb").touch()
         synced = options.get("sync", True) and options.get("metasync", True) and not options.get("writemap")
