@@ -15,6 +15,7 @@ simulated:
     computer    a machine: its clock and disk, and the process that runs on it
     cluster     the network between the computers, and the run: a storm, then a calm
     liveness    the last phase of a run: faults that stay, while a healthy majority must serve its clients
+    slowness    the faults of that phase in which all disks or all links are slow
     tcp         the connections of that phase, on which the real links of the nodes run
     troubles    the faults in one run, and their rates
     clocks      steps of the wall clocks, and the check that keys live as long as their TTL says

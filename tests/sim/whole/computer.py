@@ -77,6 +77,8 @@ class Computer:
         self._offset = 0.0
         self.wall_off_ms = cluster.weather.wall_off(self.world.chance)
         self.disk_slow_until = 0.0
+        self.sync_ms = 0.0
+        """Time that each write takes in addition to the usual delays."""
         self.beyond_help: str | None = None
         """Reason why the process cannot start any more."""
         self.dead = False
@@ -186,11 +188,12 @@ class Computer:
         delay = chance.expovariate(1 / 0.7)
         if chance.random() < weather.slow_disk:
             delay += chance.uniform(0, weather.slow_by)
-        return delay + max(0.0, self.disk_slow_until - self.world.now)
+        return delay + self.sync_ms + max(0.0, self.disk_slow_until - self.world.now)
 
     def disk_is_fast(self) -> bool:
         """Return whether the disk ends a write while a follower waits for it."""
-        return self.world.now >= self.disk_slow_until and self.world.chance.random() < 0.5
+        is_slow = self.sync_ms or self.world.now < self.disk_slow_until
+        return not is_slow and self.world.chance.random() < 0.5
 
     def report_delay(self) -> float:
         return self.world.chance.choice((0.0, threads.REPORT_MS, threads.REPORT_MS, 2.0))

@@ -10,6 +10,8 @@ Each node of the majority has a client, which writes a value that needs a large 
 - If the leader belongs to the majority, all of them must be. A leader outside of it may stay while it can
   commit, and then does not serve the nodes that it cannot reach.
 - Every request must get a reply within `REPLY_MS`, even if that is an error.
+
+Some seeds get a fault of `slowness` instead, which affects all nodes.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.raft.voters import majority
 from tests.sim.checks import must
+from tests.sim.whole import seeds, slowness
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.tcp import PACKET_MAX, Tcp
 
@@ -35,6 +38,8 @@ PROMPT_MS: Final = 500.0
 EVERY_MS: Final = 200.0
 IN_A_ROW: Final = 10
 FAULTS: Final = (Tcp.lose_all, Tcp.lose_large_packets, Tcp.refuse_connections, Tcp.kill_connections_silently)
+SLOW_SHARE: Final = 0.3
+"""Share of the seeds that get a fault of `slowness`."""
 
 
 class Customer(Caller):
@@ -100,6 +105,11 @@ def run(cluster: Cluster) -> None:
     for caller in cluster.callers:
         caller.stop()
         caller.hang_up()
+    slow = cluster.knobs.chance("slowness")
+    if cluster.seed not in seeds.WITHOUT_SLOWNESS and slow.random() < SLOW_SHARE:
+        slow.choice((slowness.slow_disks, slowness.slow_links))(cluster, leader, slow)
+        cluster.checks.logs_match()
+        return
     # Faults of the leader reveal more.
     candidates = voters if chance.random() < 0.2 else [name for name in voters if name != leader.name]
     healthy = sorted(chance.sample(candidates, majority(len(voters))))

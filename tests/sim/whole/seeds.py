@@ -67,3 +67,5 @@ WITH_PATIENT_LEADERS: Final = frozenset(FAILED[: FAILED.index(11) + 1])
 """Seeds that failed before runs drew `knobs.OF_WAITS`."""
 WITHOUT_SECRET: Final = frozenset(FAILED[: FAILED.index(11) + 1])
 """Seeds that failed before the nodes could have a cluster secret, and join with it."""
+WITHOUT_SLOWNESS: Final = frozenset(FAILED[: FAILED.index(604574647562) + 1])
+"""Seeds that failed before the liveness phase had the faults of `slowness`."""

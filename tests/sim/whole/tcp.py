@@ -13,6 +13,7 @@ import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from functools import partial
+from math import inf
 from random import Random
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
@@ -52,6 +53,8 @@ class End(Socket):
         """Whether a write was lost, so that no later one can arrive."""
         self.is_swallowed = False
         """Whether a relay acknowledges all writes, and discards them."""
+        self._sent_at = 0.0
+        """Time at which all written bytes have left."""
         self._arrives_at = 0.0
 
     def get_extra_info(self, name: str) -> Any:
@@ -73,8 +76,14 @@ class End(Socket):
             if not self.unacknowledged:
                 self.computer.later(TIMEOUT_MS, partial(self._lose, TimeoutError()))
             self.unacknowledged += len(data)
-        if not self.is_blocked:
-            self._carry(DELAY_MS, partial(self.other._receive, bytes(data)))
+        if self.is_blocked:
+            return
+        step = PACKET_MAX if tcp.bytes_per_ms < inf else len(data)
+        for at in range(0, len(data), step):
+            packet = bytes(data[at : at + step])
+            now = self.computer.world.now
+            self._sent_at = max(self._sent_at, now) + len(packet) / tcp.bytes_per_ms
+            self._carry(self._sent_at - now + DELAY_MS, partial(self.other._receive, packet))
 
     def _carry(self, delay_ms: float, arrive: Callable[[], None]) -> None:
         world = self.computer.world
@@ -123,6 +132,8 @@ class Tcp:
         """Paths on which no connection can be opened."""
         self._mortal: set[Path] = set()
         """Paths whose connections soon die silently."""
+        self.bytes_per_ms = inf
+        """Throughput of each connection."""
 
     @contextlib.contextmanager
     def applied(self) -> Iterator[None]:
@@ -214,6 +225,12 @@ class Tcp:
         self._closed.add(path)
         for end in self._of(path):
             end.computer.do(partial(end._lose, ConnectionResetError("reset")))
+
+    def reset_connections(self, path: Path) -> None:
+        """Reset both ends of the sender's connections once, and lose the bytes that are on their way."""
+        for end in self._of(path):
+            for each in (end, end.other):
+                each.computer.do(partial(each._lose, ConnectionResetError("reset")))
 
     def kill_connections_silently(self, path: Path) -> None:
         self._mortal.add(path)
