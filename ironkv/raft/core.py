@@ -309,7 +309,7 @@ class RaftCore:
         """Start a leadership transfer to the node that `successor` returns. Raises the same errors."""
         if self._lead is None:
             raise NotLeader(self.leader)
-        self._lead.begin_transfer(target, now)
+        self._lead.begin_transfer(target, self.write_ms, now)
 
     def change(self, wanted: Configuration, now: float) -> None:
         """Start a membership change to `wanted`. Raises NotLeader, ChangeRefused or Transferring."""
@@ -873,7 +873,7 @@ class RaftCore:
                 # This node's disk is stalled, but the successor's is not. Heartbeats need no disk, so without
                 # a transfer this node would stay leader. If the successor is slow too, then all disks are
                 # slow or the entry is large, and a transfer would not help.
-                lead.begin_transfer(successor, now)
+                lead.begin_transfer(successor, self.write_ms, now)
 
     # -- reads through the leader (thesis §6.4) --------------------------------------------------------------
 

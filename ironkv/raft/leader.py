@@ -20,7 +20,7 @@ from typing import Final
 from ironkv.errors import DamagedEntry
 from ironkv.raft.config import NoSuccessor, Overloaded, RaftConfig, Transferring
 from ironkv.raft.configuration import ChangeLater, ChangeRefused, Configuration, Members
-from ironkv.raft.delivery import AWAY_TIMEOUTS, DeliveryWatch
+from ironkv.raft.delivery import AWAY_TIMEOUTS, STORE_MS, DeliveryWatch
 from ironkv.raft.log import ENTRY_OVERHEAD, Log, size_of
 from ironkv.raft.messages import (
     BATCH,
@@ -399,7 +399,9 @@ class Leader:
         """Return the highest index that all reachable followers have, except those that need a snapshot."""
         first = self._log.first_index
         since = now - AWAY_TIMEOUTS * self._config.election_timeout_ms
-        there = [each for each in self.followers.values() if not each.lost and each.heard >= since]
+        # On a slow link, the replies to heartbeats wait behind the entries, and only probes are answered.
+        connected = [each for each in self.followers.values() if not each.lost]
+        there = [each for each in connected if max(each.heard, each.alive) >= since]
         return min((each.match for each in there if each.next >= first), default=self._log.commit)
 
     def peer_incarnation_changed(self, peer: str, now: float) -> None:
@@ -517,11 +519,13 @@ class Leader:
             raise NoSuccessor("the target started with an empty disk and has not caught up")
         return target
 
-    def begin_transfer(self, target: str | None, now: float) -> None:
+    def begin_transfer(self, target: str | None, own_write_ms: float, now: float) -> None:
         target = self.successor(target, now)
         # From here on there is no lease: the target may be elected while promises to this node are still
         # valid.
         deadline = now + self._config.election_timeout_ms
+        if not self.has_all(target):  # if all disks are slow, it may need two writes for the last entries
+            deadline += 2 * min(own_write_ms, STORE_MS)
         self.transfer = Transfer(target, deadline, self.rounds.number + TRANSFER_ROUNDS)
 
     def successors(self, now: float) -> list[str]:

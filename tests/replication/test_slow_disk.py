@@ -153,6 +153,18 @@ def test_a_leader_whose_disk_hangs_hands_over_to_a_slow_follower(
     assert cluster.leader() is not leader
 
 
+def test_a_requested_transfer_waits_for_slow_disks(cluster: Cluster, leader: VirtualNode) -> None:
+    target = cluster.followers()[0]
+    slow_down(cluster, lambda node: 2_000)
+    client = leader.client().send("INCR n")
+    cluster.advance(2_100)
+    client.send("INCR n")
+    cluster.advance(100)
+    leader.driver.transfer(target.id)
+    cluster.advance(10_000)
+    assert target.leading
+
+
 def test_writes_wait_for_the_hanging_disk_of_a_single_server(make_cluster: Maker) -> None:
     cluster = make_cluster(1).boot()
     server = cluster.elect()
