@@ -13,9 +13,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from types import TracebackType
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar, Final, Self
 
 Argument = bytes | str | int | float
+
+SEND_BYTES: Final = 64 << 10
+"""Bytes for one call of `sendall`. Its timeout applies to the whole call, even while a slow link delivers."""
 
 
 class ErrorReply(Exception):
@@ -227,7 +230,8 @@ class Client(ReplyReader):
 
     def send_raw(self, data: bytes) -> None:
         try:
-            self.socket.sendall(data)
+            for at in range(0, len(data), SEND_BYTES):
+                self.socket.sendall(data[at : at + SEND_BYTES])
         except BrokenPipeError:  # a program takes that for a closed standard output, which is no failure
             raise ConnectionResetError("the server closed the connection") from None
 

@@ -1,4 +1,4 @@
-"""Failures of TLS connections: their messages, and their effect on other connections of the same thread."""
+"""Failures of connections: their messages, and their effect on other connections of the same thread."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import socket
 import ssl
 import time
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import pytest
 import trustme
@@ -64,3 +65,16 @@ def test_the_broken_pipe_of_another_connection_does_not_fail_a_read() -> None:
                     write_until_it_fails(closed)
         with pool.submit(greet).result() as healthy:
             assert healthy.call("PING") == "PONG"
+
+
+def test_a_large_request_does_not_time_out_on_a_slow_link() -> None:
+    sent = bytearray()
+
+    def sendall(data: bytes) -> None:
+        if len(data) / 50_000 > 10.0:  # seconds at 50 kB/s
+            raise TimeoutError
+        sent.extend(data)
+
+    request = bytes(range(256)) * 8_000
+    Client("", 0, timeout=10.0, connected=mock.Mock(sendall=sendall)).send_raw(request)
+    assert sent == request
