@@ -242,13 +242,19 @@ def test_a_needless_fetch_costs_only_one_answer(pair: Pair, monkeypatch: pytest.
     check(pair)
 
 
-def test_a_slow_disk_reads_the_records_of_a_repeated_fetch_once(pair: Pair) -> None:
+def test_a_fetch_is_answered_again_only_after_another_offer(pair: Pair) -> None:
     pair.sending.offer(pair.needs_snapshot)
     pair.at_follower(pair.up.sent.popleft())
     fetch = pair.down.sent.popleft()
     pair.at_leader(fetch)
     pair.at_leader(fetch)
-    assert len(pair.up.timers) == 1
+    pair.up.timers.popleft()()
+    pair.at_leader(fetch)
+    assert not pair.up.timers
+    pair.up.now += transfer.OFFER_EVERY_MS
+    pair.sending.offer(pair.needs_snapshot)
+    pair.at_leader(fetch)
+    assert pair.up.timers
 
 
 def test_a_large_value_is_read_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -120,6 +120,8 @@ class _SnapshotOffer:
     """Whether the last records were sent."""
     reading: bytes | None = None
     """The `after` of the fetch whose records are being read from the disk."""
+    answered: bytes | None = None
+    """The `after` of the fetch that was answered last, unless an offer has followed the answer."""
 
     def stays(self, now: float, *, wanted: bool) -> bool:
         """Return whether to keep the offer. `wanted` says that the follower still seems to need it."""
@@ -184,6 +186,7 @@ class SnapshotSender:
             offer = self._offered.setdefault(peer, _SnapshotOffer(newest, now, now - OFFER_EVERY_MS))
             if now - offer.offered_at >= OFFER_EVERY_MS:
                 offer.offered_at = now
+                offer.answered = None
                 self._env.send_snapshot_part(peer, [OFFER, offer.manifest.index, offer.manifest.packed()])
 
     def withdraw_old_offers(self) -> None:
@@ -221,8 +224,8 @@ class SnapshotSender:
             del self._offered[peer]
             return
         offer.at = self._env.monotonic_ms()
-        if offer.reading == after:
-            return  # the disk is slow, and the answer to the first fetch will do
+        if after in (offer.reading, offer.answered):
+            return  # the follower has repeated the fetch before it could have missed the answer
         offer.reading = after
         found: list[Record] = []
 
@@ -261,6 +264,7 @@ class SnapshotSender:
     ) -> None:
         manifest = offer.manifest
         offer.reading = None
+        offer.answered = after
         if self._offered.get(peer) is not offer or not self._holds(manifest):
             return  # the snapshot was pruned or found to be corrupt while it was being read
         if error is not None:
