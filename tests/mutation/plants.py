@@ -789,8 +789,8 @@ PLANTS: Final = (
     Plant(
         "learners stand for election",
         "raft/core.py",
-        "        if not self._members.may_stand(self._log.commit):\n            self._become_follower(",
-        "        if False:\n            self._become_follower(",
+        "if not (self._hard.durable and self._members.may_stand(self._log.commit)):",
+        "if not self._hard.durable:",
         (STORIES, CORE),
     ),
     Plant(
@@ -933,15 +933,15 @@ PLANTS: Final = (
     Plant(
         "PreVote does not look at the log",
         "raft/core.py",
-        " and not self._in_lease(now) and self._may_elect(message, now)",
-        " and not self._in_lease(now)",
+        "and not self._in_lease(now)\n            and self._may_elect(message, now)",
+        "and not self._in_lease(now)",
         ("stories", "core", "whole"),
     ),
     Plant(
         "PreVote ignores a current leader",
         "raft/core.py",
-        " and not self._in_lease(now) and self._may_elect(message, now)",
-        " and self._may_elect(message, now)",
+        "and not self._in_lease(now)\n            and self._may_elect(message, now)",
+        "and self._may_elect(message, now)",
         ("stories", "core", "whole"),
     ),
     Plant(
@@ -3041,8 +3041,8 @@ PLANTS: Final = (
     Plant(
         "parts of a snapshot that got lost are not missed",
         "storage/snapshots/transfer.py",
-        "        if after != last:\n",
-        "        if False:\n",
+        "if after != last or self._is_skipping:",
+        "if False:",
         TRANSFER,
     ),
     Plant(
@@ -4112,7 +4112,7 @@ PLANTS: Final = (
     Plant(
         "V8: a waiting move keeps its keys at the target",
         "modules/shards/node/importer.py",
-        "if is_full and has_keys(",
+        "if (self._lacks_room or room <= 0) and has_keys(",
         "if False and has_keys(",
         LARGE_VALUES,
     ),
