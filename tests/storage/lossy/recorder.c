@@ -6,6 +6,7 @@
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
 #include <stdarg.h>
@@ -51,6 +52,15 @@ __attribute__((constructor)) static void begin(void) {
 static int is_ours(int fd) { return fd >= 0 && fd < FDS && ours[fd]; }
 
 static int opened(const char *path, int flags, int fd) {
+    /* LMDB opens its data file through a link in the directory of its lock file. */
+    char target[4096];
+    int error = errno;
+    ssize_t length = fd >= 0 && root ? readlink(path, target, sizeof target - 1) : -1;
+    errno = error;
+    if (length > 0) {
+        target[length] = 0;
+        path = target;
+    }
     if (fd >= 0 && fd < FDS && below(path)) {
         ours[fd] = 1;
         note('O', fd, flags, path, strlen(path));
