@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import shutil
 import statistics
 import sys
+import tempfile
 import time
+from pathlib import Path
 
 from ironkv.testing import Cluster
 from tests import fork_server
@@ -19,6 +22,7 @@ def main() -> int:
     parser.add_argument("--interval", type=float, default=0.1, help="seconds between two jobs (0.1)")
     parser.add_argument("--seed", type=int, default=int(time.time()))
     parser.add_argument("--outage", type=float, metavar="S", help="in place of kills: outages of S seconds")
+    parser.add_argument("--of", choices=outages.SETUPS, action="append", help="what has the outages (all)")
     asked = parser.parse_args()
     if unknown := set(asked.names) - set(catalog.ALL):
         parser.error(f"no application is named {unknown.pop()}")
@@ -28,7 +32,7 @@ def main() -> int:
         catalog.install()
     fork_server.install()
     if asked.outage:
-        return _run_outages(chosen, asked.outage)
+        return _run_outages(chosen, asked.outage, asked.of or [*outages.SETUPS])
     with Cluster() as cluster:
         verdicts = campaign.run(chosen, cluster, asked.kills, asked.seed, interval_s=asked.interval)
         has_failed = any(each.problems for each in verdicts.values())
@@ -44,14 +48,18 @@ def main() -> int:
     return int(has_failed)
 
 
-def _run_outages(chosen: dict[str, catalog.Application], outage_s: float) -> int:
-    with Cluster() as cluster:
-        problems = outages.run(chosen, cluster, outage_s)
-        has_failed = any(problems.values())
-        if has_failed:
-            campaign.keep_logs([cluster])
-    for name, found in problems.items():
-        print(f"{name:16}" + ("".join(f"\n    ✗ {each}" for each in found) or "✓"))
+def _run_outages(chosen: dict[str, catalog.Application], outage_s: float, setups: list[str]) -> int:
+    has_failed = False
+    for setup in setups:
+        directory = Path(tempfile.mkdtemp(prefix="ironkv-applications-"))
+        problems = outages.SETUPS[setup](chosen, outage_s, directory)
+        for name, found in problems.items():
+            print(f"{name:24}" + ("".join(f"\n    ✗ {each}" for each in found) or "✓"))
+        if any(problems.values()):
+            print(f"the logs are kept in {directory}")
+            has_failed |= setup != "redis"
+        else:
+            shutil.rmtree(directory)
     return int(has_failed)
 
 

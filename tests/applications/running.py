@@ -131,9 +131,13 @@ class Running:
     def stop_feeding(self) -> None:
         self._over.set()
 
-    def pause_feeding(self) -> None:
-        """Submit no further job until `resume_feeding`, and wait until the worker has done all so far."""
+    def hold_feeding(self) -> None:
+        """Submit no further job until `resume_feeding`."""
         self._is_paused = True
+
+    def pause_feeding(self) -> None:
+        """Hold the feeding, and wait until the worker has done all jobs so far."""
+        self.hold_feeding()
         time.sleep(self._interval_s)  # a job may be on its way to the producer
         with contextlib.suppress(NeverHappened):  # `problems` names the missing jobs
             wait_for(lambda: len(set(self.done())) >= len(self.submitted), "the jobs are done", 30)
@@ -146,8 +150,8 @@ class Running:
         met = [each for each in self.submitted if each.ended > kill_s and each.began < kill_s + ELECTION_S]
         return met[-1].ended - kill_s if met else None
 
-    def problems(self, *, may_complain: bool = False) -> list[str]:
-        """Return all that the application has noticed, or that went wrong with its jobs."""
+    def problems(self, *, may_complain: bool = False, may_lose: int = 0, may_repeat: int = 0) -> list[str]:
+        """Return all that the application has noticed, or that went wrong with more jobs than allowed."""
         lines = self._log.read_bytes()[self._banner_bytes :].decode(errors="replace").splitlines()
         found: list[str] = []
         if not may_complain:
@@ -157,9 +161,11 @@ class Running:
         elif self._feeder.is_alive() and not self._is_paused:
             found.append(f"job {len(self.submitted) + 1} is never accepted")
         times = Counter(self.done())
-        if lost := [number for number in range(1, len(self.submitted) + 1) if number not in times]:
+        lost = [number for number in range(1, len(self.submitted) + 1) if number not in times]
+        if len(lost) > may_lose:
             found.append(f"{len(lost)} jobs were not done: {lost[:10]}")
-        if repeated := [number for number, how_often in times.items() if how_often > 1]:
+        repeated = [number for number, how_often in times.items() if how_often > 1]
+        if len(repeated) > may_repeat:
             found.append(f"{len(repeated)} jobs were done more than once: {repeated[:10]}")
         return found
 

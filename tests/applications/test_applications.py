@@ -22,8 +22,7 @@ def test_job_queues_behind_the_proxy_notice_no_kill(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_waiting_workers_survive_outages(tmp_path: Path) -> None:
+def test_workers_survive_outages(tmp_path: Path) -> None:
     NODE.require()
-    with Cluster(parent=tmp_path) as cluster:
-        problems = outages.run(catalog.JOB_QUEUES, cluster, outage_s=15)
+    problems = outages.of_a_cluster(catalog.JOB_QUEUES, 15, tmp_path)
     assert {name: found for name, found in problems.items() if found} == {}

@@ -4,7 +4,8 @@ import dramatiq
 import ledger
 from dramatiq.brokers.redis import RedisBroker
 
-dramatiq.set_broker(RedisBroker(url=ledger.URL))
+namespace = f"{{dramatiq-{ledger.REMEDY}}}" if ledger.HAS_REMEDY else "dramatiq"
+dramatiq.set_broker(RedisBroker(url=ledger.URL, namespace=namespace))
 
 
 @dramatiq.actor

@@ -2,11 +2,14 @@
 
 import os
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
 URL = os.environ["URL"]
-HAS_REMEDY = bool(os.environ.get("REMEDY"))
+REMEDY = os.environ.get("REMEDY", "")
+HAS_REMEDY = bool(REMEDY)
+JOB_S = float(os.environ.get("JOB_S", "0"))
 
 
 def numbers() -> Iterator[int]:
@@ -18,6 +21,7 @@ def numbers() -> Iterator[int]:
 
 def record(number: int) -> int:
     """Carry out a job."""
+    time.sleep(JOB_S)
     with Path(os.environ["DONE"]).open("a") as file:
         file.write(f"{number}\n")
     return number
