@@ -10,21 +10,43 @@ import contextlib
 import os
 import shutil
 import signal
+import socket
+import subprocess
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
+from http import HTTPStatus
+from http.client import HTTPConnection
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import Any, Final
+
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import wait_for
-from tests.chaos.hosts import FIRST
-from tests.chaos.liveness import BOUND_S, HOSTS, PATIENCE_S, PROMPT_S, Site, SiteNode, SiteProxy, name_of
+from tests.chaos.hosts import FIRST, ROOT
+from tests.chaos.liveness import (
+    BOUND_S,
+    HOSTS,
+    HTTP_PORT,
+    PATIENCE_S,
+    PORT,
+    PROMPT_S,
+    Site,
+    SiteNode,
+    SiteProxy,
+    name_of,
+)
 from tests.chaos.name_servers import ADDRESSES
-from tests.chaos.network import Network
-from tests.sim.checks import Violation
+from tests.chaos.network import Network, needed
+from tests.programs import HAPROXY
+from tests.sim.checks import Violation, must
 from tests.system.test_certificates import for_servers_only
 
 FOUND_S: Final = 3.0
@@ -258,6 +280,82 @@ def proxy_cut_from_the_leader(site: Site) -> None:
     _must_explain(site, proxy, f"cannot connect to {name_of(leader.number)}")
 
 
+# -- clients of the nodes
+
+
+def _start_haproxy(site: Site) -> int:
+    """Run deploy/haproxy/haproxy.cfg in front of the nodes, and return its port on the loopback interface."""
+    text = (ROOT / "deploy" / "haproxy" / "haproxy.cfg").read_text()
+    text = text.replace(f"bind :{PORT}", f"bind 127.0.0.1:{PORT}")
+    for node in site.nodes:
+        text = text.replace(f"10.0.0.{node.number + 1}:", f"{node.host}:")
+    path = site.directory / "haproxy.cfg"
+    path.write_text(text)
+    words = [needed(HAPROXY), "-q", "-db", "-f", str(path)]
+    haproxy = site.stack.enter_context(subprocess.Popen(words, stderr=subprocess.DEVNULL))
+    site.stack.callback(haproxy.kill)
+    return PORT
+
+
+def _is_ready(node: SiteNode) -> bool:
+    """Return whether Kubernetes would send new connections for the nodes' service to this node."""
+    with contextlib.closing(HTTPConnection(node.host, HTTP_PORT, timeout=PROMPT_S)) as connection:
+        connection.request("GET", "/readyz")
+        return connection.getresponse().status == HTTPStatus.OK
+
+
+def _node_behind(client: redis.Redis) -> str:
+    with contextlib.suppress(redis.ConnectionError):
+        return str(client.info("server")["ironkv_node_id"])
+    return ""
+
+
+def _must_reach_majority(site: Site, name: str, client: redis.Redis) -> None:
+    """Write until a write succeeds. The write that has failed must not have taken effect."""
+    began = time.monotonic()
+    while time.monotonic() - began < BOUND_S:
+        with contextlib.suppress(redis.ConnectionError, redis.TimeoutError):
+            if (count := client.incr(name)) != 1:
+                raise Violation(f"the first write of the client of {name} that succeeds returns {count}")
+            site.say(f"the client of {name} reaches the majority after {time.monotonic() - began:.1f} s")
+            return
+        time.sleep(0.1)
+    raise Violation(f"the client of {name} does not reach the majority within {BOUND_S:g} s")
+
+
+@lasting
+def isolated_node(site: Site) -> None:
+    """Cut the leader off from the other nodes. Its clients, set up by docs/guides/connect.md, must leave."""
+    sick = site.leader()
+    others = [node for node in site.nodes if node is not sick]
+
+    class ThroughService(redis.Connection):
+        """A connection to the nodes' Kubernetes service, which picks the sick node while that is ready."""
+
+        def _connect(self) -> socket.socket:
+            self.host = next(filter(_is_ready, [sick, *others]), sick).host
+            return super()._connect()
+
+    once: dict[str, Any] = {"socket_timeout": 5, "retry": Retry(NoBackoff(), 0)}
+    sentinel = redis.Sentinel([(node.host, PORT) for node in (sick, *others)], sentinel_kwargs=once)
+    clients = {
+        "HAProxy": redis.Redis("127.0.0.1", _start_haproxy(site), **once | {"socket_timeout": PATIENCE_S}),
+        "Sentinel": sentinel.master_for("mymaster", **once),
+        "the service": redis.Redis.from_pool(redis.ConnectionPool(ThroughService, **once)),
+    }
+    time.sleep(1)  # HAProxy finds the leader
+    with site.resolving_names():
+        for name, client in clients.items():
+            site.stack.callback(client.close)
+            must(_node_behind(client) == sick.id, f"the client of {name} begins at the leader")
+        for node in others:
+            site.network.cut(sick.number, node.number)
+            site.network.cut(node.number, sick.number)
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(partial(_must_reach_majority, site), clients, clients.values()))
+    site.must_serve()
+
+
 # -- a sick leader
 
 
@@ -350,14 +448,27 @@ def leader_that_cannot_connect(site: Site) -> None:
     site.doctor_must_say("links", f"{sick.id} has no connection to")
 
 
+def _read_until(is_over: threading.Event, client: Client) -> None:
+    with client:
+        while not is_over.wait(0.1):
+            client.call("GET", "new clients")
+
+
 @lasting
 def leader_with_a_slow_link(site: Site) -> None:
-    """Let one value take 20 s to reach the followers. The leader must stay, because the link works."""
+    """Let one value take 20 s to reach the followers. The leader must stay, and readers get no error."""
     leader = site.leader()
     site.network.limit_throughput(leader.number, 4)
     term = info(leader.call("INFO", "raft"))["raft_term"]
-    with leader.connect(PATIENCE_S) as client:
-        client.call("SET", "large", os.urandom(5 << 20))
+    is_over = threading.Event()
+    readers = [site.proxy.connect(), *(node.connect(PATIENCE_S) for node in site.nodes)]
+    with ThreadPoolExecutor(len(readers)) as threads, leader.connect(PATIENCE_S) as client:
+        results = threads.map(partial(_read_until, is_over), readers)
+        try:
+            client.call("SET", "large", os.urandom(5 << 20))
+        finally:
+            is_over.set()
+        list(results)
     if info(leader.call("INFO", "raft"))["raft_term"] != term:
         raise Violation("a slow link has caused an election")
     site.must_serve()

@@ -13,6 +13,7 @@ import contextlib
 import json
 import os
 import shutil
+import socket
 import subprocess
 import sys
 import threading
@@ -20,7 +21,8 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
+from unittest import mock
 
 import trustme
 
@@ -49,6 +51,7 @@ PATIENCE_S: Final = 60.0
 DISK_KB: Final = 96 << 10
 PORT: Final = 6379
 TLS_PORT: Final = 6381
+HTTP_PORT: Final = 8379
 ENVIRONMENT: Final = {**os.environ, "PYTHONPATH": str(ROOT)}
 
 
@@ -99,7 +102,7 @@ class SiteNode(Node):
             ),
             # On a busy machine, an election by accident could move the leader away from the fault.
             "[raft]\nelection_timeout_ms = 1000",
-            "[http]\nenabled = false",
+            f'[http]\nbind = "0.0.0.0"\nport = {HTTP_PORT}\ntoken = "as long as it must be"',
             f'[log]\nfile = "{self.log_file}"',
         ]
         if site.uses_tls:
@@ -184,6 +187,15 @@ class Site:
             needed(SETPRIV),
             "--bounding-set=-dac_override,-dac_read_search",
         )
+
+    def resolving_names(self) -> contextlib.AbstractContextManager[object]:
+        """Let this process resolve the nodes' names during a block, as a client of Sentinel must."""
+        resolve = socket.getaddrinfo
+
+        def by_records(host: str, *arguments: Any) -> object:
+            return resolve(self.dns.records.get(host, host), *arguments)
+
+        return mock.patch("socket.getaddrinfo", by_records)
 
     def start(self) -> None:
         for node in self.nodes:
