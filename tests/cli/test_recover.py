@@ -17,7 +17,7 @@ from tests.cli.conftest import Builder, fill
 
 @pytest.mark.system
 def test_one_of_three_nodes_becomes_a_new_cluster(tmp_path: Path) -> None:
-    with Cluster(3, settings={"server": {"failover_timeout_ms": 1_200}}) as cluster:
+    with Cluster(3) as cluster:
         leader = cluster.wait_for_leader()
         with leader.connect() as client:
             client.pipeline([("RPUSH", "acknowledged", number) for number in range(500)])
@@ -46,7 +46,7 @@ def test_one_of_three_nodes_becomes_a_new_cluster(tmp_path: Path) -> None:
         wait_for(votes, "the new node votes")
         assert cluster.write("LLEN", "acknowledged") == 500
         wait_until_loaded(lost[0])
-        with lost[0].connect() as client, pytest.raises(ConnectionError):
+        with lost[0].connect(1.0) as client, pytest.raises(TimeoutError):
             client.call("LLEN", "acknowledged")
         refusal = "it belongs to another cluster than 'again'"
         wait_for(lambda: refusal in left.log_tail(200), "the old node was turned away")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -48,34 +49,26 @@ def test_writes_continue_while_a_follower_is_down(cluster: Cluster) -> None:
 
 @pytest.fixture
 def impatient(tmp_path: Path) -> Iterator[Cluster]:
-    """Yield a cluster whose requests wait for a leader for less time than the test's clients wait."""
+    """Yield a cluster whose failover timeout is shorter than the test's outage."""
     with Cluster(parent=tmp_path, settings={**CALM, "server": {"failover_timeout_ms": 500}}) as running:
         yield running
 
 
-def test_writes_are_refused_without_a_majority_and_resume_with_it(impatient: Cluster) -> None:
+def test_a_write_waits_without_a_majority_and_happens_once(impatient: Cluster) -> None:
     cluster = impatient
     leader = cluster.wait_for_leader()
     others = cluster.followers(leader)
-    cluster.write("SET", "before", "1")
-    for node in others:
-        node.kill()
-
-    def refused() -> bool:
-        try:
-            with leader.connect() as client:
-                reply = client.pipeline([("SET", "alone", "1")])[0]
-        except ConnectionError:  # in place of CLUSTERDOWN
-            return True
-        assert reply != "OK", "acknowledged without a majority"
-        return False
-
-    wait_for(refused, "a leader without a majority steps down")
-    for node in others:
-        node.start()
-    cluster.wait_until_level()
-    assert cluster.write("GET", "before") == b"1"
-    assert cluster.write("SET", "after", "1") == "OK"
+    with leader.connect() as client:
+        assert client.call("INCR", "count") == 1
+        for node in others:
+            node.kill()
+        client.send(("INCR", "count"))
+        wait_for(lambda: cluster.leader() is None, "a leader without a majority steps down")
+        assert select.select([client.socket], [], [], 1.0)[0] == [], "answered without a majority"
+        for node in others:
+            node.start()
+        assert client.read() == 2
+    assert cluster.write("INCR", "count") == 3
 
 
 def test_sigterm_hands_leadership_over(cluster: Cluster) -> None:

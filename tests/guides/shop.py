@@ -20,7 +20,7 @@ MAX_ORDERS = 100_000
 def main() -> None:
     # SIGTERM waits until the order in flight is logged.
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
-    client = redis.Redis(**redis.connection.parse_url(os.environ["REDIS_URL"]), socket_timeout=15)
+    client = redis.Redis(**redis.connection.parse_url(os.environ["REDIS_URL"]), socket_timeout=None)
     with Path("orders.log").open("a+", buffering=1) as log:
         log.seek(0)
         for number in range(len(log.readlines()) + 1, MAX_ORDERS):

@@ -314,10 +314,10 @@ class DriftingCache(WebPart):
 
 
 class Visits(WebPart):
-    """A counter. Unless a long script runs, each write must end within the usual timeout of a client."""
+    """A counter. Unless a long script runs, a write that takes longer than a failover counts as an error."""
 
     WAIT_MAX_S: Final = 15
-    """From docs/guides/proxy.md."""
+    """From docs/reference/guarantees.md."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)

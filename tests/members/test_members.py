@@ -106,9 +106,9 @@ def test_cluster_grows_from_three_to_five_nodes_and_shrinks_back(cluster: Cluste
 
 
 def says(node: Node) -> str:
-    """Return the node's reply to a read, or the reason why the node closes the connection instead."""
+    """Return the node's reply to a read, or the reason why the node lets the read wait."""
     try:
-        with contextlib.suppress(ConnectionError), node.connect(60.0) as client:
+        with contextlib.suppress(TimeoutError), node.connect(1.0) as client:
             return str(client.call("GET", "count"))
         with node.connect() as client:
             return info(client.call("INFO", "raft")).get("raft_no_leader_reason", "")

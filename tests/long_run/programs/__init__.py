@@ -12,8 +12,8 @@ It ends when its input is closed, so it does not outlive the run.
 
 from typing import Final
 
-TIMEOUT_S: Final = 60
-"""The timeout that docs/guides/limits.md asks of all clients if a script clears a large backlog."""
+TIMEOUT_S: Final = 120
+"""Timeout of the libraries. It outlasts the run's outages and scripts, so that no library retries a write."""
 RESULT_S: Final = 60
 """Seconds for which the queues keep the result of a job."""
 IDLE: Final = "--idle"
