@@ -199,8 +199,10 @@ def _nodes(options: argparse.Namespace) -> list[tuple[str, int, str]]:
         )
     if options.dir:
         directory = ClusterDirectory.find(options.dir)
-        first_shard = directory.first_shard(directory.open())
-        return [(node.host, node.port, node.id) for node in first_shard.nodes]
+        cluster = directory.open()
+        first = directory.first_shard(cluster).nodes
+        # The nodes of later shards only supply the slot map, in case the first shard is down.
+        return [(node.host, node.port, node.id if node in first else "") for node in cluster.nodes]
     return [(host, port, "") for host, port in addresses]
 
 

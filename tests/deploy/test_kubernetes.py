@@ -307,3 +307,14 @@ def test_the_proxy_is_a_deployment_of_its_own(values: dict[str, Any]) -> None:
     assert options.failover_timeout == 30
     has_tls = "tls" in options
     assert has_tls == (options.tls_port == 6379) == ("volumes" in pod["spec"]) == (values is EVERYTHING)
+
+
+def test_the_proxy_knows_a_second_shard_in_case_the_first_is_down() -> None:
+    found = objects({**REQUIRED, "shards": 3, "onFollowerWrite": "redirect", "proxy": {"enabled": True}})
+    (container,) = one(found, "Deployment")["spec"]["template"]["spec"]["containers"]
+    options = parse([*container["command"][1:], *container["args"]])
+    assert [host for host, _ in options.nodes] == [
+        f"{shard}-{number}.{shard}-nodes.ironkv.svc"
+        for shard in ("ironkv", "ironkv-shard2")
+        for number in range(3)
+    ]

@@ -13,6 +13,7 @@ from ironkv.features.proxied_clients import FIRST_ID
 from ironkv.modules.shards.machine.effects import SharedUpdate
 from ironkv.modules.shards.node.messages import Envelope, MapNews, PartOffer
 from ironkv.proxy.client.routing.router import route
+from ironkv.proxy.cluster.link import NodeAddress
 from ironkv.proxy.cluster.link_queue import QueuedLink
 from ironkv.request_rules.outage import FAILOVER_S
 from ironkv.request_rules.retry_limit import NOT_REPEATED
@@ -642,6 +643,27 @@ def test_a_seed_of_another_shard_leads_to_the_first(stage: Stage) -> None:
     assert leader is not None
     assert proxy.node_at(leader.address.port) is stage.first.leader()
     assert stage.ask("MSET a 1 b 2", "DBSIZE", app=proxy.client()) == [OK, 2]
+
+
+def proxy_with_seeds(stage: Stage, *seeds: Shard) -> RoutingProxy:
+    return RoutingProxy(stage.shards, nodes=tuple(NodeAddress("10.0.0.1", each.first_port) for each in seeds))
+
+
+def test_a_proxy_starts_while_the_first_shard_is_down(stage: Stage) -> None:
+    stage.proxy.crash(stage.first, stage.first.names[0])
+    proxy = proxy_with_seeds(stage, stage.first, stage.second)
+    app = proxy.client()
+    assert stage.ask("INCR a", "INCR b", app=app, ms=20_000) == [1]
+    stage.first.boot().elect()
+    assert stage.ask("INCR b", app=app, ms=2_000) == [1, 2]
+    polled = proxy.proxy.shards.first.tracker.addresses()
+    assert not any(address.endswith(f":{stage.second.first_port}") for address in polled)
+
+
+def test_a_seed_that_is_not_a_shard_yet_does_not_keep_a_proxy_from_starting(stage: Stage) -> None:
+    """The Helm chart starts a new shard and the proxies that know its address at the same time."""
+    proxy = proxy_with_seeds(stage, stage.first, stage.shards.start(1, sharded=True))
+    assert stage.ask("INCR a", "INCR b", app=proxy.client()) == [1, 1]
 
 
 @pytest.mark.parametrize(

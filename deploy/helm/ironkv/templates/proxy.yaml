@@ -76,8 +76,12 @@ spec:
             - {{ . | quote }}
             {{- end }}
             # Only the founders, so that a change of `replicas` does not restart the proxy. It learns the other members.
-            {{- range $number := until (int (.Values.founders | default 3)) }}
-            - {{ $name }}-{{ $number }}.{{ $name }}-nodes.{{ $.Release.Namespace }}.svc:6379
+            # With the founders of the second shard, it can also start while the first shard is down.
+            {{- $shards := prepend (include "ironkv.furtherShards" . | fromJsonArray) $name }}
+            {{- range $shard := slice $shards 0 (min 2 (len $shards) | int) }}
+            {{- range $number := until (int ($.Values.founders | default 3)) }}
+            - {{ $shard }}-{{ $number }}.{{ $shard }}-nodes.{{ $.Release.Namespace }}.svc:6379
+            {{- end }}
             {{- end }}
           ports:
             - {name: redis, containerPort: 6379}

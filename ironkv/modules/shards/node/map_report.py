@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from ironkv.features.sessions.commands import NO_MAP
 from ironkv.message_pack import pack_fast
+from ironkv.modules.shards.node.unjoined import Unjoined
 from ironkv.modules.shards.state.shard_map import Shard, ShardMap, ShardMember, fingerprint
 from ironkv.modules.shards.state.sharding import SHARDING
 from ironkv.replication.group import Group
@@ -13,7 +14,7 @@ from ironkv.replication.members.address_book import AddressBook
 from ironkv.resp.replies import Reply
 
 
-def map_report(group: Group, known_label: bytes, is_tls: bool) -> Sequence[Reply]:
+def map_report(group: Group, unjoined: Unjoined, known_label: bytes, is_tls: bool) -> Sequence[Reply]:
     """Return `[shard identity, encoded slot map, is first]` for the reply to a proxy.
 
     The identity is a hash of this shard's random token. `is first` is 1 on the first shard, which issues the
@@ -21,11 +22,12 @@ def map_report(group: Group, known_label: bytes, is_tls: bool) -> Sequence[Reply
 
     `known_label` identifies the map that the proxy already has (`ShardMap.label`). The encoded map is an
     empty string unless this node has a newer map, or a map of a different cluster. `is_tls` selects which
-    client ports the map lists. Without shards, the result is `NO_MAP`.
+    client ports the map lists. Without shards, the result is `NO_MAP`. An empty cluster that is
+    waiting to become a shard appends a 1, so that a proxy does not take it for the first shard.
     """
     sharding = SHARDING.of(group.keyspace)
     if sharding is None:
-        return NO_MAP
+        return (*NO_MAP, 1) if unjoined.refuses else NO_MAP
     encoded = b""
     if _is_news(sharding.map, known_label):
         encoded = pack_fast(_public_map(sharding.map, group.address_book, is_tls))

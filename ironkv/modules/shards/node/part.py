@@ -50,7 +50,7 @@ class ShardsPart(ModulePart):
         self.shard_status = ShardStatus(server, self.shards)
         self.shard_facts = ShardFacts(features.facts, self.shards, self.shard_status)
         features.topology.own_views.provide(self.shard_status.views)
-        features.session_commands.map_report.provide(partial(map_report, server.group))
+        features.session_commands.map_report.provide(partial(map_report, server.group, self.shards.unjoined))
 
     def stats(self) -> dict[str, Any]:
         shards = self.shard_status.stats()

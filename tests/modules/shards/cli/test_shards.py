@@ -26,6 +26,7 @@ from ironkv.modules.shards.cli import shard_changes
 from ironkv.modules.shards.cli.shard_check import CheckReport
 from ironkv.testing import Cluster, Sections, Server, ShardedCluster
 from tests.cli.ports import port_for_a_cluster
+from tests.proxy_process import running_proxy
 
 PASSWORD = "a long password of this test"
 Ctl = Callable[..., tuple[int, str, str]]
@@ -348,6 +349,10 @@ def test_a_local_cluster_with_shards(ctl: Ctl, tmp_path: Path) -> None:
             ("shard2", 8192),
         ]
         assert "--shards 2" in ctl("cluster", "start", *at, "--shards", 3)[2]
+        assert ctl("cluster", "stop", "shard1", *at)[0] == 0
+        with running_proxy([], tmp_path / "proxy.log", "--dir", str(tmp_path)):
+            pass  # it has served a key of the second shard
+        assert ctl("cluster", "start", *at)[0] == 0
         assert document(ctl("shards", "add", *at, "--json"))["shard"] == "shard3"
         assert ctl("shards", "rebalance", "-p", port, "--yes")[0] == 0
         assert ctl("shards", "remove", "shard2", *at, "--yes")[0] == 0
