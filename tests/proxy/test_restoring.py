@@ -202,6 +202,24 @@ def test_no_request_waits_behind_the_handshakes_of_a_pool(
     assert len(proxy.ends_to("node3")) > len(pool), "CLIENT LIST and CLIENT KILL must find the idle ones"
 
 
+def test_a_client_whose_handshake_has_timed_out_may_wait_in_line_again(
+    cluster: Cluster, proxy: VirtualProxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The second turn comes after more than the failover timeout, but the line keeps moving."""
+    crowd = [proxy.client().send("CLIENT SETNAME worker") for _ in range(30)]
+    monkeypatch.setattr(link_queue, "URGENT_MAX", 2)
+    proxy.connect_s = 1.0
+    proxy.connect_error = TimeoutError("timed out")
+    proxy.fail_over()
+    for app in crowd:
+        app.take()
+        app.send("INCR n")
+    cluster.advance(1_500)
+    proxy.connect_error = None
+    cluster.advance(20_000)
+    assert {reply for app in crowd for reply in app.take()} == {*range(1, 31)}
+
+
 @pytest.mark.parametrize("leader", ["node2", "node3"])
 def test_an_idle_client_can_be_killed_while_others_keep_connecting(
     cluster: Cluster, proxy: VirtualProxy, app: Application, leader: str
