@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shutil
 import signal
 import socket
@@ -244,8 +245,9 @@ def _must_explain(site: Site, proxy: SiteProxy, reason: str) -> None:
     site.say(f"a client of {proxy.id} gets: {error}")
     if not error.startswith("LOADING ") or time.monotonic() - began > BOUND_S:
         raise Violation(f"a new client gets {error!r} after {time.monotonic() - began:.1f} s")
-    _must_contain(error, reason)
-    _must_contain(proxy.log_path.read_text(), reason)
+    _must_contain(error, re.sub(r"node\d\.chaos\.test", "<hidden>", reason))  # the client has no login
+    # Another failure of the same node may have been logged first, which delays this line.
+    wait_for(lambda: reason in proxy.log_path.read_text(), f"the log says {reason!r}", BOUND_S, 0.2)
     site.doctor_must_say("proxies", reason)
     site.must_serve()
 
