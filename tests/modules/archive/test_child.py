@@ -204,6 +204,10 @@ def test_shard_that_is_lost_twice_rejoins_from_its_newest_folder(url: str, tmp_p
         write_and_lose("second")
         assert ironkv("archive", "verify", url, "-q", "--max-age", 3_600).status == 0
         assert "was restored before" in ironkv("restore", superseded, *rejoin).err
+        snapshots = tmp_path / "archive/shards/shard2" / cluster.status().shards[1].history / "snapshots"
+        snapshots.rename(tmp_path / "corrupt")  # the remedy in the guide
+        assert "was restored before" in ironkv("restore", url, *rejoin).err
+        (tmp_path / "corrupt").rename(snapshots)
         assert ironkv("restore", url, *rejoin).status == 0
         assert state_in(second.data_dir).database(0).find(b"a") == b"second"
 

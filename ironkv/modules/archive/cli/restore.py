@@ -22,7 +22,6 @@ from ironkv.cli.offline import reset_time
 from ironkv.cli.offline.create import must_be_empty
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, counted, line
-from ironkv.config.archive_url import SHARDS
 from ironkv.modules.archive.cli import backups, restore_shards
 from ironkv.modules.archive.cli.restore_steps import (
     Limit,
@@ -35,9 +34,7 @@ from ironkv.modules.archive.cli.restore_steps import (
     with_journal,
     write_shards,
 )
-from ironkv.modules.archive.store import histories, shard_histories
-from ironkv.modules.archive.store.bucket import Bucket
-from ironkv.modules.archive.store.encryption import Keys
+from ironkv.modules.archive.store import shard_histories
 from ironkv.modules.archive.store.histories import History
 from ironkv.modules.shards.cli import one_shard
 from ironkv.state.machine.state_machine import StateMachine
@@ -155,7 +152,7 @@ def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> Re
     if isinstance(options.file, str):
         history = backups.chosen_history(options, options.file, keys, *limit)
         if options.rejoin:
-            history = _history_of_shard(options, history, keys, limit.time_ms)
+            history = _history_of_shard(options, history, limit.time_ms)
         section = sections_of_archive(history.archive, history.catalog, limit)[-1]
         for problem in history.catalog.problems():  # none of them concerns this point
             print(f"{options.program}: warning: {arguments.one_line(problem)}", file=sys.stderr)
@@ -176,37 +173,22 @@ def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> Re
     return section
 
 
-def _history_of_shard(options: argparse.Namespace, named: History, keys: Keys, at_ms: int) -> History:
+def _history_of_shard(options: argparse.Namespace, named: History, at_ms: int) -> History:
     """Return the folder from which a shard rejoins. `named` is the history at the URL that was given.
 
-    That URL is the archive's main one, or that of one of the shard's folders. Raises Refused if an earlier
-    restore has superseded that folder, because the shard would silently lose all writes since then.
+    That URL is the archive's main one, or that of one of the shard's folders.
     """
-
-    def in_use(main: History) -> History | None:
-        folders = [
-            shard_histories.Folder(each.archive, each.catalog)
-            for each in main.shards
-            if each.name == options.cluster and each.catalog.ranges
-        ]
-        return History(*shard_histories.in_use(folders, at_ms)) if folders else None
-
-    if (chosen := in_use(named)) is not None:
-        if not options.quiet:
-            print(f"restoring {chosen.archive.bucket.url}", file=sys.stderr)
-        return chosen
-    main_url = options.file.rpartition(f"/{SHARDS}{options.cluster}/")[0]
-    if main_url.partition("://")[2] and not options.accept_loss:
-        for main in histories.read_histories(Bucket(main_url), keys):
-            if histories.of_same_log(main.shards, named.archive):
-                chosen = in_use(main)
-                if chosen is not None and chosen.archive.log_url != named.archive.log_url:
-                    raise Refused(
-                        f"{options.cluster} was restored before, and has other writes in "
-                        f"{chosen.archive.bucket.url}. Give the archive's main URL, {main_url}, or add "
-                        "--accept-loss to restore this folder anyway"
-                    )
-    return named
+    folders = [
+        shard_histories.Folder(each.archive, each.catalog)
+        for each in named.shards
+        if each.name == options.cluster and each.catalog.ranges
+    ]
+    if not folders:
+        return named
+    chosen = History(*shard_histories.in_use(folders, at_ms))
+    if not options.quiet:
+        print(f"restoring {chosen.archive.bucket.url}", file=sys.stderr)
+    return chosen
 
 
 def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
@@ -218,7 +200,9 @@ def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
     def adapted(report: Report) -> tuple[StateMachine, int]:
         machine, term = replay(section, report)
         end_migration(machine.keyspace, options.program)
-        one_shard.adapt(machine.keyspace, options)
+        # Whoever names a backup file or a time asks for older data.
+        wants_newest = isinstance(options.file, str) and options.at is None and not options.accept_loss
+        one_shard.adapt(machine.keyspace, options, wants_newest=wants_newest)
         if options.reset_time:
             reset_time.apply(machine.keyspace)
         one_shard.begin_history(machine.keyspace, options)

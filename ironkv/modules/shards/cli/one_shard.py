@@ -21,6 +21,7 @@ from ironkv.admin.client.connection import ErrorReply
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.create import new_history_id
 from ironkv.cli.online import connection_options
+from ironkv.config.archive_url import SHARDS
 from ironkv.message_pack import unpacker_of
 from ironkv.modules.feeds.state.change_feeds import FEEDS, ChangeFeeds
 from ironkv.modules.shards.client import current_status, first_leader, wait_until_known
@@ -59,11 +60,11 @@ def check(sharding: Sharding | None, options: argparse.Namespace) -> None:
         )
 
 
-def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
+def adapt(keyspace: Keyspace, options: argparse.Namespace, *, wants_newest: bool = False) -> None:
     """Change the sharding state of a restored keyspace, as the option --rejoin or --unsharded requires.
 
     The running cluster is not changed. Raises Refused if the option cannot be used with this data, and
-    OSError.
+    OSError. With `wants_newest`, data from before the shard's last restore is refused too.
     """
     sharding = SHARDING.of(keyspace)
     check(sharding, options)
@@ -96,6 +97,14 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
     if (running := status.named(sharding.name)) is not None and running.up:
         raise Refused(f"{sharding.name} still has a leader: stop all of its nodes, and wait a few seconds")
     keyspace.tables.replace(SHARDING, rejoined(sharding, decode_map(packed)))
+    own = sharding.history_of(sharding.token)
+    if wants_newest and running is not None and running.history != (own.name if own else ""):
+        raise Refused(
+            f"{sharding.name} was restored before, and this data lacks all writes since then. They belong in "
+            f"the folder {SHARDS}{sharding.name}/{running.history} of the archive, which is chosen if you "
+            "give the archive's main URL. If that folder is missing or has no snapshot, add --accept-loss to "
+            "restore the older data anyway"
+        )
 
 
 def begin_history(keyspace: Keyspace, options: argparse.Namespace) -> None:
