@@ -25,7 +25,7 @@ import lmdb
 from ironkv.errors import FatalError
 from ironkv.storage.advice import after_damage
 from ironkv.storage.directory import locked, release
-from ironkv.storage.lmdb_env import check_mappable
+from ironkv.storage.lmdb_env import LMDB_SYSTEM_ERRORS, check_mappable
 
 PARTS: Final = ("journal", "snapshots")
 DATA: Final = "data.mdb"
@@ -43,8 +43,6 @@ UNCHECKED: Final = 2
 """Exit statuses of the child: the file is corrupt; or the check has failed for another reason."""
 CRASHES: Final = (signal.SIGSEGV, signal.SIGABRT, signal.SIGFPE, signal.SIGILL, signal.SIGTRAP)
 """Signals that LMDB causes when it follows corrupt pages."""
-LMDB_SYSTEM_ERRORS: Final = (lmdb.Error, lmdb.ReadonlyError, lmdb.LockError, lmdb.DiskError)
-"""Exact types of the exceptions by which LMDB passes on an error of the operating system."""
 
 Report = Callable[[Path, int], None]
 """Receiver of a file's path, and of the bytes of it that have been checked."""

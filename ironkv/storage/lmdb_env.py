@@ -34,10 +34,12 @@ LOCK_BYTES: Final = 8192
 """Size of LMDB's lock file for 126 readers."""
 SHARED_MEMORY: Final = "/dev/shm"
 """A directory whose files are in memory. Linux has it, but macOS does not."""
+LMDB_SYSTEM_ERRORS: Final = (lmdb.Error, lmdb.ReadonlyError, lmdb.LockError, lmdb.DiskError)
+"""Exact types of the exceptions by which LMDB passes on an error of the operating system."""
 
 
 def open_env(path: Path, map_size: int, tables: tuple[bytes, ...], *, readonly: bool) -> lmdb.Environment:
-    """Open the environment in the directory `path`. Raises lmdb.Error or OSError.
+    """Open the environment in the directory `path`. Raises OSError, and lmdb.Error if it may be corrupt.
 
     It can grow to `map_size` bytes, or to less if the address space is too small for that.
     """
@@ -45,10 +47,17 @@ def open_env(path: Path, map_size: int, tables: tuple[bytes, ...], *, readonly: 
     if not readonly and not (path / "data.mdb").exists():
         _make(path, map_size, tables)
     with nullcontext(path) if readonly else _with_lock_in_memory(path) as directory:
-        environment = lmdb.open(
-            str(directory), map_size=map_size, max_dbs=len(tables), subdir=True, max_spare_txns=4,
-            max_readers=126, readonly=readonly, lock=not readonly, create=False,
-        )  # fmt: skip
+        try:
+            environment = lmdb.open(
+                str(directory), map_size=map_size, max_dbs=len(tables), subdir=True, max_spare_txns=4,
+                max_readers=126, readonly=readonly, lock=not readonly, create=False,
+            )  # fmt: skip
+        except lmdb.Error as error:
+            reason = str(error).removeprefix(f"{directory}: ")  # the operator does not know that directory
+            if type(error) in LMDB_SYSTEM_ERRORS:
+                raise OSError(f"{path / 'data.mdb'} cannot be opened: {reason}") from None
+            error.args = (reason,)
+            raise
     environment.reader_check()
     if not readonly:
         # The last process may have been killed, or have stopped after a failed write. Then the page cache may

@@ -149,6 +149,13 @@ def test_the_lock_file_is_in_memory_if_possible(
         assert not any(file.is_symlink() for file in path.iterdir())
 
 
+def test_a_file_that_cannot_be_opened_is_named_and_is_no_fatal_error(tmp_path: Path) -> None:
+    """Root may write to any file, so a directory stands in for a file without write permission."""
+    (tmp_path / "data.mdb").mkdir()
+    with pytest.raises(OSError, match=f"^{tmp_path}/data.mdb cannot be opened: Is a directory$"):
+        open_env(tmp_path, 1 << 20, (b"entries",), readonly=False)
+
+
 def killed(path: Path, pipe: int) -> None:
     os.kill(os.getpid(), signal.SIGKILL)
 
