@@ -348,6 +348,30 @@ def test_lack_of_temporary_space_is_named_and_stops_no_entry(
 
 
 @pytest.mark.system
+def test_failure_of_the_first_snapshot_stays_reported_during_the_next_attempt(
+    url: str, node: Server, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    problems = []
+
+    def note_problem() -> None:
+        problems.append(info(client.call("INFO", "persistence")).get("ironkv_archive0_problem", ""))
+
+    def full_file(prefix: str) -> IO[bytes]:
+        note_problem()
+        return open("/dev/full", "wb")
+
+    with closing(uploader_of(url, node)) as uploader:
+        with monkeypatch.context() as patch:
+            patch.setattr(source, "TemporaryFile", full_file)
+            for _ in range(2):
+                with pytest.raises(OSError, match="TMPDIR"):
+                    uploader.upload()
+        catch_up(uploader)
+        note_problem()
+    assert ["TMPDIR" in each for each in problems] == [False, True, False]
+
+
+@pytest.mark.system
 @pytest.mark.parametrize("fault", ["full", "unwritable", "refused", "hanging"])
 def test_snapshots_that_fail_or_hang_reach_the_doctor(
     url: str, node: Server, client: Client, monkeypatch: pytest.MonkeyPatch, fault: str

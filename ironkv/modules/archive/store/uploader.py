@@ -105,6 +105,8 @@ class Uploader:
         """Monotonic time at which `TRUSTED_S` expires."""
         self._checked = 0
         """Value of `source.connections` when the node's log was last found to match the archive."""
+        self._download_failure = ""
+        """Reason why `_begin` got no snapshot from the node at its last attempt; empty if it got one."""
         self._trouble = ""
         """Failure of the maintenance that the node was told last."""
         self._repeat_at = 0.0
@@ -454,7 +456,14 @@ class Uploader:
             )
         self._update_description()
         self._report(reading.applied)
-        point, file = self.source.snapshot()
+        if self._download_failure:  # the report has cleared it, but it stands until a download succeeds
+            self.source.tell(self._name, "FAILED", self._download_failure)
+        try:
+            point, file = self.source.snapshot()
+        except (BucketError, NodeError) as error:
+            self._download_failure = str(error)
+            raise
+        self._download_failure = ""
         with file:
             self._note(before, offered=point)
             for write in self.archive.snapshot_parts(point, file, is_start=True):
