@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import shutil
+import time
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import NamedTuple
 
 import msgspec
@@ -172,6 +174,15 @@ def test_archive_without_recent_writes_fails_with_max_age(sample: Sample) -> Non
     assert (recent.status, "age of the newest write: " in recent.out) == (0, True)
     outdated = ironkv("archive", "verify", sample.url, "-q", "--max-age", 0.001)
     assert (outdated.status, "has no write of the last" in outdated.out) == (70, True)
+
+
+def test_write_from_a_clock_that_was_ahead_fails_with_max_age(
+    sample: Sample, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    year_ago = SimpleNamespace(time=lambda: time.time() - 365 * 86_400)
+    monkeypatch.setattr("ironkv.modules.archive.cli.archive.time", year_ago)
+    verified = ironkv("archive", "verify", sample.url, "-q", "--max-age", 86_400)
+    assert (verified.status, "newest write: 365 d in the future" in verified.out) == (70, True)
 
 
 def test_whole_archive_verifies(sample: Sample) -> None:

@@ -361,6 +361,16 @@ def _outdated(facts: dict[str, Any], max_age_s: float | None) -> Iterator[str]:
                 f"{each['url']} has no write of the last {duration(max_age_s)} (--max-age). Unless the "
                 "cluster was idle, its uploads have stopped: run `ironkv doctor`"
             )
+        elif age_s < -max_age_s:  # the check would pass until that time, even without any uploads
+            yield (
+                f"the newest write of {each['url']} is {_shown_age(age_s)}, so its age is unknown "
+                "(--max-age). Check this machine's clock, and whether the cluster time is ahead "
+                "(docs/guides/repair.md#the-cluster-time-is-ahead)"
+            )
+
+
+def _shown_age(age_s: float) -> str:
+    return duration(abs(age_s)) + (" in the future" if age_s <= -1 else "")
 
 
 def _verify_history(options: argparse.Namespace, history: History) -> dict[str, Any]:
@@ -421,7 +431,7 @@ def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> 
     if catalog.ranges:
         last = catalog.ranges[-1]
         for name, point in (("write", last.end), ("snapshot", last.snapshots[-1].point)):
-            ages[f"{name}_age_seconds"] = round(max(options.listed_s - point.time_ms / 1000, 0.0), 3)
+            ages[f"{name}_age_seconds"] = round(options.listed_s - point.time_ms / 1000, 3)
     if not options.json:
         _print_flaws(catalog, problems)
         if problems or manifest is None:
@@ -433,7 +443,7 @@ def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> 
             line(f"{url}: ok; {state_text}")
             line(f"snapshots whose digest was reproduced by replaying the log: {verdict.compared}")
         if ages:
-            write_age, snapshot_age = map(duration, ages.values())
+            write_age, snapshot_age = map(_shown_age, ages.values())
             line(f"age of the newest write: {write_age}; of the newest snapshot: {snapshot_age}")
     state = (
         {"index": manifest.index, "keys": manifest.keys, "digest": manifest.digest.hex()} if manifest else {}
