@@ -71,9 +71,9 @@ def split(commands: str) -> list[Any]:
     return [command.encode().split() for command in commands.split(";")]
 
 
-def contents(machine: StateMachine) -> dict[bytes, object]:
+def contents(machine: StateMachine) -> dict[bytes, tuple[object, int | None]]:
     """Return each key's value and deadline. A stream comes with the state of its consumer groups."""
-    found: dict[bytes, object] = {}
+    found: dict[bytes, tuple[object, int | None]] = {}
     for key in key_listing.keys(machine.keyspace):
         value = key_listing.plain(key.value)
         if key.type == "set":
@@ -158,6 +158,15 @@ def test_a_consumer_group_keeps_the_entries_that_it_has_not_read() -> None:
     assert group.last_id >> 64 == 4
     held = [(id_ >> 64, consumer) for id_, consumer, _, _ in group.all_held()]
     assert held == [(1, b"rescued"), (2, b"rescued"), (4, b"other")]
+
+
+@pytest.mark.parametrize("first_hit", ["SET hits 1 PX {} NX", "INCR hits; PEXPIRE hits {} NX"])
+def test_a_rescued_rate_limiter_keeps_a_ttl(first_hit: str) -> None:
+    """Each entry takes 1 ms. So the rescued counter would expire before the last hit."""
+    waiting = [split("DEL missing")] * 9
+    hits = split(first_hit.format(9)), split(first_hit.format(99)), split("INCR hits")
+    log = Log(hits[0], split("FLUSHALL"), hits[1], *waiting, hits[2])
+    assert contents(log.without(3))[b"hits"][1] == contents(log.state())[b"hits"][1] == 1_103
 
 
 WRITES = [

@@ -317,6 +317,13 @@ PLANTS: Final = (
         ("tests/cli/test_undo_choices.py",),
     ),
     Plant(
+        "undo: a rescued rate limiter loses its TTL",
+        "cli/offline/undo.py",
+        "self.deadlines[number, key] = deadline_ms",
+        "pass",
+        ("tests/cli/test_undo_choices.py",),
+    ),
+    Plant(
         "undo: a rescued key is overwritten without a word",
         "cli/offline/undo_report.py",
         "growth < self._growth_in_cluster",

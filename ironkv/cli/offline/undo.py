@@ -13,6 +13,10 @@ replay leaves out the mistake, and treats each later write in one of three ways:
 - A write that chose elements is repeated for exactly those elements (`state.commands.exact_forms`).
 - Any other write is repeated as it is.
 
+A rescued key never expires before the key that has taken its place in the cluster. For example, a rate
+limiter sends `SET hits 0 EX 60 NX` and `INCR hits`. Without the mistake, the SET finds the rescued key and
+does nothing. If that key then expired first, a later INCR would create a counter that never expires.
+
 `undo_report` tells the operator where these writes have met rescued data. The keys of only one replay are in
 memory at a time.
 """
@@ -215,6 +219,8 @@ class _History(_Replay):
         """For each write by its number: the lengths of its keys, or None if it has failed or not run."""
         self.repeats: dict[int, Repeat] = {}
         """Exact effects of the writes that have chosen elements, by their numbers."""
+        self.deadlines: dict[tuple[int, bytes], int] = {}
+        """Deadlines that writes have given to keys without one, by the write's number and the key."""
         self.later_flushes: list[Omission] = []
         self._known: dict[tuple[Lengths, ...], tuple[Lengths, ...]] = {}
         """Distinct values of `lengths`. Most of them occur many times, and sharing them saves memory."""
@@ -242,6 +248,7 @@ class _History(_Replay):
     def _apply(self, db: Database, write: list[Any], now_ms: int, number: int) -> None:
         keys = written_keys(write)
         before = [length_of(db, key) for key in keys]
+        without_deadline = [key for key in keys if db.deadline(key) is None]
         command = command_named(write[0].upper())
         try:
             if command is None or CHOOSES not in command.own_traits:
@@ -253,6 +260,9 @@ class _History(_Replay):
             return
         lengths = tuple(Lengths(length, length_of(db, key)) for key, length in zip(keys, before, strict=True))
         self.lengths[number] = self._known.setdefault(lengths, lengths)
+        for key in without_deadline:
+            if deadline_ms := db.deadline(key):
+                self.deadlines[number, key] = deadline_ms
 
 
 class _Repair(_Replay):
@@ -299,6 +309,9 @@ class _Repair(_Replay):
             known = self.fates.get(meeting.key)
             if known is None or (known.outcome is Outcome.MERGED and outcome is not Outcome.MERGED):
                 self.fates[meeting.key] = Fate(outcome, shown(write[0].upper()), self.machine.applied)
+            key = meeting.key.name
+            if (own_ms := db.deadline(key)) and own_ms < self._history.deadlines.get((number, key), 0):
+                db.set_deadline(key, self._history.deadlines[number, key])
 
 
 def _run(db: Database, write: list[Any], now_ms: int) -> Reply:
