@@ -217,6 +217,7 @@ def test_a_server_that_is_no_node(reply: bytes, run: Run) -> None:
         ("import junk", 70, "RDB"),
         ("import rdb --flush", 1, "--flush needs an IronKV backup"),
         ("import rdb --flush --db 0", 64, "cannot be combined with --keys or --db"),
+        ("import file:///archive --without 7 --flush", 64, "--flush needs --at"),
         ("dump junk", 70, "junk is not an IronKV backup"),
         ("backup junk", 1, "--force replaces it"),
         ("backup junk --verify", 70, "junk is not an IronKV backup"),

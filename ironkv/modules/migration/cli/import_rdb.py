@@ -97,8 +97,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--flush",
         action="store_true",
-        help="with a backup or an archive: first delete the cluster's keys, functions, search indexes and "
-        "change feeds",
+        help="with a backup, or an archive and --at: first delete the cluster's keys, functions, search "
+        "indexes and change feeds",
     )
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     parser.add_argument(
@@ -267,7 +267,7 @@ def _into_cluster(options: argparse.Namespace) -> int:
             backup_import.prepare_flush(cluster, contents, options)
         elif isinstance(contents, BackupReading) and contents.sharding is not None:
             output.warn(f"the backup has only the keys of the shard {contents.sharding.name}")
-        if (options.replace or options.flush) and b"ironkv-undo" in contents.aux:
+        if options.replace and b"ironkv-undo" in contents.aux:
             confirm_undo(cluster.access, contents.aux, options)
         if isinstance(contents, ArchiveReading) and contents.drops_writes:
             confirm(options, "Keep the rescued data instead of the later writes that are listed above?")
@@ -515,6 +515,12 @@ def run(options: argparse.Namespace) -> int:
     is_archive = isinstance(options.file, str)
     if is_archive and options.into:
         raise WrongUsage("--into needs a file of Redis: use `ironkv restore` for an archive")
+    if is_archive and options.flush and options.at is None:
+        # Otherwise, the second attempt of an interrupted restore would restore the emptied cluster.
+        raise WrongUsage(
+            "--flush needs --at, because the archive may record the restore itself: `ironkv archive list` "
+            "shows the last entry. To undo a command with --without, use --replace instead of --flush"
+        )
     if not is_archive and (options.at is not None or options.without or options.history):
         raise WrongUsage(
             "--at, --without and --history need the URL of an archive: for a data directory, give them to "
