@@ -79,9 +79,7 @@ class Module(NamedTuple):
     listings: Sequence[str] = ()
     """Instances of `StateListing`, for `ironkv dump`."""
     backup_openers: Sequence[str] = ()
-    """Functions of the type `BackupOpener`, through which the offline tools read a backup."""
-    archive_openers: Sequence[str] = ()
-    """A function of the type `ArchiveOpener`, through which the offline tools read the URL of an archive."""
+    """Functions of the type `BackupOpener`, through which the offline tools read a backup or an archive."""
     recovery_steps: Sequence[str] = ()
     """Objects with the functions of `RecoveryStep`, for `ironkv recover`."""
 

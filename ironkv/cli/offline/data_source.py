@@ -2,12 +2,11 @@
 
 A data directory has snapshots and a log (`data_dir`), and so has an archive. A backup is one snapshot without
 a log. The code that reads backups and archives is in IronKV's optional archive module, which registers it in
-`Module.backup_openers` and `Module.archive_openers`.
+`Module.backup_openers`.
 """
 
 from __future__ import annotations
 
-import argparse
 from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -15,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final, Self, TypeAlias
 
 from ironkv.cli.arguments import UnixMs
-from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.failure import Refused
 from ironkv.cli.output import Report, utc_time
 from ironkv.modules.registry import provided
 from ironkv.raft.messages import BATCH, Entry
@@ -159,33 +158,17 @@ class DataSource(ABC):
         return index if written_ms <= time_ms else -1
 
 
-BackupOpener: TypeAlias = Callable[[Path, Sequence[Path]], DataSource | None]
+BackupOpener: TypeAlias = Callable[[Path | str, Sequence[Path], int | None, Sequence[str]], DataSource | None]
 """A function with the arguments and the result of `open_backup`."""
 
 
-def open_backup(path: Path, key_files: Sequence[Path]) -> DataSource | None:
-    """Open `path` as a backup. Return None if it is no backup, and so may be a data directory.
+def open_backup(
+    location: Path | str, key_files: Sequence[Path], at: int | None = None, history: Sequence[str] = ()
+) -> DataSource | None:
+    """Open a backup file, or the URL of an archive. Return None for what may be a data directory.
 
-    `key_files` have the private keys for an encrypted backup. Raises Refused, FatalError and OSError.
+    `key_files` have the private keys for encrypted data. The options --at and --history choose among the
+    histories of an archive. Raises Refused, WrongUsage, FatalError and OSError.
     """
     openers: list[BackupOpener] = provided(lambda module: module.backup_openers)
-    return next(filter(None, (opener(path, key_files) for opener in openers)), None)
-
-
-ArchiveOpener: TypeAlias = Callable[[str, argparse.Namespace], DataSource]
-"""Opens the archive at a URL, with the options `at`, `history` and `identity`."""
-
-
-def open_copy(location: Path | str, options: argparse.Namespace) -> DataSource | None:
-    """Open a backup file or the URL of an archive. Return None for what may be a data directory.
-
-    Raises Refused, WrongUsage, FatalError and OSError.
-    """
-    if isinstance(location, Path):
-        if options.history:
-            raise WrongUsage("--history works only with the URL of an archive")
-        return open_backup(location, options.identity)
-    openers: list[ArchiveOpener] = provided(lambda module: module.archive_openers)
-    if not openers:
-        raise Refused("this installation of IronKV cannot read archives")
-    return openers[0](location, options)
+    return next(filter(None, (opener(location, key_files, at, history) for opener in openers)), None)

@@ -23,7 +23,7 @@ from ironkv.cli.arguments import UnixMs
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import CannotApply
-from ironkv.cli.offline.data_source import DataSource, open_copy
+from ironkv.cli.offline.data_source import DataSource, open_backup
 from ironkv.cli.offline.key_listing import Key
 from ironkv.cli.offline.log_listing import LISTINGS, KeyHistory, concerns_database, lines_of
 from ironkv.cli.offline.salvage import SalvagedNode, open_node
@@ -157,7 +157,8 @@ def run(options: argparse.Namespace) -> int:
     if type(options.first) is type(options.last) and options.first > options.last:
         raise WrongUsage("--from must not be greater than --to")
     path = options.directory
-    with open_copy(path, options) or open_node(path, accept_loss=options.accept_loss) as source:
+    backup = open_backup(path, options.identity, options.at, options.history)
+    with backup or open_node(path, accept_loss=options.accept_loss) as source:
         if not options.log:
             _state(source, options)
         elif source.has_log:

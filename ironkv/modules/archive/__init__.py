@@ -13,6 +13,5 @@ MODULE = Module(
     metrics=["node.metrics:metrics"],
     checks=["checks:CHECKS"],
     backup_openers=["cli.backup_source:open_backup"],
-    archive_openers=["cli.archive_source:ArchiveSource"],
     subcommands=["cli:SUBCOMMANDS"],
 )

@@ -27,7 +27,7 @@ from ironkv.state.commands.deletion import remove_empty
 from ironkv.state.commands.lists.list_elements import lindex, parse_ltrim, span
 from ironkv.state.commands.lists.lists import list_at, new_list, parse_lmove, parse_lmpop
 from ironkv.state.commands.sets.sets import srem
-from ironkv.state.commands.sorted_sets.ranges import Find, parse_zremrangebyrank, parse_zremrangebyscore
+from ironkv.state.commands.sorted_sets.ranges import parse_zremrangebyrank, parse_zremrangebyscore
 from ironkv.state.commands.sorted_sets.sorted_sets import zrem, zset_at
 from ironkv.state.commands.streams.stream_claims import parse_xautoclaim, xclaim
 from ironkv.state.commands.streams.stream_ids import group_at, parse_id, stream_at
@@ -224,24 +224,15 @@ def _multiple_pop_scored(db: Database, args: Args, run: Run) -> Repeat:
     return nothing if reply is NULL_ARRAY else _zrem(reply[0], [member for member, _ in reply[1]])
 
 
-def _trim_scored(db: Database, key: bytes, find: Find, run: Run) -> Repeat:
+@exact_form_of("ZREMRANGEBYRANK", "ZREMRANGEBYSCORE")  # a scheduler removes the jobs it has read by score
+def _trim_scored(db: Database, args: Args, run: Run) -> Repeat:
+    parse = parse_zremrangebyrank if args[0].upper() == b"ZREMRANGEBYRANK" else parse_zremrangebyscore
     members = []
-    if (zset := zset_at(db, key)) is not None:
-        start, stop = find(zset)
+    if (zset := zset_at(db, args[1])) is not None:
+        start, stop = parse(args)(zset)
         members = zset.members(start, stop) if start < stop else []
     run()
-    return _zrem(key, members)
-
-
-@exact_form_of("ZREMRANGEBYRANK")
-def _trim_by_rank(db: Database, args: Args, run: Run) -> Repeat:
-    return _trim_scored(db, args[1], parse_zremrangebyrank(args), run)
-
-
-@exact_form_of("ZREMRANGEBYSCORE")
-def _trim_by_score(db: Database, args: Args, run: Run) -> Repeat:
-    # A scheduler removes the jobs that are due in this way, after it has read them.
-    return _trim_scored(db, args[1], parse_zremrangebyscore(args), run)
+    return _zrem(args[1], members)
 
 
 # -- streams

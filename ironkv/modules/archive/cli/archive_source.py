@@ -7,7 +7,8 @@ tools download only those objects, and the cluster can keep running.
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Any
 
 from ironkv.cli import arguments
@@ -28,23 +29,22 @@ from ironkv.storage.snapshots.store import Manifest
 class ArchiveSource(DataSource):
     """One history of an archive, as it was when the constructor listed the objects.
 
-    `options` has `at`, `history` and `identity`. The constructor and the methods raise Refused, FatalError
-    and OSError.
+    `at` and `ids` are the options --at and --history. All methods raise Refused, FatalError and OSError.
     """
 
     has_log = True
 
-    def __init__(self, url: str, options: argparse.Namespace) -> None:
+    def __init__(self, url: str, key_files: Sequence[Path], at: int | None, ids: Sequence[str]) -> None:
         self.path = url
-        self._limit = limit_at(options.at)
-        quietly = argparse.Namespace(history=options.history, quiet=True)  # it would announce a restore
-        history = backups.chosen_history(quietly, url, backups.identities(options), *self._limit)
+        self._limit = limit_at(at)
+        quietly = argparse.Namespace(history=ids, quiet=True)  # it would announce a restore
+        history = backups.chosen_history(quietly, url, backups.identities_in(key_files), *self._limit)
         if history.shards:
             raise Refused(
                 f"{url} is the archive of a sharded cluster, which only `ironkv restore` can read: restore "
                 "it, or use the data directory of a stopped node of each shard"
             )
-        if history.origin is not None and not options.history:
+        if history.origin is not None and not ids:
             note(f"reading {backups.summary(history)}")
         self._archive = history.archive
         self._catalog = catalog = history.catalog

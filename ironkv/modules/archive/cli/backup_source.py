@@ -9,17 +9,24 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from ironkv import exit_status
-from ironkv.cli.failure import Refused
+from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.data_source import DataSource, silent
 from ironkv.cli.output import Report, utc_time
 from ironkv.modules.archive.cli import backups
+from ironkv.modules.archive.cli.archive_source import ArchiveSource
 from ironkv.modules.archive.store import backup_file, encryption
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.snapshots.store import Manifest
 
 
-def open_backup(path: Path, key_files: Sequence[Path]) -> BackupSource | None:
-    """Open a backup, or return None for a directory. Raises Refused, FatalError, OSError."""
+def open_backup(
+    path: Path | str, key_files: Sequence[Path], at: int | None, history: Sequence[str]
+) -> DataSource | None:
+    """Open a backup or an archive, or return None for a directory. This is the module's `BackupOpener`."""
+    if isinstance(path, str):
+        return ArchiveSource(path, key_files, at, history)
+    if history:
+        raise WrongUsage("--history works only with the URL of an archive")
     if path.is_dir():
         refuse_folder(path)
         return None

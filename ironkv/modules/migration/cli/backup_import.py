@@ -133,7 +133,7 @@ class ArchiveReading(BackupReading):
     def __init__(self, url: str, options: argparse.Namespace, report: Report) -> None:
         """Replay the archive. Raises FatalError, Refused, OSError."""
         super().__init__(url)
-        with ArchiveSource(url, options) as source:
+        with ArchiveSource(url, options.identity, options.at, options.history) as source:
             index = source.chosen_index(options.at, certain=True)
             self._undone = undone = replay_without(source, options.without, index, report)
         undone.explain()

@@ -20,7 +20,7 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import Destination
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.cli.offline.data_source import DataSource, open_copy
+from ironkv.cli.offline.data_source import DataSource, open_backup
 from ironkv.cli.offline.undo import Undone, replay_without
 from ironkv.cli.output import Report
 from ironkv.modules.archive.cli.archive_source import ArchiveSource
@@ -135,7 +135,8 @@ def run(options: argparse.Namespace) -> int:
     if options.file is not None and os.path.realpath(options.file) == os.path.realpath(options.directory):
         raise WrongUsage(f"{options.file} is the input of the export: give the RDB file another name")
     destination = Destination(options.file, force=options.force)
-    source = open_copy(options.directory, options) or OfflineNode(options.directory)
+    path = options.directory
+    source = open_backup(path, options.identity, options.at, options.history) or OfflineNode(path)
     with source, output.progress(options.quiet) as report:
         source.must_be_complete()
         index = source.chosen_index(options.at, certain=options.certain)
