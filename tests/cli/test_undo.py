@@ -200,7 +200,7 @@ def test_two_flushes_are_undone_together(builder: Builder, capsys: Capture) -> N
 @pytest.mark.parametrize(
     ("place", "status", "text"),
     [
-        ("3", 1, "out of reach"),
+        ("3", 1, "all later writes only from entry"),
         ("99", 1, "is after entry 35"),
         ("34", 1, "entry 34 has 2 commands"),
         ("34:3", 1, "entry 34 has 2 commands"),

@@ -97,6 +97,7 @@ def test_the_tools_read_an_encrypted_archive_while_the_server_runs(tmp_path: Pat
         for at in (int(place) - 1, first.split()[2]):
             assert ironkv("dump", *source, "--key", "orders", "--at", at, "--json").json[0]["elements"] == 2
         assert "states available" in ironkv("dump", *source).out
+        assert f"give its URL, {shop.url}" in ironkv("dump", tmp_path / "archive").err
         assert "after the archive" in ironkv("dump", *source, "--at", 999).err
         exported = tmp_path / "repaired.rdb"
         assert ironkv("export", *source, exported, "--without", place, "--json").json["keys"] == 2
@@ -110,7 +111,8 @@ def test_the_tools_read_an_encrypted_archive_while_the_server_runs(tmp_path: Pat
 
         section = Section("undo.md", "Get keys back as they were", tmp_path)
         values = {EXAMPLE_URL: shop.url, "4710": int(place) - 1}
-        section.run("ironkv import", values, options=f"-i {key} -p {shop.server.port}")
+        output = section.run("ironkv import", values, options=f"-i {key} -p {shop.server.port}")
+        assert f"the data is that of entry {int(place) - 1}, written at" in output
         assert shop.call("GET", "user:7") == b"Ada"
         assert ironkv("import", *source, "--at", first.split()[0], "--flush", "--yes", *port).status == 0
         assert shop.call("KEYS", "*") == [b"orders"]

@@ -140,7 +140,8 @@ def _find(source: DataSource, index: int, position: int, last: int) -> Omission:
         raise Refused(f"--without {index} is after entry {last}, at which the replay of {source.path} ends")
     if index <= source.reach[0]:
         raise Refused(
-            f"--without {index} is out of reach: {source.path} no longer has the data from before that entry"
+            f"--without {index} is out of reach: {source.path} has the data and all later writes only from "
+            f"entry {source.reach[0]} on"
         )
     (entry,) = source.entries(index, index)
     lines = [line for line in lines_of(entry)[1] if line.write]

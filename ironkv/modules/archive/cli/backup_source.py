@@ -15,6 +15,7 @@ from ironkv.cli.output import Report, utc_time
 from ironkv.modules.archive.cli import backups
 from ironkv.modules.archive.cli.archive_source import ArchiveSource
 from ironkv.modules.archive.store import backup_file, encryption
+from ironkv.modules.archive.store.catalog import DESCRIPTION
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.snapshots.store import Manifest
 
@@ -45,7 +46,9 @@ def open_backup(
 
 
 def refuse_folder(path: Path) -> None:
-    """Raise Refused if a directory holds backups, as the backup of a sharded cluster does."""
+    """Raise Refused if a directory is an archive, or holds backups, such as those of a sharded cluster."""
+    if (path / DESCRIPTION).exists():
+        raise Refused(f"{path} is an archive: give its URL, {path.resolve().as_uri()}", exit_status.NO_INPUT)
     files = sorted(path.glob(f"*{backups.SUFFIX}"))
     if files and not any([*path.glob("identity*"), *path.glob("*.manifest")]):
         raise Refused(

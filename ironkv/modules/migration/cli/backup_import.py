@@ -140,6 +140,8 @@ class ArchiveReading(BackupReading):
         self.drops_writes = any(fate.outcome is Outcome.DROPPED for fate in undone.fates.values())
         """Whether a write that has followed the mistake has no effect without the mistake."""
         keyspace = undone.machine.keyspace
+        if options.at is not None:  # a time without a zone may not be the time that the user has meant
+            note(f"the data is that of entry {index}, written at {utc_time(keyspace.stamp_ms)}")
         self.origin = f"that {url} has for {utc_time(keyspace.stamp_ms)}"
         self.aux = {name.encode(): text.encode() for name, text in marks_of_undo(source, undone).items()}
         self._take(keyspace)
