@@ -226,8 +226,8 @@ class Library:
             self.queue = "bull:work:wait"
             self._worker = self._producer = [NODE.require(), PROGRAMS / "jobs.cjs"]
 
-    def add(self, first: int, last: int) -> None:
-        words = [*self._producer, self._name, str(first), str(last)]
+    def add(self, first: int, last: int, delay_s: int = 0) -> None:
+        words = [*self._producer, self._name, str(first), str(last), str(delay_s)]
         subprocess.run(words, env=self._environment, check=True, timeout=TIMEOUT)
 
     @contextmanager
@@ -266,7 +266,7 @@ def test_no_waiting_job_is_lost_and_no_finished_job_runs_again(shop: Shop, name:
         shop.run_recipe("redis-cli --scan")
         values = {EXAMPLE_URL: shop.url, "4710": int(place.partition(":")[0]) - 1}
         Section("undo.md", "Job queues", shop.folder).run(
-            "ironkv import", values, options=f"-p {shop.server.port}"
+            f"ironkv import {EXAMPLE_URL} --at", values, options=f"-p {shop.server.port}"
         )
 
     library.add(41, 41)
@@ -275,3 +275,19 @@ def test_no_waiting_job_is_lost_and_no_finished_job_runs_again(shop: Shop, name:
     runs = library.runs()
     assert runs.pop(3) in (1, 2)
     assert runs == Counter({*range(1, 42)} - {3})
+
+
+@pytest.mark.slow
+def test_the_jobs_that_a_celery_worker_has_reserved_come_back(shop: Shop) -> None:
+    library = Library("Celery", shop)
+    library.add(1, 1, delay_s=600)
+    with library.working():
+        wait_for(lambda: shop.call("HLEN", "unacked") == 1, "the worker has reserved the job", 60)
+        shop.call("FLUSHALL")
+    place = shop.find_mistake(library.queue)
+    assert "db0 unacked  (HDEL" in shop.undo(place)
+    values = {EXAMPLE_URL: shop.url, "4710": int(place.partition(":")[0]) - 1}
+    Section("undo.md", "Job queues", shop.folder).run(
+        f"ironkv import {EXAMPLE_URL} --keys", values, options=f"-p {shop.server.port}"
+    )
+    assert shop.call("HLEN", "unacked") == shop.call("ZCARD", "unacked_index") == 1

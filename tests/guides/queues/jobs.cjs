@@ -20,7 +20,7 @@ async function add(first, last) {
 }
 
 if (process.argv.length > 2) {
-  add(...process.argv.slice(-2).map(Number));
+  add(...process.argv.slice(3, 5).map(Number));
 } else {
   const worker = new Worker("work", work, { connection, drainDelay: 1 });
   worker.on("error", console.error);

@@ -1,4 +1,4 @@
-"""A job for Celery and RQ. `python jobs.py LIBRARY FIRST LAST` adds the jobs with these numbers."""
+"""A job for Celery and RQ. `python jobs.py LIBRARY FIRST LAST DELAY_S` adds the jobs with these numbers."""
 
 import os
 import sys
@@ -27,6 +27,6 @@ if __name__ == "__main__":
     queue = Queue(connection=redis.from_url(os.environ["URL"]))
     for number in range(int(sys.argv[2]), int(sys.argv[3]) + 1):
         if sys.argv[1] == "Celery":
-            task.delay(number)
+            task.apply_async([number], countdown=int(sys.argv[4]) or None)
         else:
             queue.enqueue("jobs.work", number)
