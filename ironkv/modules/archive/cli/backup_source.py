@@ -36,7 +36,7 @@ def open_backup(
         if stream.peek().startswith((b"REDIS", b"VALKEY")):
             raise Refused(
                 f"{path} is an RDB file, which only `ironkv import` can read. To see what `ironkv export` "
-                "has written, run `ironkv dump` on the same data directory or archive, with the same "
+                "has written, give `ironkv dump` the same data directory or archive, with the same "
                 "--without or --at"
             )
         return BackupSource(stream, path, key_files)
