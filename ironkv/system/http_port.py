@@ -4,7 +4,7 @@ Anybody who reaches the port can send requests, because the probes need no token
 any number of connections, buffers megabytes of pipelined requests for each, and copies a malformed request
 into the log, even if the malformed line is the header with the token. So this port has three rules:
 
-- It keeps at most `CONNECTIONS_MAX` connections, and closes the oldest idle one to accept another.
+- It keeps at most `CONNECTIONS_MAX` connections, and closes an old one to accept another.
 - It takes at most `INPUT_MAX` bytes from a connection. Long before that, it tells the client to reconnect.
 - The log shows only the type and the place of an error, at a limited rate.
 """
@@ -151,19 +151,19 @@ class GuardedHttpPort:
 
 
 def _make_room(connections: list[_HttpConnection]) -> bool:
-    """Return whether one more connection fits, after closing the oldest idle ones if necessary.
+    """Return whether one more connection fits, after closing old ones if necessary.
 
-    Without that, idle connections could use up the limit on connections. The liveness probe would then fail,
-    and a supervisor would restart a healthy process.
+    Without that, strangers could use up the limit on connections. The liveness probe would then fail, and a
+    supervisor would restart a healthy process. The oldest idle connection is closed first, unless most
+    connections have a request in progress. So idle connections cannot push out a slow scrape of the metrics,
+    and busy ones cannot push out a probe whose request has not arrived yet.
     """
-    room = strangers_allowed(CONNECTIONS_MAX)
     idle: list[asyncio.Transport] = []
+    busy: list[asyncio.Transport] = []
     for connection in connections:
         if connection.transport is not None and not connection.transport.is_closing():
-            room -= 1
-            if not connection.is_asking:
-                idle.append(connection.transport)
-    while room < 1 and idle:
-        idle.pop(0).abort()
-        room += 1
-    return room >= 1
+            (busy if connection.is_asking else idle).append(connection.transport)
+    allowed = strangers_allowed(CONNECTIONS_MAX)
+    while (idle or busy) and len(idle) + len(busy) >= allowed:
+        max(idle, busy, key=len).pop(0).abort()
+    return allowed >= 1

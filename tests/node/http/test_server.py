@@ -203,20 +203,24 @@ def test_idle_connections_do_not_block_new_ones(
         assert held[-1].recv(1000).startswith(b"HTTP/1.1 200 OK")
 
 
-def test_connections_that_wait_for_a_response_stay_open(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http_port, "CONNECTIONS_MAX", 3)
+@pytest.mark.parametrize("waiting", [2, 4])
+def test_connections_that_wait_for_a_response_keep_only_their_half(
+    waiting: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Anybody may ask /readyz again and again, and that must not keep the liveness probe out."""
+    monkeypatch.setattr(http_port, "CONNECTIONS_MAX", 4)
     monkeypatch.setattr(server, "ANSWER_S", 30)
     (port,) = free_ports(1)
     serving = HttpServer(HttpSection(port=port), Hung())
     serving.start(socket.create_server(("127.0.0.1", port)))
     try:
         with contextlib.ExitStack() as opened:
-            for _ in range(3):
-                one = opened.enter_context(socket.create_connection(("127.0.0.1", port), 30))
-                one.sendall(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
-            wait_for(lambda: requests_in_progress(serving) == 3, "all three wait")
-            beyond = opened.enter_context(socket.create_connection(("127.0.0.1", port), 30))
+            held = [opened.enter_context(socket.create_connection(("127.0.0.1", port), 30)) for _ in range(4)]
+            for one in held[:waiting]:
+                one.sendall(b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n")
+            wait_for(lambda: requests_in_progress(serving) == waiting, "the requests wait")
+            assert status_of(f"http://127.0.0.1:{port}/livez") == (200, "ok")
             with contextlib.suppress(ConnectionResetError):
-                assert beyond.recv(100) == b""
+                assert held[2 if waiting == 2 else 0].recv(100) == b""
     finally:
         serving.stop()
