@@ -26,6 +26,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import re
 import socket
 import ssl
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -102,6 +103,9 @@ FIRST_CONNECT_S: Final = 1.0
 Scripts wait too, because they may publish. So a frozen peer or a slow name server must not cause a long wait.
 """
 LOG_MISSED_S: Final = 5.0
+REJECTIONS_MAX: Final = 1_000
+REJECTIONS_S: Final = 3_600.0
+"""The log gets at most `REJECTIONS_MAX` lines about rejected peers in this many seconds."""
 
 Address = tuple[str, int]
 
@@ -218,6 +222,7 @@ class Links:
         """Whether a large message from or to a peer was on its way, and advancing, at the last check."""
         self._first_connect_until = 0.0
         self._logged_rejections: set[str] = set()
+        self._forget_rejections_at = 0.0
         self._incarnations: dict[str, int] = {}
         self._stale_incarnations: dict[tuple[str, int], float] = {}
         self._links_made = 0
@@ -527,10 +532,16 @@ class Links:
         ]
 
     def refuse(self, label: str, why: str) -> None:
-        """Log a rejected peer, once per reason, because a misconfigured one calls twice a second."""
+        """Log a rejected peer, once an hour per reason, because a misconfigured one calls twice a second."""
+        now = clock.boot_s()
+        if now >= self._forget_rejections_at:
+            self._forget_rejections_at = now + REJECTIONS_S
+            self._logged_rejections.clear()
         why = why[:200]
-        if f"{label} {why}" not in self._logged_rejections and len(self._logged_rejections) < 1000:
-            self._logged_rejections.add(f"{label} {why}")
+        # A stranger chooses the numbers in a reason, such as the size of a message. They make no new reason.
+        rejection = label + re.sub(r" -?\d+", "", f" {why}")
+        if rejection not in self._logged_rejections and len(self._logged_rejections) < REJECTIONS_MAX:
+            self._logged_rejections.add(rejection)
             log.warning("peer %s rejected: %s", label, why)
 
     def has_met(self, peer: str, incarnation: int) -> bool:

@@ -592,6 +592,35 @@ def test_another_node_at_the_address_of_a_peer_is_refused() -> None:
 
 
 @pytest.mark.system
+def test_garbage_does_not_hide_later_rejections(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(module, "REJECTIONS_MAX", 2)
+
+    async def send(port: int, data: bytes) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(data)
+        with contextlib.suppress(ConnectionResetError), contextlib.closing(writer):
+            await asyncio.wait_for(reader.read(), TIMEOUT_S)
+
+    async def test() -> None:
+        async with ends("a") as (a,):
+            for size in range(1_000, 1_005):
+                await send(a.port, wire.HEAD.pack(size, 0))
+            await send(a.port, wire.hello("other", "b"))
+            assert caplog.text.count("rejected") == 2
+            assert "check cluster.name" in caplog.text
+
+            await send(a.port, wire.hello("c", "a"))
+            assert "the same id" not in caplog.text
+            a.links._forget_rejections_at = 0.0
+            await send(a.port, wire.hello("c", "a"))
+            assert "the same id" in caplog.text
+
+    run(test)
+
+
+@pytest.mark.system
 def test_a_node_of_another_cluster_is_refused() -> None:
     async def test() -> None:
         async with ends("a", "b", clusters={"b": "d"}) as (a, b):
