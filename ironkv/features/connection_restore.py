@@ -117,6 +117,7 @@ class ConnectionRestore(Feature):
                 return True
             limits = self.settings.limits
             parser = Exact(limits.proto_max_bulk_len, limits.client_query_buffer_limit)
+            parser.empty_max = 0  # a proxy sends none, and a stranger could waste time with them
             restoring = client.enter(Restoring(args, parser))
         try:
             if not self._continue(client, restoring, args):

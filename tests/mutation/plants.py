@@ -4826,6 +4826,13 @@ PLANTS: Final = (
         also=(("server/connection.py", "(self._queue or has_had_turn)", "has_had_turn"),),
     ),
     Plant(
+        "strangers: endless empty requests are skipped before a login",
+        "resp/parser.py",
+        "if empty > self.empty_max:",
+        "if False:",
+        BEFORE_LOGIN,
+    ),
+    Plant(
         "strangers: IRONKV_PASSWORD leaves a node open",
         "features/acl/protected_mode.py",
         "protected_mode or self.settings.has_password_variable",

@@ -144,6 +144,38 @@ def test_strangers_are_evicted_before_a_larger_client(
     assert "closing client" not in caplog.text
 
 
+# -- CPU time
+
+
+@pytest.mark.parametrize("empty", [b"\n", b" \r\n", b"*0\r\n"])
+@pytest.mark.parametrize("place", ["node", "proxy"])
+def test_stranger_cannot_send_endless_empty_requests(cluster: Cluster, place: str, empty: bytes) -> None:
+    """Skipping them takes a second for each megabyte, and no reply would ever end the stranger's turn."""
+
+    def replies_to(data: bytes) -> list[Any]:
+        client = cluster.leader().client() if place == "node" else VirtualProxy(cluster).client()
+        client.raw(data)
+        cluster.advance(200)
+        return client.take()
+
+    assert replies_to(empty * 1_000) == ["-ERR Protocol error: unauthenticated empty requests"]
+    assert replies_to(empty * 10 + b"AUTH secret\r\n" + empty * 1_000 + b"PING\r\n") == [b"OK", b"PONG"]
+
+
+def test_restoration_takes_no_empty_requests(cluster: Cluster) -> None:
+    client = cluster.leader().client().raw(encode(["IRONKV", "RESTORE", b"\n" * 1_000]))
+    assert client.take() == ["-ERR invalid connection state in IRONKV RESTORE"]
+
+
+def test_long_inline_request_ends_the_turn_of_a_stranger(cluster: Cluster) -> None:
+    client = cluster.leader().client()
+    client.connection.data_received((b"PING " + b"x" * 50_000 + b"\n") * 4)
+    assert client.connection.answered == 1
+    assert client.transport.reading_paused
+    cluster.advance(10)
+    assert len(client.take()) == 4
+
+
 # -- memory at the proxy
 
 
